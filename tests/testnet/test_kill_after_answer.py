@@ -108,13 +108,19 @@ class Stored:
         return stored
 
 
-def lost(bursts: Sequence[Burst], a: Stored, b: Stored) -> dict[str, set[str]]:
+def lost(bursts: Sequence[Burst], pair: Pair) -> dict[str, set[str]]:
     """Return what was told to a program or a peer, and is not stored where it was said."""
+    # A node that lives goes on answering programs. So note their answers before reading its disk.
+    submitted = set[str]().union(*(burst.submitted for burst in bursts))
+    cancelled = set[str]().union(*(burst.cancelled for burst in bursts))
+    ended = set[str]().union(*(burst.ended for burst in bursts))
+    written = set[str]().union(*(burst.written for burst in bursts))
+    a, b = Stored.of(pair.a), Stored.of(pair.b)
     told = {
-        "submitted": set().union(*(burst.submitted for burst in bursts)) - a.sent,
-        "cancelled": set().union(*(burst.cancelled for burst in bursts)) - a.cancelled - a.ended,
-        "ended": set().union(*(burst.ended for burst in bursts)) - a.ended,
-        "written": set().union(*(burst.written for burst in bursts)) - a.notes,
+        "submitted": submitted - a.sent,
+        "cancelled": cancelled - a.cancelled - a.ended,
+        "ended": ended - a.ended,
+        "written": written - a.notes,
         "sent to b": b.received - a.sent,
         "acknowledged to b": b.delivered - a.ended,
         "acknowledged to a": a.acknowledged - b.received,
@@ -133,7 +139,9 @@ def _pair(tmp_path: Path, victim: str, *options: str) -> tuple[Pair, Site, Path]
 
 def _dies(pair: Pair, site: Site, order: Path, bursts: list[Burst], after: int) -> bool:
     """Run a burst in which the node dies `after` so many messages; False if it says fewer."""
-    order.write_text(str(after))
+    draft = order.with_suffix(".new")  # the node must never find the order empty
+    draft.write_text(str(after))
+    draft.rename(order)
     burst = Burst(pair.a, f"burst {len(bursts)}")
     bursts.append(burst)
     wait_until(lambda: site.node.has_ended or burst.is_over, BURST_S, "end of the burst")
@@ -165,7 +173,7 @@ def test_nothing_that_was_said_is_lost(victim: str, tmp_path: Path) -> None:
             is_dead = _dies(pair, site, order, bursts, after)
             assert is_dead == (after < AFTER[-1])
             if is_dead:
-                assert lost(bursts, Stored.of(pair.a), Stored.of(pair.b)) == {}
+                assert lost(bursts, pair) == {}
                 _start_again(pair, site)
         wait_until(lambda: all(burst.is_over for burst in bursts), BURST_S, "all answers")
 
@@ -177,6 +185,6 @@ def test_a_node_that_answers_before_its_commit_is_found_out(victim: str, tmp_pat
     with pair.running():
         for after in AFTER:
             assert _dies(pair, site, order, bursts, after)
-            if lost(bursts, Stored.of(pair.a), Stored.of(pair.b)):
+            if lost(bursts, pair):
                 return
             _start_again(pair, site)
