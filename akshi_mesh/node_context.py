@@ -8,9 +8,18 @@ A feature whose `service.py` has a function `build` constructs its own service:
 no such feature by name. Features reach each other through the protocols of `sandbox.ports`.
 """
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field
 
+from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
 from akshi_mesh.process.disk_reserve import DiskReserve
@@ -23,11 +32,13 @@ from identity.envelope import Author
 from identity.keys import Did, SigningKey
 from sandbox.http.fetcher import Fetcher
 from sandbox.ports import Ports, SecretsPort
+from sandbox.rules.budget import Money, SpendPolicy
 from sync.engine import SyncEngine
 from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
 
 Run = Callable[..., Awaitable[object]]
+SpentToday = tuple[bool, Sequence[tuple[str, Money]]]
 UseConfig = Callable[[Config], None]
 
 
@@ -49,13 +60,20 @@ class NodeContext:
     Attributes:
         config: as at the start; `follow` tells about later ones.
         author: seals envelopes with the key of the node.
+        agents: the names of the node's agents, always up to date.
         reached_at: returns the addresses at which other nodes may reach this one.
         passed_ms: a wall clock that also counts the time while the node is stopped.
         cleaned: removes secrets from a text.
+        cleaned_for_others: the same for a text that goes to somebody other than the owner.
+        status: returns the state of the node; not yet during `build`.
+        find_agent: resolves ``bob/reader`` to ``did:key:…/reader``; not yet during `build`.
+        may_share: returns True if a new peer may share a journal without `journal share`.
         waiting: returns what waits for a person now, then each change.
         wait_changed: returns at the next change of a task, by id, or a journal, by name.
         ports: what agents can reach; a feature sets the port that it implements.
         schedules: returns the schedule of each agent that has one; `str` gives its rule.
+        spent_today: returns whether payments are stopped, and what each agent has spent.
+        budget_of_client: returns the budget of a program with a token, such as `client.editor`.
         starts: called before the node serves anybody.
         runs: services that run as long as the node.
         listening: services that begin when the node listens for peers.
@@ -71,6 +89,7 @@ class NodeContext:
     config: Config
     key: SigningKey
     author: Author
+    agents: Collection[str]
     agent_keys: Mapping[str, SigningKey]
     database: Database
     reserve: DiskReserve
@@ -85,11 +104,18 @@ class NodeContext:
     passed_ms: Callable[[], int]
     secrets: SecretsPort
     cleaned: Callable[[str], str]
+    cleaned_for_others: Callable[[str], str]
+    status: Callable[[], NodeStatus]
+    find_agent: Callable[[str], str | None]
+    may_share: Callable[[str], bool]
     waiting: Callable[[], AsyncGenerator[Waiting]]
     wait_changed: Callable[[Iterable[bytes | str]], Awaitable[None]]
     http: Fetcher
     ports: Ports
+    # Features set or extend the rest. Each default is right for a node without that feature.
     schedules: Callable[[], Mapping[str, object]] = dict
+    spent_today: Callable[[], SpentToday] = lambda: (False, ())
+    budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
     starts: list[Callable[[], None]] = field(default_factory=list)
     runs: list[Run] = field(default_factory=list)
     listening: list[Callable[[], Awaitable[object]]] = field(default_factory=list)

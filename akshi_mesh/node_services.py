@@ -1,4 +1,4 @@
-"""Construct and connect the services of a running node.
+"""Construct and connect the core services of a running node; other features construct their own.
 
 The services are constructed from top to bottom, each below those that it needs. Where two need each
 other, the upper one gets a function that looks the lower one up later. `connect` tells the services
@@ -13,7 +13,6 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
 from contextlib import aclosing
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from random import Random
 
@@ -22,7 +21,6 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.api.server import Api
 from akshi_mesh.config.model import Config
 from akshi_mesh.feature import FEATURES, each, has, load
 from akshi_mesh.features.agents.agent_log import AgentLog
@@ -45,21 +43,15 @@ from akshi_mesh.features.audit.service import (
     CheckpointSigner,
     Retention,
 )
-from akshi_mesh.features.client.config import ClientsConfig
-from akshi_mesh.features.client.service import ClientService
 from akshi_mesh.features.grant.service import GrantService, GrantStore
 from akshi_mesh.features.inference.config import RouterConfig
-from akshi_mesh.features.invite.service import InviteService
 from akshi_mesh.features.journal.config import EmbeddingsConfig
 from akshi_mesh.features.journal.embeddings import embedder_of
 from akshi_mesh.features.journal.service import JournalSearch, JournalService
-from akshi_mesh.features.metrics.service import MetricsService
 from akshi_mesh.features.node.reload import ConfigReload
 from akshi_mesh.features.node.service import NodeService, Peers
-from akshi_mesh.features.peers.service import PeersService
 from akshi_mesh.features.secrets.known import KnownSecrets
 from akshi_mesh.features.task.service import TaskService
-from akshi_mesh.features.telemetry.service import SpanExporter
 from akshi_mesh.features.trust.effects import Revocations, TrustEffects
 from akshi_mesh.features.trust.permissions import PeerPolicy, WorkPermissions
 from akshi_mesh.features.trust.service import TrustService, noting
@@ -81,7 +73,7 @@ from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.links import Links
 from akshi_mesh.transport.tcp import TcpTransport, reached_at
 from identity.envelope import Author, Kind
-from identity.keys import SignedFormat, SigningKey
+from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
@@ -89,13 +81,12 @@ from sandbox.agents.task_context import Boundary
 from sandbox.audit import AuditEvent
 from sandbox.http.fetcher import Fetcher
 from sandbox.ports import Ports
-from sandbox.rules.budget import Money
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.scan import HostReport
 from sandbox.runtimes.tiered import TieredRuntime
 from sandbox.runtimes.wasm import Compiler, WasmRuntime
 from sandbox.runtimes.zygote import Zygote
-from sandbox.spans import OFF, Tracer
+from sandbox.spans import Tracer
 from sync.clock import SettledClock
 from sync.engine import SyncEngine
 from sync.journal.engine import JournalEngine
@@ -113,9 +104,7 @@ log = structlog.get_logger()
 
 AGENT_GENERATION = 0  # the number of an agent's key; a rotation would increase it
 CACHE_KEY = b"akshi-mesh aot 1"
-PUSH_KEY = b"akshi-mesh push 1"
 NONCE_BYTES = 16
-CLIENTS = "akshi_mesh.gateways.clients"
 
 nonce = partial(secrets.token_bytes, NONCE_BYTES)
 
@@ -183,7 +172,6 @@ class NodeServices(Services):
         self.router = MessageRouter(me=self.me)
         self._make_audit()
         self._make_trust()
-        self._make_invite()
         self._make_engines()
         self._make_links()
         self._make_journals()
@@ -192,19 +180,18 @@ class NodeServices(Services):
         self._make_agents()
         self._make_task_service()
         self._make_node_service(host, stopping)
-        self._make_clients()
 
     def connect(self) -> list[Run]:
         """Tell the services of each other's events, and return those to run, in order."""
         self.revocations.restore()  # before anybody is linked
         self.trust.listen(self.effects.changed)
-        self.trust.listen(self.peers.changed)
         self.router.connect(self.mesh, self.links, self.attempts)
         self.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=self.approvals.take)
         self.router.handle(Kind.RECONCILE, Kind.RECONCILED, by=self.reconciler.take)
         self.router.on_revocation = self.revocations.take
         self.router.on_fork = self.audit.note_fork
         self.router.observe_links(self.revocations, self.approvals, *self.context.observers)
+        self.context.client_removed.insert(0, self.task.release)
         self.secrets.start()
         for start in self.context.starts:
             start()
@@ -221,7 +208,6 @@ class NodeServices(Services):
             self.journal_search.run,
             self.effects.run,
             self.secrets.broker.run,
-            self.telemetry.run,
             self.approvals.run,
             *self.context.runs,
         ]
@@ -314,22 +300,6 @@ class NodeServices(Services):
             places=places,
         )
 
-    def _make_invite(self) -> None:
-        async def meet(peer: bytes, addresses: tuple[Address, ...]) -> str:
-            return await self.links.meet(peer, addresses)  # looked up late: `links` needs `invite`
-
-        self.invite = InviteService(
-            self.database,
-            self.trust,
-            self.audit,
-            me=self.me,
-            network=self.network,
-            may_share=self._may_share,
-            reached_at=self._reached_at,
-            meet=meet,
-            draw=secrets.token_bytes,
-        )
-
     def _make_engines(self) -> None:
         keys = (self.key, *self.agent_keys.values())
         self.authors = authors = {key.public_key: self._author(key) for key in keys}
@@ -365,7 +335,6 @@ class NodeServices(Services):
         )
 
     def _make_links(self) -> None:
-        self.peers = PeersService(self.database, self.trust, wall_ms=wall_ms)
         self.addresses = AddressBook()
         self.links = Links(
             key=self.key,
@@ -381,9 +350,7 @@ class NodeServices(Services):
             sponsor_of=self.trust.sponsor_of,
             passes_on=self.config.mesh.relay,
             slept_s=slept_s,
-            knocked=self.peers.knocked,
             grants=self.grant,
-            invitations=self.invite,
         )
         self.effects = TrustEffects(
             me=self.me,
@@ -455,14 +422,7 @@ class NodeServices(Services):
             rules=RuleFile(Path(self.config.source or self.home.config_path)),
         )
         self.fetcher = Fetcher(self.secrets.broker)
-        collector = self.config.telemetry.otel_endpoint
-        self.telemetry = SpanExporter(
-            collector,
-            did=str(self.did),
-            secrets=self.secrets.broker,
-            cleaned=self.known.cleaned,
-        )
-        self.tracer = OFF if collector is None else Tracer(self.telemetry.take)
+        self.tracer = Tracer()
         self.databases = Databases(
             self.home.databases_path,
             self.zygote,
@@ -480,6 +440,7 @@ class NodeServices(Services):
             config=self.config,
             key=self.key,
             author=self.authors[self.me],
+            agents=self.specs,
             agent_keys=self.agent_keys,
             database=self.database,
             reserve=self.reserve,
@@ -494,6 +455,10 @@ class NodeServices(Services):
             passed_ms=self.passed_ms,
             secrets=self.secrets.broker,
             cleaned=self.known.cleaned,
+            cleaned_for_others=self.known.cleaned_for_others,
+            status=lambda: self.node.status(),  # noqa: PLW0108 - constructed later
+            find_agent=lambda name: self.task.find(name),  # noqa: PLW0108 - constructed later
+            may_share=self._may_share,
             waiting=self._waiting_questions,
             wait_changed=self.router.wait_changed,
             http=self.fetcher,
@@ -649,46 +614,6 @@ class NodeServices(Services):
             clock=now,
             stopping=stopping,
         )
-        self.metrics = MetricsService(self.node.status, self._spent_today, self.database)
-
-    def _make_clients(self) -> None:
-        async def serve(
-            config: ClientsConfig,
-            api: Api,
-            clients: ClientService,
-            *,
-            task_status: trio.TaskStatus[str],
-        ) -> None:
-            server = await trio.to_thread.run_sync(import_module, CLIENTS)
-            await server.serve_clients(
-                config,
-                api,
-                clients,
-                find=self.task.find,
-                key_id=str(self.did),
-                sign=partial(self.key.sign_as, SignedFormat.JWS),
-                cleaned=self.known.cleaned_for_others,
-                task_status=task_status,
-            )
-
-        def release(client: str) -> None:
-            self.task.release(client)
-            for tell in self.context.client_removed:
-                tell(client)
-
-        self.client = ClientService(
-            self.database,
-            self.trust,
-            self.audit,
-            self.config.section(ClientsConfig),
-            me=str(self.did),
-            agents=self.specs,
-            push_key=hashlib.blake2b(PUSH_KEY, key=self.key.seed, digest_size=32).digest(),
-            release=release,
-            serve=serve,
-        )
-        self.spend.budget_of_client = self.client.budget
-        self.context.gateways.append(self.client.run)
 
     async def _run_agent(self, spec: AgentSpec) -> None:
         """Run an agent that is new or has other rights, while the node runs."""
@@ -810,10 +735,6 @@ class NodeServices(Services):
         trusted = self.trust.lookup(peer)
         return bool(trusted and trusted.rights) or self.tables.peer(peer).sent > 0
 
-    def _spent_today(self) -> tuple[bool, list[tuple[str, Money]]]:
-        now = self.spend.info()
-        return now.halted, [(agent.name, money) for agent in now.agents for money in agent.spent]
-
     def _note_database(self, agent: str, why: str) -> None:
         self.audit.note_past(
             AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent
@@ -827,13 +748,9 @@ class NodeServices(Services):
         yield from map(str, self.config.notes)
         yield from self.warnings
         yield from self.secrets.warnings()
-        yield from self.telemetry.warnings()
         for wanted in self.config.mesh.peers:
             if self.trust.lookup(wanted.peer.public_key) is None:
                 yield f"a configured peer is not trusted any more: {wanted.peer}"
-        if count := self.peers.waiting:
-            nodes = "1 unknown node wants" if count == 1 else f"{count} unknown nodes want"
-            yield f"{nodes} to connect: akshi-node peers pending"
         for warnings in self.context.warnings:
             yield from warnings()
         if trouble := self.router.trouble:

@@ -86,6 +86,10 @@ class Tracer:
     def __init__(self, ended: Callable[[Span], None] | None = None) -> None:
         self._ended = ended
 
+    def export_to(self, ended: Callable[[Span], None]) -> None:
+        """Record spans from now on, and call `ended` with each."""
+        self._ended = ended
+
     @contextmanager
     def span(
         self,

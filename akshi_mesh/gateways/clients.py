@@ -28,8 +28,8 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.feature import has, load
 from akshi_mesh.features.client.config import ClientsConfig
-from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.gateways.a2a.card import agent_card, signed
 from akshi_mesh.gateways.a2a.push import PushClients, Pusher
 from akshi_mesh.gateways.a2a.server import A2AServer
@@ -184,10 +184,10 @@ class Metrics:
         return None
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        if path or request.method != "GET":
+        if path or request.method != "GET" or not has("metrics", "operations"):
             return Response(status_code=404)
         try:
-            text = await self._api.call(caller, metrics_operations.read)
+            text = await self._api.call(caller, load("metrics", "operations").read)
         except Denied:
             return Response(status_code=403)
         return Response(self._cleaned(text), media_type="text/plain; version=0.0.4")

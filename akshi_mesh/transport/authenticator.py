@@ -25,6 +25,7 @@ from akshi_mesh.transport.base import (
     GrantExchange,
     InvitationExchange,
     LinkSink,
+    NoInvitations,
     TimestampStore,
 )
 from akshi_mesh.transport.errors import (
@@ -88,12 +89,14 @@ class Authenticator:
         network: the name of the network; handshakes of other networks fail.
         timestamps: the store of handshake timestamps.
         grants: the grants that nodes show each other in handshakes.
-        invitations: the invitations that let untrusted nodes in.
         sink: notified about refused callers.
-        knocked: called with the key and the source of an untrusted caller, with a limit.
         is_trusted: returns True if a public key is trusted now.
         refusal: returns the reason to refuse a trusted caller, or None.
         wall_ms: returns the wall clock time.
+
+    Attributes:
+        invitations: the invitations that let untrusted nodes in; none by default.
+        on_stranger: called with the key and the source of an untrusted caller, at a limited rate.
     """
 
     def __init__(
@@ -103,23 +106,21 @@ class Authenticator:
         network: str,
         timestamps: TimestampStore,
         grants: GrantExchange,
-        invitations: InvitationExchange,
         sink: LinkSink,
         is_trusted: Callable[[bytes], bool],
         refusal: Callable[[Initiation], Refusal | None],
         wall_ms: Callable[[], int],
-        knocked: Callable[[bytes, str], None] = lambda _peer, _source: None,
     ) -> None:
+        self.invitations: InvitationExchange = NoInvitations()
+        self.on_stranger: Callable[[bytes, str], None] = lambda _peer, _source: None
         self._key = key
         self._network = network
         self._timestamps = timestamps
         self._grants = grants
-        self._invitations = invitations
         self._sink = sink
         self._is_trusted = is_trusted
         self._refusal = refusal
         self._wall_ms = wall_ms
-        self._knocked = knocked
         self._looks = GrantLooks()
         self._half_open = HalfOpen()
         # Each has its own limit, so that a flood of one kind does not hide the others.
@@ -191,7 +192,7 @@ class Authenticator:
         )
         try:
             with trio.fail_after(ANSWER_S):
-                chain, secret = self._grants.chain_for(peer), self._invitations.secret_for(peer)
+                chain, secret = self._grants.chain_for(peer), self.invitations.secret_for(peer)
                 await _send_message(stream, dialling.initiate(timestamp, chain, secret))
                 message = await _receive_message(stream, buffer, bytes_max=MESSAGE_BYTES_MAX)
         except trio.TooSlowError as failure:
@@ -252,7 +253,7 @@ class Authenticator:
 
         def is_invited(key: bytes, invitation: bytes) -> bool:
             nonlocal why_not
-            why_not = self._invitations.why_not(key, invitation) or ""
+            why_not = self.invitations.why_not(key, invitation) or ""
             return not why_not
 
         def read(answering: Answering, message: bytes) -> Initiation:
@@ -282,7 +283,7 @@ class Authenticator:
             if initiation.grant:
                 self._grants.take(connection.peer, initiation.grant)
             if initiation.proof:
-                self._invitations.take(connection.peer, initiation.invitation)
+                self.invitations.take(connection.peer, initiation.invitation)
             # The caller is authenticated and present. Check again, since trust may have changed
             # since message 1.
             if self._is_trusted(connection.peer) and self._timestamps.accept(
@@ -335,7 +336,7 @@ class Authenticator:
             why, hint = str(failure), failure.hint or ""
             self._note("node.key_shared", name=claimed, source=source, why=why, hint=hint)
         elif claimed and (is_named or self._may_name(claimed, source)):
-            self._knocked(claimed, source)
+            self.on_stranger(claimed, source)
             if not self._lines.may_write(claimed, trio.current_time(), source=site_of(source)):
                 return
             did = str(Did(claimed))

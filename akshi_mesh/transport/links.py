@@ -21,13 +21,11 @@ from akshi_mesh.transport.authenticator import ANSWER_S, Authenticator
 from akshi_mesh.transport.base import (
     Connection,
     GrantExchange,
-    InvitationExchange,
     LinkInfo,
     LinkSink,
     LinkState,
     Messages,
     NoGrants,
-    NoInvitations,
     TimestampStore,
     Transport,
 )
@@ -80,7 +78,6 @@ TICK_S = 1.0
 SETTLED_S = BOTH_DIALLED_S + TICK_S
 
 _NO_GRANTS: Final = NoGrants()
-_NO_INVITATIONS: Final = NoInvitations()
 
 
 @dataclass(slots=True)
@@ -110,9 +107,7 @@ class Links:
             peer may use more than its share of an otherwise idle event loop.
         sponsor_of: returns the node that counts for a peer where a limit is for one peer.
         grants: the grants that nodes show each other in handshakes.
-        invitations: the invitations that let untrusted nodes in.
         slept_s: returns the seconds that this machine was suspended since its boot.
-        knocked: called with the key and the source of an untrusted caller.
         passes_on: True if peers may connect to each other through this node.
     """
 
@@ -131,10 +126,8 @@ class Links:
         is_useful: Callable[[bytes], bool] = lambda _: True,
         sponsor_of: Callable[[bytes], bytes] = bytes,
         grants: GrantExchange = _NO_GRANTS,
-        invitations: InvitationExchange = _NO_INVITATIONS,
         passes_on: bool = True,
         slept_s: Callable[[], float] = lambda: 0.0,
-        knocked: Callable[[bytes, str], None] = lambda _peer, _source: None,
     ) -> None:
         self._is_trusted = is_trusted
         self._timestamps = timestamps
@@ -147,19 +140,17 @@ class Links:
         self._policy = ReconnectPolicy(key.public_key, random, addresses)
         self._addresses = addresses
         addresses.listen(self._address_suggested)
-        self._authenticator = Authenticator(
+        self.authenticator = Authenticator(
             key=key,
             network=network,
             timestamps=timestamps,
             grants=grants,
-            invitations=invitations,
             sink=sink,
             is_trusted=is_trusted,
             refusal=self._refusal,
             wall_ms=wall_ms,
-            knocked=knocked,
         )
-        made = (transport(self._authenticator) for transport in transports)
+        made = (transport(self.authenticator) for transport in transports)
         self._transports = {one.scheme: one for one in made}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
         self._nursery: trio.Nursery | None = None
@@ -351,7 +342,7 @@ class Links:
     def _accept_relayed(self, stream: RelayStream) -> None:
         async def admit() -> None:
             source = f"{THROUGH}{Did(stream.via)}"
-            connection = await self._authenticator.admit(stream, source)
+            connection = await self.authenticator.admit(stream, source)
             if connection is not None:
                 await self._accept(connection)
 
@@ -452,7 +443,7 @@ class Links:
         async def connect() -> RelayStream:
             return self._relay.open(via, peer)
 
-        return await self._authenticator.dial(peer, connect, f"{THROUGH}{Did(via)}")
+        return await self.authenticator.dial(peer, connect, f"{THROUGH}{Did(via)}")
 
     def _note_failure(self, peer: bytes, failure: DialFailed, *, is_news: bool) -> None:
         if self._link_to(peer) is not None:

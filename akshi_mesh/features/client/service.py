@@ -5,6 +5,8 @@ import json
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
 from typing import Any, Final, NoReturn
 
 import structlog
@@ -17,7 +19,9 @@ from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, PushStore
+from akshi_mesh.node_context import NodeContext
 from akshi_mesh.trusted_nodes import TrustedNodes
+from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
 from sandbox.agent_spec import CLIENT
 from sandbox.audit import AuditEvent
@@ -37,6 +41,8 @@ CREATE TABLE IF NOT EXISTS clients (
 ) STRICT, WITHOUT ROWID
 """
 TABLES = (_CLIENTS, PUSHES)
+GATEWAY: Final = "akshi_mesh.gateways.clients"
+PUSH_KEY: Final = b"akshi-mesh push 1"
 CLIENTS_MAX: Final = 256
 NAME_CHARACTERS_MAX: Final = 57  # agents see it as `client.NAME`, which has up to 64
 RIGHTS_MAX: Final = 64
@@ -311,6 +317,48 @@ class ClientService:
     def _note(self, code: str, name: str, rights: Sequence[str]) -> None:
         facts = [("rights", " ".join(rights))] if rights else []
         self._audit.note(AuditEvent.TRUST, subject=name, code=code, facts=facts)
+
+
+def build(node: NodeContext) -> ClientService:
+    """Construct the service of a running node."""
+
+    async def serve(
+        config: ClientsConfig,
+        api: Api,
+        clients: ClientService,
+        *,
+        task_status: trio.TaskStatus[str],
+    ) -> None:
+        server = await trio.to_thread.run_sync(import_module, GATEWAY)
+        await server.serve_clients(
+            config,
+            api,
+            clients,
+            find=node.find_agent,
+            key_id=str(node.did),
+            sign=partial(node.key.sign_as, SignedFormat.JWS),
+            cleaned=node.cleaned_for_others,
+            task_status=task_status,
+        )
+
+    def release(client: str) -> None:
+        for notify in node.client_removed:
+            notify(client)
+
+    service = ClientService(
+        node.database,
+        node.trust,
+        node.audit,
+        node.config.section(ClientsConfig),
+        me=str(node.did),
+        agents=node.agents,
+        push_key=hashlib.blake2b(PUSH_KEY, key=node.key.seed, digest_size=32).digest(),
+        release=release,
+        serve=serve,
+    )
+    node.budget_of_client = service.budget
+    node.gateways.append(service.run)
+    return service
 
 
 def _hash(token: str) -> bytes:

@@ -8,9 +8,10 @@ If either node ends in between, the invitation belongs to the node that used it,
 same line completes what is missing.
 """
 
+import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
@@ -31,6 +32,9 @@ from sandbox.errors import AuditUnavailable
 from sandbox.rules.permissions import read_scope
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.node_context import NodeContext
 
 log = structlog.get_logger()
 
@@ -389,6 +393,23 @@ class InviteService:
             until_ms=one.until_ms,
             used_ms=one.used_ms,
         )
+
+
+def build(node: "NodeContext") -> InviteService:
+    """Construct the service of a running node."""
+    service = InviteService(
+        node.database,
+        node.trust,
+        node.audit,
+        me=node.key.public_key,
+        network=node.config.mesh.network,
+        may_share=node.may_share,
+        reached_at=node.reached_at,
+        meet=node.links.meet,
+        draw=secrets.token_bytes,
+    )
+    node.links.authenticator.invitations = service
+    return service
 
 
 def _short(invitation: bytes) -> str:

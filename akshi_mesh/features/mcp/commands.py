@@ -13,7 +13,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import CapOption, Session, command, operation_command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.feature import load
+from akshi_mesh.feature import has, load
 from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
 from akshi_mesh.features.mcp.operations import McpServerInfo, McpToolInfo
@@ -28,7 +28,8 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     command(app, "show")(show)
     command(app, "approve")(approve)
-    command(app, "install")(install)
+    if has("client", "operations"):  # the assistant needs a token
+        command(app, "install")(install)
     command(app, "serve")(serve)
 
 

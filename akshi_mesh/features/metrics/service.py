@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.shapes import NodeStatus
-from sandbox.rules.budget import MICRO, Money
+from akshi_mesh.node_context import NodeContext, SpentToday
+from sandbox.rules.budget import MICRO
 from sync.storage.database import Database
 
 TABLES = ()
@@ -21,7 +22,6 @@ PEERS_MAX: Final = 256  # with series of their own; `akshi_peers` counts all
 FRESH_S: Final = 1.0  # a status of a large node takes 16 ms, so clients get it once a second
 
 Labels = Mapping[str, str]
-Spent = Callable[[], tuple[bool, Sequence[tuple[str, Money]]]]
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
 # The metric, what it is, and the field of `AgentInfo` or `PeerInfo` that has it.
 _OF_AGENTS: Final = (
@@ -44,7 +44,9 @@ class MetricsService:
         database: of the node.
     """
 
-    def __init__(self, status: Callable[[], NodeStatus], spent: Spent, database: Database) -> None:
+    def __init__(
+        self, status: Callable[[], NodeStatus], spent: Callable[[], SpentToday], database: Database
+    ) -> None:
         self._status = status
         self._spent = spent
         self._database = database
@@ -74,6 +76,11 @@ class MetricsService:
         yield _metric("akshi_spent_today", "Money that was spent since midnight, UTC.", rows)
         size = Path(self._database.path).stat().st_size + self._database.log_bytes
         yield _one("akshi_database_bytes", "Size of the node's database with its log.", size)
+
+
+def build(node: NodeContext) -> MetricsService:
+    """Construct the service of a running node."""
+    return MetricsService(node.status, lambda: node.spent_today(), node.database)  # noqa: PLW0108 - may be set later
 
 
 def _of_node(now: NodeStatus) -> Iterator[str]:

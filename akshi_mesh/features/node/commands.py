@@ -1,4 +1,4 @@
-"""`status`, `peers`, `stop` and `fsck`, as people type and read them."""
+"""The commands about the node as a whole, such as `status`, `stop` and `backup`."""
 
 import contextlib
 import os
@@ -29,7 +29,7 @@ from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.process.home import Home, HomeBusy
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import AgentInfo, LoopInfo, NodeStatus, TaskCounts
+    from akshi_mesh.api.shapes import AgentInfo, LoopInfo, NodeStatus, PeerInfo, TaskCounts
 
 MIB = 1 << 20
 # The node answers at once; one that hangs is killed, because stop means stop.
@@ -40,6 +40,7 @@ POLL_S = 0.005
 LINES_SHOWN = 200  # of the node's log, before those that follow
 TAIL_BYTES = 1 << 20
 FOLLOW_S = 0.3
+_FOUND_BY = {"lan": "found on the local network", "peers": "told by peers"}
 
 
 def register(app: click.Group) -> None:
@@ -72,7 +73,6 @@ def status(
         output.say_json(now)
         return
     output.say_table(_facts(now))
-    peer_row = load("peers", "commands").peer_row
     for peer in now["peers"]:
         output.say_table([peer_row(peer)], indent="peer     ")
     for agent in now["agents"]:
@@ -88,6 +88,29 @@ def status(
         output.say_table([(journal["name"], journal["scope"], has)], indent="journal  ")
     for warning in now["warnings"]:
         output.note(warning)
+
+
+def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
+    """Return the columns for one peer."""
+    state = f"{peer['state']}: {peer['why']}" if peer["why"] else peer["state"]
+    if peer["round_trip_ms"] is not None:
+        state = f"{state}, {peer['round_trip_ms']:g} ms"
+    if peer["state"] != "linked":
+        state = f"{state}; {_next_step(peer)}"
+    queued = peer["tasks"]["queued"]
+    waiting = f"{output.plural(queued, 'task')} queued" if queued else "-"
+    offers = f"offers {', '.join(peer['offers'])}" if peer["offers"] else ""
+    found_by = f" ({_FOUND_BY[peer['address_from']]})" if peer["address_from"] else ""
+    address = f"{peer['address'] or '-'}{found_by}"
+    return (peer["name"] or peer["did"], address, waiting, state, offers)
+
+
+def _next_step(peer: "PeerInfo") -> str:
+    """Return who has to do what, so that there is a link."""
+    if peer["hint"]:
+        return peer["hint"]
+    is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"
+    return "this node goes on trying" if is_ours else "it has to connect to this node"
 
 
 def _used(agent: "AgentInfo") -> str:

@@ -1,7 +1,7 @@
 """`peers` and `peers pending|accept|ignore`, as people type and read them."""
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Annotated
+from typing import Annotated
 
 import click
 
@@ -12,13 +12,7 @@ from akshi_mesh.feature import load
 from akshi_mesh.features.peers import operations
 from akshi_mesh.features.peers.operations import PendingPeer
 
-if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import PeerInfo
-
 Who = Annotated[str, Argument("WHO", help="The DID, or at least its last 10 characters.")]
-
-
-_FOUND_BY = {"lan": "found on the local network", "peers": "told by peers"}
 
 
 def register(app: click.Group) -> None:
@@ -36,32 +30,9 @@ def peers(session: Session) -> None:
     """
     session.rows(
         session.call(load("node", "operations").peers),
-        peer_row,
+        load("node", "commands").peer_row,
         empty="no peers; add one: akshi-node trust add DID --address HOST:PORT",
     )
-
-
-def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
-    """Return the columns for one peer."""
-    state = f"{peer['state']}: {peer['why']}" if peer["why"] else peer["state"]
-    if peer["round_trip_ms"] is not None:
-        state = f"{state}, {peer['round_trip_ms']:g} ms"
-    if peer["state"] != "linked":
-        state = f"{state}; {_turn(peer)}"
-    queued = peer["tasks"]["queued"]
-    waiting = f"{output.plural(queued, 'task')} queued" if queued else "-"
-    offers = f"offers {', '.join(peer['offers'])}" if peer["offers"] else ""
-    found_by = f" ({_FOUND_BY[peer['address_from']]})" if peer["address_from"] else ""
-    address = f"{peer['address'] or '-'}{found_by}"
-    return (peer["name"] or peer["did"], address, waiting, state, offers)
-
-
-def _turn(peer: "PeerInfo") -> str:
-    """Return who has to do what, so that there is a link."""
-    if peer["hint"]:
-        return peer["hint"]
-    is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"
-    return "this node goes on trying" if is_ours else "it has to connect to this node"
 
 
 def accept(

@@ -7,7 +7,7 @@ stays; a flood from one address pushes out only itself.
 """
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
@@ -16,6 +16,8 @@ import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.features.peers.operations import AcceptedPeer, PendingPeer
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.limits import site_of
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
@@ -100,6 +102,12 @@ class PeersService:
         """The number of nodes that the owner has not decided about."""
         return sum(not is_ignored for *_, is_ignored in self._rows())
 
+    def warnings(self) -> Iterator[str]:
+        """Yield a line for `akshi-node status` while nodes wait for a decision."""
+        if count := self.waiting:
+            nodes = "1 unknown node wants" if count == 1 else f"{count} unknown nodes want"
+            yield f"{nodes} to connect: akshi-node peers pending"
+
     def accept(self, who: str, *, name: str | None, allow: Sequence[str]) -> AcceptedPeer:
         """Trust a node that has tried to connect.
 
@@ -154,6 +162,16 @@ class PeersService:
 
     def _forget(self, peer: bytes) -> None:
         self.database.execute("DELETE FROM pending_peers WHERE peer = ?", (peer,))
+
+
+def build(node: NodeContext) -> PeersService:
+    """Construct the service of a running node."""
+    service = PeersService(node.database, node.trust, wall_ms=wall_ms)
+    node.links.authenticator.on_stranger = service.knocked
+    # Listen after the core does, so that a removed peer loses its link first.
+    node.starts.append(lambda: node.trust.listen(service.changed))
+    node.warnings.append(service.warnings)
+    return service
 
 
 def _bucket(source: str) -> str:

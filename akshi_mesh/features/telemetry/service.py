@@ -19,6 +19,7 @@ from typing import Any, Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from sandbox.endpoint import Url
 from sandbox.http.client import post
@@ -159,6 +160,17 @@ class SpanExporter:
             f'{{"resourceSpans":[{{"resource":{resource},"scopeSpans":['
             f'{{"scope":{{"name":"akshi-mesh"}},"spans":[{",".join(written)}]}}]}}]}}'
         ).encode()
+
+
+def build(node: NodeContext) -> SpanExporter:
+    """Construct the service of a running node."""
+    endpoint = node.config.telemetry.otel_endpoint
+    exporter = SpanExporter(endpoint, did=str(node.did), secrets=node.secrets, cleaned=node.cleaned)
+    if endpoint is not None:
+        node.ports.tracer.export_to(exporter.take)
+    node.runs.append(exporter.run)
+    node.warnings.append(exporter.warnings)
+    return exporter
 
 
 def _written(span: Span) -> dict[str, Any]:

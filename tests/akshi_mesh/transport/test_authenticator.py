@@ -139,7 +139,7 @@ async def test_a_flood_of_noise_and_made_up_keys_hides_no_stranger(
         await ours.receive_some()
 
     async with running(bob) as nursery:
-        bob.links._authenticator._knocked = lambda peer, _source: knocked.append(peer)
+        bob.links.authenticator.on_stranger = lambda peer, _source: knocked.append(peer)
         for number in range(100):
             await call(b"\xff\xff" + bytes(40), f"2001:db8:1:{number:x}::1")
             await call(first_message_from(key_of(number + 3), bob), f"2001:db8:1:{number:x}::1")
@@ -279,7 +279,7 @@ async def test_a_good_peer_connects_through_a_flood(autojump_clock: MockClock) -
             await ours.send_all(b"\x00")
             loris.append(ours)
         await trio.testing.wait_all_tasks_blocked()
-        assert len(bob.links._authenticator._half_open) == HALF_OPEN_MAX
+        assert len(bob.links.authenticator._half_open) == HALF_OPEN_MAX
         for crowded_out in loris[: 200 - HALF_OPEN_MAX]:
             assert await crowded_out.receive_some() == b""
         assert trio.current_time() == 0.0, "closed to make room, not because it was slow"

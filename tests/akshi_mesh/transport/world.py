@@ -190,7 +190,7 @@ class Node:
             self.transport = MemoryTransport(network, authenticator)
             return self.transport
 
-        return Links(
+        links = Links(
             key=self.key,
             network=NETWORK,
             addresses=self.addresses,
@@ -201,10 +201,11 @@ class Node:
             wall_ms=lambda: self.wall_ms,
             random=random.Random(self.number),
             grants=self.grants,
-            invitations=self.invitations,
             slept_s=lambda: self.slept_s,
             sponsor_of=lambda peer: self.sponsors.get(peer, peer),
         )
+        links.authenticator.invitations = self.invitations
+        return links
 
 
 def trusting(*numbers: int) -> list[Node]:
