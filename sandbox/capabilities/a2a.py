@@ -197,6 +197,7 @@ class SendTask(HostCall):
     """Store an outgoing task; return its id."""
 
     name = "a2a.send"
+    past_tense = "gave a task to"
     capability = Capability.A2A
     effect = Effect.LOCAL
     is_at_once = True
@@ -258,6 +259,7 @@ class WaitForTasks(CallWithoutTarget):
     """Return the A2A Task that ended first, or `null` after the timeout."""
 
     name = "a2a.wait"
+    past_tense = "waited for answers"
     capability = Capability.A2A
     effect = Effect.READ
 
@@ -297,6 +299,7 @@ class CancelTask(CallWithoutTarget):
     """Cancel a task. Its result, if any, is returned by `WaitForTasks`."""
 
     name = "a2a.cancel"
+    past_tense = "cancelled a task"
     capability = Capability.A2A
     effect = Effect.LOCAL
     is_at_once = True
@@ -327,6 +330,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:
 
 
 DECLARATION: Final = Declaration(
+    title="Agents",
+    purpose="give a task to an agent",
     functions=(SendTask, WaitForTasks, CancelTask),
     risks={"send": "medium", "wait": "low", "cancel": "low"},
     covers=covers,

@@ -50,6 +50,7 @@ class QueryDatabase(_RunSql):
     """Return rows, as JSON."""
 
     name = "database.query"
+    past_tense = "read its database"
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         query = _databases(context).query
@@ -61,6 +62,7 @@ class ChangeDatabase(_RunSql):
     """Stage a change; return how many rows changed, as JSON."""
 
     name = "database.execute"
+    past_tense = "changed its database"
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         execute = _databases(context).execute
@@ -80,6 +82,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - each agent has 
 
 
 DECLARATION: Final = Declaration(
+    title="Database",
+    purpose="use its database",
     functions=(QueryDatabase, ChangeDatabase),
     risks={"query": "low", "execute": "medium"},
     covers=covers,

@@ -300,6 +300,7 @@ class Fetch(HostCall):
     """Make a request, and return the answer as JSON."""
 
     name = "http-fetch.fetch"
+    past_tense = "sent a request:"
     capability = Capability.HTTP_FETCH
     effect = Effect.OUTSIDE
     json_bytes_max = ARGUMENTS_BYTES_MAX
@@ -410,6 +411,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:
 
 
 DECLARATION: Final = Declaration(
+    title="Web",
+    purpose="use the web",
     functions=(Fetch,),
     risks={
         "url": "medium",

@@ -573,6 +573,7 @@ class AskModel(CallWithoutTarget):
     """Ask a model, and return its answer as JSON."""
 
     name = "inference.prompt"
+    past_tense = "asked a model"
     capability = Capability.INFERENCE
     effect = Effect.OUTSIDE
     has_other_targets = True
@@ -633,6 +634,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:  # noqa: ARG001 - the router know
 
 
 DECLARATION: Final = Declaration(
+    title="Models",
+    purpose="ask a model",
     functions=(AskModel,),
     risks={
         "local": "low",  # the prompt stays on this machine

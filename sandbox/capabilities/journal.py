@@ -94,6 +94,7 @@ class AppendEntry(CallWithoutTarget):
     """Stage an entry; it is committed with the task's result."""
 
     name = "journal.append"
+    past_tense = "wrote into its journal"
     capability = Capability.JOURNAL
     effect = Effect.LOCAL
     is_at_once = True
@@ -122,6 +123,7 @@ class ReadEntries(CallWithoutTarget):
     """Return entries after a cursor."""
 
     name = "journal.read"
+    past_tense = "read its journal"
     capability = Capability.JOURNAL
     effect = Effect.READ
 
@@ -148,6 +150,7 @@ class SearchEntries(CallWithoutTarget):
     """Return the entries that best match some words."""
 
     name = "journal.search"
+    past_tense = "searched its journal"
     capability = Capability.JOURNAL
     effect = Effect.READ
 
@@ -175,6 +178,7 @@ class SearchByMeaning(CallWithoutTarget):
     """Return the entries that best match a query by words, by meaning, or by both."""
 
     name = "journal.find"
+    past_tense = "searched its journal by meaning"
     capability = Capability.JOURNAL
     effect = Effect.READ
 
@@ -202,6 +206,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:
 
 
 DECLARATION: Final = Declaration(
+    title="Journal",
+    purpose="use its journal",
     functions=(AppendEntry, ReadEntries, SearchEntries, SearchByMeaning),
     risks={"read": "low", "search": "low", "find": "low", "append": "medium"},
     covers=covers,

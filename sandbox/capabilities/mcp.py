@@ -190,6 +190,7 @@ class ShowTools(HostCall):
     """Return the tools that an agent may call, as JSON."""
 
     name = "mcp.list-tools"
+    past_tense = "listed the tools of"
     capability = Capability.MCP
     effect = Effect.READ
 
@@ -220,6 +221,7 @@ class UseTool(HostCall):
     """Call a tool, and return its answer as JSON."""
 
     name = "mcp.call-tool"
+    past_tense = "used the tool"
     capability = Capability.MCP
     effect = Effect.OUTSIDE
 
@@ -289,6 +291,8 @@ def covers(agent: AgentSpec) -> Sequence[str]:
 
 
 DECLARATION: Final = Declaration(
+    title="Tools",
+    purpose="use a tool",
     functions=(ShowTools, UseTool),
     risks={
         "list-tools": "low",

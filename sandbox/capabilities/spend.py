@@ -154,6 +154,7 @@ class AskBalance(CallWithoutTarget):
     """Return the remaining budget of the agent for today, as JSON."""
 
     name = "spend.balance"
+    past_tense = "asked for its balance"
     capability = Capability.SPEND
     effect = Effect.READ
 
@@ -169,6 +170,7 @@ class AskPrice(CallWithoutTarget):
     """Return as JSON whether a charge would be paid, and the reason if not."""
 
     name = "spend.quote"
+    past_tense = "asked for a price"
     capability = Capability.SPEND
     effect = Effect.READ
 
@@ -196,6 +198,7 @@ class Pay(CallWithoutTarget):
     """Make the payment that was reserved for this call; return the receipt as JSON."""
 
     name = "spend.charge"
+    past_tense = "paid"
     capability = Capability.SPEND
     effect = Effect.OUTSIDE
     is_payment = True
@@ -253,6 +256,8 @@ def budget(agent: AgentSpec) -> str:
 
 
 DECLARATION: Final = Declaration(
+    title="Payments",
+    purpose="pay",
     functions=(AskBalance, AskPrice, Pay),
     risks={"balance": "low", "quote": "low", "charge": "high"},
     covers=covers,

@@ -26,6 +26,7 @@ class ReportProgress(CallWithoutTarget):
     """Report the progress of the task to its sender."""
 
     name = "task.progress"
+    past_tense = "reported its progress"
     capability = None
     effect = Effect.LOCAL
     is_at_once = True

@@ -5,41 +5,11 @@ from dataclasses import dataclass, replace
 from typing import Final, Literal
 
 from akshi_mesh.features.audit.operations import AuditLine
-from identity.trust import Capability
-from sandbox.capabilities import FUNCTIONS
+from sandbox.capabilities import DECLARATIONS, FUNCTIONS
 from sandbox.capabilities.host_call import Effect
 
-CAPABILITY_NAMES: Final[dict[str, str]] = {
-    Capability.INFERENCE: "Models",
-    Capability.JOURNAL: "Journal",
-    Capability.DATABASE: "Database",
-    Capability.HTTP_FETCH: "Web",
-    Capability.A2A: "Agents",
-    Capability.MCP: "Tools",
-    Capability.FILESYSTEM: "Files",
-    Capability.SPEND: "Payments",
-}
-DOES: Final = {
-    "a2a.send": "gave a task to",
-    "a2a.wait": "waited for answers",
-    "a2a.cancel": "cancelled a task",
-    "database.query": "read its database",
-    "database.execute": "changed its database",
-    "filesystem.read-file": "read",
-    "filesystem.list-files": "listed",
-    "http-fetch.fetch": "sent a request:",
-    "inference.prompt": "asked a model",
-    "journal.append": "wrote into its journal",
-    "journal.read": "read its journal",
-    "journal.search": "searched its journal",
-    "journal.find": "searched its journal by meaning",
-    "mcp.call-tool": "used the tool",
-    "mcp.list-tools": "listed the tools of",
-    "spend.balance": "asked for its balance",
-    "spend.charge": "paid",
-    "spend.quote": "asked for a price",
-    "task.progress": "reported its progress",
-}
+CAPABILITY_NAMES: Final[dict[str, str]] = {name: one.title for name, one in DECLARATIONS.items()}
+DOES: Final = {name: call.past_tense for name, call in FUNCTIONS.items() if call.past_tense}
 Mark = Literal["call", "effect", "no", "asked"]
 # What became of a call, by the last record about it. A record that is not here adds nothing.
 _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: kind of state, word
@@ -54,23 +24,12 @@ _VERDICTS: Final[dict[str, tuple[str, str]]] = {  # event: kind of state, word
     "asked": ("you", "waits for you"),
     "approved": ("fine", "allowed by a person"),
 }
-
-
-_ACTS: Final = {
-    "inference": "ask a model",
-    "journal": "use its journal",
-    "database": "use its database",
-    "http-fetch": "use the web",
-    "a2a": "give a task to an agent",
-    "mcp": "use a tool",
-    "filesystem": "read files",
-    "spend": "pay",
-}
+_PURPOSES: Final = {name.replace("_", "-"): one.purpose for name, one in DECLARATIONS.items()}
 
 
 def act(function: str) -> str:
     """Return what a host call is for, to follow "to" or "wants to"."""
-    return _ACTS.get(function.partition(".")[0], f"use {function}")
+    return _PURPOSES.get(function.partition(".")[0], f"use {function}")
 
 
 def in_words(function: str, *, has_happened: bool) -> str:
