@@ -9,16 +9,14 @@ copies the proven part into a new database, because a damaged file is never writ
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from identity.errors import IdentityError
 from sync.errors import DatabaseDamaged, JournalError
 from sync.journal.entry import Checkpoint, Entry, ForkProof
 from sync.journal.store import SUBTREE, Batch, JournalStore, Log
 from sync.merkle import Frontier, leaf_hash, root
-
-if TYPE_CHECKING:
-    from sync.storage.database import Database
+from sync.sql import SqlConnection
 
 _CHUNK: Final = 1_024  # entries read at a time
 
@@ -65,7 +63,7 @@ class JournalCheck:
 
 
 def check_journals(
-    database: "Database", *, network: str, journal: str | None = None
+    database: SqlConnection, *, network: str, journal: str | None = None
 ) -> JournalCheck:
     """Check all logs, or those of one journal. Call this in a thread, with a `reader()`.
 
@@ -79,7 +77,7 @@ def check_journals(
     return JournalCheck(tuple(_check(database, store, log, network)[0] for log in logs))
 
 
-def repair_journals(database: "Database", *, network: str) -> JournalCheck:
+def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
     """Delete the unproven end of every log. Call this in a transaction.
 
     Returns:
@@ -95,7 +93,7 @@ def repair_journals(database: "Database", *, network: str) -> JournalCheck:
     return JournalCheck(tuple(checks))
 
 
-def salvage_journals(damaged: "Database", fresh: "Database", *, network: str) -> JournalCheck:
+def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: str) -> JournalCheck:
     """Copy the proven part of a damaged database into an empty one. Call this in a transaction.
 
     Unsigned entries and staged entries are not copied: they belong to tasks, which peers send
@@ -126,14 +124,14 @@ def salvage_journals(damaged: "Database", fresh: "Database", *, network: str) ->
     return JournalCheck(tuple(checks))
 
 
-def _logs(database: "Database", store: JournalStore) -> list[Log]:
+def _logs(database: SqlConnection, store: JournalStore) -> list[Log]:
     keys = [key for (key,) in database.rows("SELECT key FROM journal_logs ORDER BY id")]
     logs = [store.log(key) for key in keys]
     return [log for log in logs if log is not None]
 
 
 def _check(
-    database: "Database", store: JournalStore, log: Log, network: str
+    database: SqlConnection, store: JournalStore, log: Log, network: str
 ) -> tuple[LogCheck, Frontier]:
     """Return the result for one log, and the frontier of its proven part."""
     proven, why = Frontier(), None
@@ -156,7 +154,7 @@ class _DoesNotHold(Exception):
 
 
 def _batches(
-    database: "Database", log: Log, size: int, network: str
+    database: SqlConnection, log: Log, size: int, network: str
 ) -> Iterator[tuple[Batch, Checkpoint]]:
     """Yield the first `size` entries of a log in batches, each with its checkpoint.
 
@@ -184,7 +182,7 @@ def _batches(
 
 
 def _by_proof(
-    database: "Database", store: JournalStore, log: Log, proven: Frontier, network: str
+    database: SqlConnection, store: JournalStore, log: Log, proven: Frontier, network: str
 ) -> tuple[Frontier, str | None]:
     """Return the proven frontier of a frozen log, whose end a fork proof covers."""
     raw = store.proof(log)
@@ -198,7 +196,7 @@ def _by_proof(
     return proven, f"entries {proven.size} to {log.size - 1} are not those before the fork"
 
 
-def _entries(database: "Database", log: Log, start: int, end: int) -> list[bytes]:
+def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[bytes]:
     found: list[bytes] = []
     for first in range(start, end, _CHUNK):
         rows = database.rows(
@@ -211,7 +209,7 @@ def _entries(database: "Database", log: Log, start: int, end: int) -> list[bytes
     return found
 
 
-def _check_times(database: "Database", log: Log, start: int, times: list[int]) -> None:
+def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]) -> None:
     """Check that the columns that order the view contain the times of the entries."""
     rows = database.rows(
         "SELECT e.time FROM journal_entries e JOIN journal_logs l"
@@ -223,7 +221,7 @@ def _check_times(database: "Database", log: Log, start: int, times: list[int]) -
         raise _DoesNotHold(f"entries from {start} on are filed under the wrong time")
 
 
-def _subtrees_hold(database: "Database", log: Log) -> bool:
+def _subtrees_hold(database: SqlConnection, log: Log) -> bool:
     stored: dict[int, bytes] = dict(
         database.rows(
             "SELECT number, hash FROM journal_subtrees WHERE log = ? AND number < ?",
@@ -237,7 +235,7 @@ def _subtrees_hold(database: "Database", log: Log) -> bool:
     return True
 
 
-def _cut(database: "Database", log: Log, edge: Frontier) -> None:
+def _cut(database: SqlConnection, log: Log, edge: Frontier) -> None:
     """Delete the entries of a log after `edge`."""
     database.execute("DELETE FROM journal_entries WHERE log = ? AND seq >= ?", (log.row, edge.size))
     database.execute(

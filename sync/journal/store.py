@@ -11,7 +11,7 @@ import json
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sync.errors import DatabaseDamaged
 from sync.journal.entry import (
@@ -24,9 +24,7 @@ from sync.journal.entry import (
     Previous,
 )
 from sync.merkle import Frontier, leaf_hash, peak_ranges, root
-
-if TYPE_CHECKING:  # an engine receives its database and need not load the module
-    from sync.storage.database import Database
+from sync.sql import SqlConnection
 
 SUBTREE: Final = 256  # leaves covered by one stored hash
 _ROWS_A_STATEMENT: Final = 64
@@ -183,7 +181,7 @@ _STAGED = "SELECT journal, author, nonce, originator, tag, text FROM journal_sta
 class JournalStore:
     """The tables of the journals."""
 
-    def __init__(self, database: "Database", *, network: str) -> None:
+    def __init__(self, database: SqlConnection, *, network: str) -> None:
         self._db = database
         self._network = network
 
@@ -633,7 +631,7 @@ class JournalStore:
         return Released(entries, is_all=True)
 
 
-def has_forked(database: "Database", author: bytes) -> bool:
+def has_forked(database: SqlConnection, author: bytes) -> bool:
     """Return whether the database has a proof that `author` forked a log."""
     if not database.value("SELECT 1 FROM sqlite_master WHERE name = 'journal_forks'"):
         return False  # no node has used this database yet

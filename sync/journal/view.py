@@ -5,13 +5,11 @@ Everything here only reads, so it works on the loop's connection and on a `reade
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from sync.journal.entry import Cursor, Entry, due_until, wall_of
 from sync.journal.store import Staged
-
-if TYPE_CHECKING:
-    from sync.storage.database import Database
+from sync.sql import SqlConnection
 
 SORTED_MAX: Final = 512  # entries that SQLite sorts at a time
 READ_MAX: Final = 1_000  # entries of one read; to read more, continue from the last cursor
@@ -51,7 +49,7 @@ class LogReport:
 class JournalView:
     """Read access to journals, for people and agents."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._db = database
 
     def read(

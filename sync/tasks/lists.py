@@ -6,13 +6,11 @@ a page looks at some rows, and the caller gives others a turn before the next pa
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import Final, Generic, TypeVar
 
 from identity.envelope import ID_BYTES
+from sync.sql import SqlConnection
 from sync.tasks.store import RECEIVED, SENT, ReceivedTask, RecordRows, SentTask
-
-if TYPE_CHECKING:  # an engine receives its database and need not load the module
-    from sync.storage.database import Database
 
 RecordT = TypeVar("RecordT")
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
@@ -105,7 +103,7 @@ class Page(Generic[RecordT]):
 class TaskLists:
     """The lists of sent and received tasks."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._database = database
 
     def sent(self, wanted: Wanted, limit: int, below: int | None = None) -> Page[SentTask]:
@@ -176,13 +174,13 @@ class TaskLists:
         return Page(found, max(0, below - WINDOW_ROWS))
 
 
-def _next_number(database: "Database", table: str) -> int:
+def _next_number(database: SqlConnection, table: str) -> int:
     number: int | None = database.value(f"SELECT max(number) FROM {table}")
     return (number or 0) + 1
 
 
 def _page(
-    database: "Database",
+    database: SqlConnection,
     table: str,
     sql: str,
     rows: RecordRows[RecordT],
@@ -205,7 +203,7 @@ def _page(
     return Page([rows.read(row[1:]) for row in found], max(0, last))
 
 
-def find_tasks(database: "Database", prefix: str, *, limit: int = 2) -> list[bytes]:
+def find_tasks(database: SqlConnection, prefix: str, *, limit: int = 2) -> list[bytes]:
     """Return up to `limit` ids of tasks, sent or received, whose hex digits begin with `prefix`.
 
     Raises:
@@ -222,7 +220,7 @@ def find_tasks(database: "Database", prefix: str, *, limit: int = 2) -> list[byt
     return [row[0] for row in rows]
 
 
-def find_offered(database: "Database", envelope_id: bytes) -> tuple[str, bytes, bytes] | None:
+def find_offered(database: SqlConnection, envelope_id: bytes) -> tuple[str, bytes, bytes] | None:
     """Return kind, task and peer of an envelope that is still being sent.
 
     This scans the whole outbox (at most 10,000 rows per peer), so it is only for commands of

@@ -19,12 +19,10 @@ recordings are kept, with at most TRACES_BYTES_MAX bytes in all.
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from sync.errors import TooManyCalls
-
-if TYPE_CHECKING:
-    from sync.storage.database import Database
+from sync.sql import SqlConnection
 
 SCHEMA: Final = (
     """
@@ -80,7 +78,7 @@ class RunningTasks:
     Methods use the caller's transaction, except `load` and `interrupt`.
     """
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self._held: dict[bytes, str] = {}
         # Tasks under which the node has crashed, and that may run again.
@@ -232,7 +230,7 @@ class Recordings:
 
     def __init__(
         self,
-        database: "Database",
+        database: SqlConnection,
         *,
         are_kept: bool = True,
         has_secret: Callable[[bytes], bool] = lambda _: False,

@@ -22,15 +22,13 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, fields
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
+from sync.sql import SqlConnection
 from sync.tasks import running
 from sync.tasks.messages import DeliveryStatus
-
-if TYPE_CHECKING:  # an engine receives its database and need not load the module
-    from sync.storage.database import Database
 
 SCHEMA = (
     """
@@ -324,7 +322,7 @@ _COUNTERS = {field.name for field in fields(PeerTotals)} - {"purged_through_ms",
 class TaskStore:
     """All tables of tasks, the accounts and the clock."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         """Create the store; `database` must have been opened with `SCHEMA`."""
         self.database = self._db = database
         self.sent = SentTable(database)
@@ -419,7 +417,7 @@ class TaskStore:
 class SentTable:
     """The tasks that this node sent."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._db = database
 
     def _where(self, condition: str, *params: object) -> list[SentTask]:
@@ -554,7 +552,7 @@ class SentTable:
 class ReceivedTable:
     """The tasks that peers sent to this node."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._db = database
 
     def _one(self, condition: str, param: object) -> ReceivedTask | None:
@@ -705,7 +703,7 @@ class ReceivedTable:
 class OutboxTable:
     """The sealed envelopes that are sent until they are answered."""
 
-    def __init__(self, database: "Database") -> None:
+    def __init__(self, database: SqlConnection) -> None:
         self._db = database
 
     def _where(self, condition: str, *params: object) -> list[Outgoing]:

@@ -1,0 +1,26 @@
+"""The interface through which the state machines read and write their tables.
+
+`storage.database.Database` implements it. The machines cannot open, close or copy a database.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Protocol
+
+
+class SqlConnection(Protocol):
+    """An open database; `Database` describes each method."""
+
+    commits: int
+
+    def transaction(self, *, fsync: bool = False) -> AbstractContextManager[None]: ...
+
+    def execute(self, sql: str, params: Sequence[Any] = ()) -> Iterator[Any]: ...
+
+    def rows(self, sql: str, params: Sequence[Any] = ()) -> list[tuple[Any, ...]]: ...
+
+    def row(self, sql: str, params: Sequence[Any] = ()) -> tuple[Any, ...] | None: ...
+
+    def value(self, sql: str, params: Sequence[Any] = ()) -> Any: ...
+
+    def changes(self) -> int: ...
