@@ -90,6 +90,7 @@ class MessageRouter:
     Attributes:
         on_revocation: called with an author and the revocation; returns True if this node knows
             the key.
+        trouble: the reason why the node cannot write to its disk, or None.
         on_fork: called with the proof that an author has forked a journal.
         window: lets changes of the engine share a commit; it exists once all are connected.
         on_address: called with a peer and its message about addresses; may raise an IdentityError.
@@ -102,13 +103,13 @@ class MessageRouter:
         self._armed_for = math.inf  # the time at which `run` wakes up
         self._waiting: dict[bytes | str, set[trio.Event]] = {}
         self._forgeries: dict[bytes, int] = {}
-        self._bans: dict[bytes, float] = {}
-        self._lines: dict[bytes, TokenBucket] = {}
+        self._bans: dict[bytes, float] = {}  # the length of each peer's last ban
+        self._log_limits: dict[bytes, TokenBucket] = {}
         self.refusals: dict[str, int] = {}
         self.is_linked: set[bytes] = set()
         self.trouble: StorageUnavailable | None = None
-        self._well = trio.Event()  # set when the disk can be written again
-        self._owed: deque[tuple[bytes, Callable[[], None]]] = deque()
+        self._writable = trio.Event()  # set when the disk can be written again
+        self._deferred: deque[tuple[bytes, Callable[[], None]]] = deque()  # link events, by peer
         self._handlers: dict[Kind, EnvelopeHandler] = {}
         self._observers: list[LinkObserver] = []
         self.on_revocation: Callable[[bytes, bytes], bool] = lambda _author, _proof: False
@@ -143,7 +144,7 @@ class MessageRouter:
     ) -> NoReturn:
         """Drive timers and flushes until cancelled."""
         task_status.started()
-        self._about_link(self._me, partial(self._engine.link_up, self._me))
+        self._deliver_or_defer(self._me, partial(self._engine.link_up, self._me))
         while True:
             self._armed_for = self._engine.deadline
             with trio.move_on_at(self._armed_for):
@@ -151,16 +152,16 @@ class MessageRouter:
             self._work = trio.Event()  # a new event first, so that no work is missed meanwhile
             # Other tasks that are ready run first, so that their receipts join this flush.
             await trio.lowlevel.checkpoint()
-            if not self._try(self._catch_up):
+            if not self._try_writing(self._do_due_work):
                 await trio.sleep(TROUBLE_PAUSE_S)
                 self._work.set()
 
-    def _catch_up(self) -> None:
+    def _do_due_work(self) -> None:
         if self.trouble is not None:
             self._engine.touch()
             log.info("store.well", why="the node can write to its disk again")
             self.trouble = None
-            self._well.set()
+            self._writable.set()
         if trio.current_time() >= self._engine.deadline:
             self._engine.wake()
         if self._local:
@@ -175,32 +176,32 @@ class MessageRouter:
             self._work.set()
         self._engine.flush()
 
-    def _try(self, act: Callable[[], None]) -> bool:
+    def _try_writing(self, act: Callable[[], None]) -> bool:
         """Call `act`; return False if it failed because the disk cannot be written.
 
         In that case no message was acknowledged or lost. The error of a damaged database is not
         caught here: it ends the node.
         """
         try:
-            self._tell_owed()
+            self._deliver_deferred()
             act()
         except StorageUnavailable as failure:
             self._note_trouble(failure)
             return False
         return True
 
-    def _tell_owed(self) -> None:
-        while self._owed:
-            owed = self._owed[0]
-            owed[1]()
-            if self._owed and self._owed[0] is owed:  # the call may have ended the link
-                self._owed.popleft()
+    def _deliver_deferred(self) -> None:
+        while self._deferred:
+            event = self._deferred[0]
+            event[1]()
+            if self._deferred and self._deferred[0] is event:  # the call may have ended the link
+                self._deferred.popleft()
 
     def _note_trouble(self, failure: StorageUnavailable) -> None:
         if self.trouble is None or str(self.trouble) != str(failure):
             log.error("store.trouble", why=str(failure), hint=failure.hint)
         if self.trouble is None:
-            self._well = trio.Event()
+            self._writable = trio.Event()
         self.trouble = failure
         self._work.set()  # `run` then tries the disk again
 
@@ -209,7 +210,7 @@ class MessageRouter:
     def link_up(self, peer: bytes) -> None:
         log.info("link.up", did=str(Did(peer)))
         self.is_linked.add(peer)
-        self._about_link(peer, partial(self._engine.link_up, peer))
+        self._deliver_or_defer(peer, partial(self._engine.link_up, peer))
         for observer in self._observers:
             observer.link_up(peer)
 
@@ -219,31 +220,34 @@ class MessageRouter:
         for observer in self._observers:
             observer.link_down(peer)
         # Drop the queued events of the ended link.
-        self._owed = deque((whose, tell) for whose, tell in self._owed if whose != peer)
-        self._about_link(peer, partial(self._engine.link_down, peer))
+        self._deferred = deque(
+            (whose, deliver) for whose, deliver in self._deferred if whose != peer
+        )
+        self._deliver_or_defer(peer, partial(self._engine.link_down, peer))
 
     def link_room(self, peer: bytes) -> None:
         for observer in self._observers:
             observer.link_room(peer)
-        self._about_link(peer, partial(self._engine.link_room, peer))
+        self._deliver_or_defer(peer, partial(self._engine.link_room, peer))
 
-    def _about_link(self, peer: bytes, tell: Callable[[], None]) -> None:
-        if not self._try(tell):
-            self._owed.append((peer, tell))
+    def _deliver_or_defer(self, peer: bytes, deliver: Callable[[], None]) -> None:
+        """Pass an event of a link to the engine, or queue it until the disk can be written."""
+        if not self._try_writing(deliver):
+            self._deferred.append((peer, deliver))
 
     async def messages(self, peer: bytes, messages: Messages) -> Messages:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(MalformedCbor):
-                self._links.runs_as(peer, unpack_hello(messages[0][1]).epoch)
+                self._links.note_epoch(peer, unpack_hello(messages[0][1]).epoch)
         handled = 0
         # The link gives its peer no new credit until the engine has the messages.
         while not handled:
             try:
-                self._tell_owed()
+                self._deliver_deferred()
                 handled = await self._take(peer, messages)
             except StorageUnavailable as failure:
                 self._note_trouble(failure)
-                await self._well.wait()
+                await self._writable.wait()
         if messages[0][0] >= SYNC:
             for message_type, body in messages[:handled]:
                 if message_type == ADDRESS:
@@ -305,18 +309,18 @@ class MessageRouter:
         for event in self._waiting.pop(what, ()):
             event.set()
 
-    async def wait_changed(self, those: Iterable[bytes | str]) -> None:
+    async def wait_changed(self, subjects: Iterable[bytes | str]) -> None:
         """Wait for the next change of any of these tasks, by id, or journals, by name.
 
         Check their state before you wait.
         """
-        event, those = trio.Event(), set(those)
-        for one in those:
+        event, subjects = trio.Event(), set(subjects)
+        for one in subjects:
             self._waiting.setdefault(one, set()).add(event)
         try:
             await event.wait()
         finally:
-            for one in those:
+            for one in subjects:
                 if waiting := self._waiting.get(one):
                     waiting.discard(event)
                     if not waiting:
@@ -342,10 +346,10 @@ class MessageRouter:
         """Count the refusal, and log it unless this peer has caused too many lines."""
         self._count(why)
         now_s = trio.current_time()
-        lines = self._lines.get(peer)
+        lines = self._log_limits.get(peer)
         if lines is None:  # only trusted peers get here, so the dict stays small
             lines = TokenBucket(burst=LINES_BURST, per_s=LINES_PER_S, now_s=now_s)
-            self._lines[peer] = lines
+            self._log_limits[peer] = lines
         if lines.take(now_s):
             log.warning("envelope.refused", did=str(Did(peer)), why=why)
 

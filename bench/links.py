@@ -89,7 +89,7 @@ async def _over_link(links: Links, sink: CallbackSink, peer: bytes, trips: int) 
         if len(took_s) < trips:
             send()
         else:
-            all_back.ring()
+            all_back.wake()
 
     sink.on_message = heard
     send()
@@ -105,8 +105,8 @@ def _measure_connect() -> Sample:
 
 async def _median_dial_ms(key: SigningKey, peer: bytes, address: Address, path: Path) -> float:
     sink, up, down = CallbackSink(), Wakeup(), Wakeup()
-    sink.on_up = lambda _: up.ring()
-    sink.on_down = down.ring
+    sink.on_up = lambda _: up.wake()
+    sink.on_down = down.wake
     took_s: list[float] = []
     async with running_links(key, peer, sink, path, at=address) as (links, _):
         with trio.fail_after(WAIT_S):

@@ -29,7 +29,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache
-from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
 from identity.trust import Capability
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
 
 SHARE: Final = 0.25  # of the loop's time in the long run
 BURST_MS: Final = 50.0  # may be used at once, so that ordinary work never waits
-IDLE_LOOK_S: Final = 0.001  # pause between two checks whether other tasks have work
+IDLE_POLL_S: Final = 0.001  # pause between two checks whether other tasks have work
 TURN_MS: Final = 2.0  # after this much work, yield to other tasks
 
 
@@ -136,6 +135,10 @@ def budgets(rates: Mapping[Capability, Rate], *, now_s: float) -> dict[Capabilit
 class LoopShare:
     """The share of one peer, server or agent. Use it only in the loop's thread.
 
+    It is a token bucket of milliseconds. Work is never refused or interrupted: it is charged
+    afterwards, and `settle` sleeps until the debt is paid. With the defaults, 150 ms of work
+    charged at once overdraw the bucket by 100 ms, and `settle` sleeps for about 400 ms.
+
     Args:
         share: of the loop's time in the long run, above 0, at most 1.
         burst_ms: time that may be used at once after a pause.
@@ -150,7 +153,7 @@ class LoopShare:
         *,
         share: float = SHARE,
         burst_ms: float = BURST_MS,
-        takes_idle_time: Callable[[], bool] = bool,
+        takes_idle_time: Callable[[], bool] = lambda: False,
         clock_s: Callable[[], float] = time.perf_counter,
     ) -> None:
         import trio
@@ -162,21 +165,22 @@ class LoopShare:
         self._unbroken_ms = 0.0  # used since other tasks last ran
 
     def also_for(self, *, takes_idle_time: Callable[[], bool]) -> "LoopShare":
-        """Return this same share for one more user of it."""
+        """Return a share that draws on the same budget, with its own `takes_idle_time`."""
         other = LoopShare(takes_idle_time=takes_idle_time, clock_s=self._clock_s)
         other._budget = self._budget
         return other
 
     def __enter__(self) -> None:
         """Measure the block, which must not await anything."""
+        self._start_timer()
+
+    def __exit__(self, *_exception: object) -> None:
+        self._stop_timer()
+
+    def _start_timer(self) -> None:
         self._began_s = self._clock_s()
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        failure: BaseException | None,
-        trace: TracebackType | None,
-    ) -> None:
+    def _stop_timer(self) -> None:
         self.charge(1_000 * (self._clock_s() - self._began_s))
 
     @contextmanager
@@ -187,24 +191,27 @@ class LoopShare:
         trio.lowlevel.add_instrument(_meter())  # only the first call in a run has an effect
         outer = _charged.get()
         if outer is not None:
-            outer.__exit__(None, None, None)
+            outer._stop_timer()
         token = _charged.set(self)
-        self.__enter__()
+        self._start_timer()
         try:
             yield
         finally:
-            (_charged.get() or self).__exit__(None, None, None)
+            (_charged.get() or self)._stop_timer()
             _charged.reset(token)
             if outer is not None:
-                outer.__enter__()
+                outer._start_timer()
 
     def take_over(self) -> None:
-        """Charge this task from now on, and all tasks that it starts, if it is charged at all."""
+        """Move the current task from the share of its `charged` block to this one.
+
+        A server does so once it knows who is asking. Outside such a block, nothing happens.
+        """
         outer = _charged.get()
         if outer is not None and outer is not self:
-            outer.__exit__(None, None, None)
+            outer._stop_timer()
             _charged.set(self)
-            self.__enter__()
+            self._start_timer()
 
     def charge(self, used_ms: float) -> None:
         """Count work that was measured elsewhere."""
@@ -235,15 +242,15 @@ async def _sleep_until_idle(longest_s: float) -> None:
     while trio.lowlevel.current_statistics().tasks_runnable:
         if trio.current_time() >= until:
             return
-        await trio.sleep(IDLE_LOOK_S)
+        await trio.sleep(IDLE_POLL_S)
 
 
 async def settle() -> None:
     """Call `LoopShare.settle` if this task is charged to a share."""
     share = _charged.get()
     if share is not None:
-        share.__exit__(None, None, None)
-        share.__enter__()
+        share._stop_timer()
+        share._start_timer()
         await share.settle()
 
 
@@ -266,11 +273,11 @@ def _meter() -> "trio.abc.Instrument":
         def before_task_step(self, task: trio.lowlevel.Task) -> None:
             share = task.context.get(_charged)
             if share is not None:
-                share.__enter__()
+                share._start_timer()
 
         def after_task_step(self, task: trio.lowlevel.Task) -> None:
             share = task.context.get(_charged)
             if share is not None:
-                share.__exit__(None, None, None)
+                share._stop_timer()
 
     return Meter()

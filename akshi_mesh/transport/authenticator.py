@@ -68,7 +68,7 @@ from sandbox.rate import LoopShare
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
 
-HAIL_S: Final = 1.0  # the time limit for message 1
+INITIATION_S: Final = 1.0  # the time limit for message 1
 ANSWER_S: Final = 5.0  # the time limit for message 2, and for the first record after it
 _CHUNK_BYTES: Final = 4_096
 SCHEMA = """
@@ -305,7 +305,7 @@ class Authenticator:
         )
         buffer = bytearray()
         try:
-            with trio.fail_after(HAIL_S):
+            with trio.fail_after(INITIATION_S):
                 message = await _receive_message(stream, buffer, bytes_max=MESSAGE_1_BYTES_MAX)
             if message is None:
                 raise HandshakeFailed("closed before message 1")

@@ -7,8 +7,8 @@ saves 4 µs (measured). A cancelled write may leave half a record in the stream,
 link are cancelled only to close it.
 
     stream ─▶ read ─▶ first lane ─▶ deliver (control, tasks)     no task switch
-                  └─▶ sync lane ──▶ deliver (sync)               one a record
-    stream ◀─ write ◀─ outbox ◀─ send                            one a record
+                  └─▶ sync lane ──▶ deliver (sync)               one task switch for each record
+    stream ◀─ write ◀─ outbox ◀─ send                            one task switch for each record
 """
 
 import math
@@ -27,6 +27,7 @@ from akshi_mesh.transport.wire import (
     CREDIT,
     FIRST_LANE,
     LANES,
+    LAST_TRANSPORT_TYPE,
     PAYLOAD_BYTES_MAX,
     PING,
     PONG,
@@ -49,7 +50,7 @@ AWAKE_S: Final = 5.0  # the time for the answer to a ping after this machine was
 RECORD_S: Final = 10.0  # the time in which a record must arrive completely
 WRITE_S: Final = 10.0  # the time after which a peer that reads nothing is dropped
 LIFE_S: Final = 24 * 3600.0
-FAREWELL_S: Final = 0.2
+BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
 # Delivered in one call. Then other tasks run, so that credit is sent in between.
 _TURN_BYTES: Final = 16_384
@@ -98,12 +99,12 @@ class Link:
         self._queued = Wakeup()
         self._turn = Wakeup()
         self._wrote_now_at = 0.0
-        self._rest = b""
-        self._is_reading = self._is_handing_over = False
+        self._unsent = b""
+        self._is_reading = self._is_delivering = False
         self._sync_arrived = Wakeup()
         self._scope = trio.CancelScope()
         self._why: str | None = None
-        self._farewell = False
+        self._sends_bye = False
         self._began = self._heard_at = trio.current_time()
         self._write_began: float | None = None
         self._partial_since: float | None = None
@@ -132,35 +133,35 @@ class Link:
         """Queue a message; return False if its lane is full or the link is closing."""
         if not self.is_open or not self._outbox.put(message_type, body):
             return False
-        if self._send_now and self._write_began is None and not self._rest:
+        if self._send_now and self._write_began is None and not self._unsent:
             now = trio.current_time()
             if now - self._wrote_now_at >= NOW_AGAIN_S and self._write_now(self._send_now, now):
                 return True
-        self._queued.ring()
+        self._queued.wake()
         return True
 
-    def close(self, why: str, *, farewell: bool = True) -> None:
+    def close(self, why: str, *, send_bye: bool = True) -> None:
         """End the link. Send the reason to the peer if that is possible without waiting."""
         if self.is_open:
             self._why = why
-            self._farewell = farewell
+            self._sends_bye = send_bye
             self._scope.cancel()
 
     def tick(self, now: float) -> None:
         """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
         silent_s = now - self._heard_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
-            self.close(f"took no bytes for {WRITE_S:.0f} s", farewell=False)
+            self.close(f"took no bytes for {WRITE_S:.0f} s", send_bye=False)
         elif self._partial_since is not None and now - self._partial_since >= RECORD_S:
             self.close(f"a record did not end within {RECORD_S:.0f} s")
         elif silent_s >= SILENT_S:
-            self.close(f"silent for {SILENT_S:.0f} s", farewell=False)
+            self.close(f"silent for {SILENT_S:.0f} s", send_bye=False)
         elif now - self._began >= LIFE_S:
             self.close("closed after 24 h; reconnecting")
         elif not self._pinged and (silent_s >= PING_AFTER_S or now >= self._measure_at):
             self._ping(now)
 
-    def prove_alive(self, now: float) -> None:
+    def probe(self, now: float) -> None:
         """Send a ping at once, with a short time limit, after a suspension or a network change."""
         self._heard_at = min(self._heard_at, now - SILENT_S + AWAKE_S)
         self._ping(now)
@@ -168,19 +169,19 @@ class Link:
     def _ping(self, now: float) -> None:
         self._pinged = True
         self._pinged_at, self._measure_at = now, now + MEASURE_S
-        self._send_own(_PING_MESSAGE)
+        self._send_transport(_PING_MESSAGE)
 
     async def run(self) -> str:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""
         try:
             with self._scope:
-                await self._until_lost(self._take_in_early)
+                await self._until_lost(self._dispatch_early)
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(self._until_lost, self._write)
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._serve_sync)
-            if self._farewell and self._write_began is None and not self._rest:
+            if self._sends_bye and self._write_began is None and not self._unsent:
                 await self._say_bye()
         finally:
             self._why = self._why or "the node is stopping"
@@ -191,16 +192,16 @@ class Link:
         try:
             await half()
         except LinkLost as lost:
-            self.close(str(lost), farewell=False)
+            self.close(str(lost), send_bye=False)
         except MalformedRecord as failure:
             self.close(str(failure))
         except trio.BrokenResourceError:
-            self.close("the connection broke", farewell=False)
+            self.close("the connection broke", send_bye=False)
 
     async def _write(self) -> None:
         while True:
             now = trio.current_time()
-            record, self._rest = self._rest or self._next_record(now), b""
+            record, self._unsent = self._unsent or self._next_record(now), b""
             if record:
                 self._write_began = now
                 await self._stream.send_all(record)
@@ -219,8 +220,8 @@ class Link:
         self._wrote_now_at = now
         record = self._next_record(now)
         sent = send_now(record) if record else 0
-        self._rest = record[sent:]
-        return not (self._rest or self._outbox.is_waiting)
+        self._unsent = record[sent:]
+        return not (self._unsent or self._outbox.is_waiting)
 
     def _next_record(self, now: float) -> bytes:
         messages = self._outbox.take(PAYLOAD_BYTES_MAX)
@@ -230,9 +231,9 @@ class Link:
         self.bytes_sent += len(record)
         return record
 
-    async def _take_in_early(self) -> None:
+    async def _dispatch_early(self) -> None:
         """Handle the messages that arrived together with the end of the handshake."""
-        self._take_in(self._arrived)
+        self._dispatch(self._arrived)
         self._arrived = []
 
     async def _serve(self) -> None:
@@ -250,21 +251,21 @@ class Link:
                 nonlocal has_turn
                 if has_turn:
                     self._is_reading = has_turn = False
-                    self._turn.ring()
+                    self._turn.wake()
 
             while has_turn:
-                if self._is_handing_over or not self._inbox.queues[FIRST_LANE]:
+                if self._is_delivering or not self._inbox.queues[FIRST_LANE]:
                     await self._read()
                 else:
-                    self._is_handing_over = True
-                    await self._hand_over(FIRST_LANE, pass_turn)
-                    self._is_handing_over = False
+                    self._is_delivering = True
+                    await self._deliver_lane(FIRST_LANE, pass_turn)
+                    self._is_delivering = False
 
     async def _serve_sync(self) -> None:
         while True:
             while not self._inbox.queues[SYNC_LANE]:
                 await self._sync_arrived.wait()
-            await self._hand_over(SYNC_LANE, lambda: None)
+            await self._deliver_lane(SYNC_LANE, lambda: None)
 
     async def _read(self) -> None:
         await self._share.settle()  # nothing is read meanwhile, which slows the peer down
@@ -281,31 +282,31 @@ class Link:
             self._partial_since = None
         elif messages or self._partial_since is None:
             self._partial_since = now
-        self._take_in(messages)
+        self._dispatch(messages)
         used_s = time.thread_time() - began_s
         self._share.charge(1_000 * used_s)
         # Many small records need more CPU time than their size suggests: then read less at once.
         more = self._chunk_bytes // 2 if used_s > _TURN_S else self._chunk_bytes * 2
         self._chunk_bytes = min(max(more, _CHUNK_BYTES_MIN), _CHUNK_BYTES)
 
-    def _take_in(self, messages: list[tuple[int, bytes]]) -> None:
+    def _dispatch(self, messages: list[tuple[int, bytes]]) -> None:
         arrived = self._inbox.arrived
         for message_type, body in messages:
-            if message_type > 0x0F:
+            if message_type > LAST_TRANSPORT_TYPE:
                 arrived(message_type, body)
             else:
-                self._take_own(message_type, body)
+                self._handle_transport(message_type, body)
         if self._inbox.queues[SYNC_LANE]:
-            self._sync_arrived.ring()
+            self._sync_arrived.wake()
 
-    def _take_own(self, message_type: int, body: bytes) -> None:
+    def _handle_transport(self, message_type: int, body: bytes) -> None:
         if message_type == CREDIT:
             self._outbox.granted(*unpack_credit(body))
             # Usually credit arrives with an answer, and no message waits for it.
             if self._outbox.is_waiting or self._outbox.has_refused:
-                self._queued.ring()
+                self._queued.wake()
         elif message_type == PING:
-            self._send_own(_PONG_MESSAGE)
+            self._send_transport(_PONG_MESSAGE)
         elif message_type == PONG and self._pinged_at is not None:
             self._round_trips.append(self._heard_at - self._pinged_at)
             self._pinged_at = None
@@ -314,18 +315,18 @@ class Link:
         elif message_type == READY:
             raise MalformedRecord("ready comes once")
 
-    def _send_own(self, message: bytes) -> None:
-        self._outbox.put_own(message)
-        self._queued.ring()
+    def _send_transport(self, message: bytes) -> None:
+        self._outbox.put_transport(message)
+        self._queued.wake()
 
-    async def _hand_over(self, lane: int, on_wait: Callable[[], None]) -> None:
+    async def _deliver_lane(self, lane: int, on_wait: Callable[[], None]) -> None:
         """Deliver the messages of one lane until it is empty, and return their bytes as credit."""
         inbox = self._inbox
         while inbox.queues[lane]:
             if self._why is not None:  # deliver nothing after the end of the link
                 await trio.lowlevel.checkpoint()
             messages, size = inbox.take(lane, self._turn_bytes[lane])
-            used_s, rest = await self._measured(messages, on_wait)
+            used_s, rest = await self._deliver_timed(messages, on_wait)
             self._share.charge(1_000 * used_s)
             if rest:
                 size -= inbox.put_back(lane, rest)
@@ -335,12 +336,12 @@ class Link:
                 self._turn_bytes[lane] = min(self._turn_bytes[lane] * 2, _TURN_BYTES)
             inbox.handled(lane, size)
             if self._outbox.handled(lane, size):
-                self._queued.ring()
+                self._queued.wake()
             if inbox.queues[lane]:
                 await trio.lowlevel.checkpoint()
                 await self._share.settle()
 
-    async def _measured(
+    async def _deliver_timed(
         self, messages: list[tuple[int, bytes]], on_wait: Callable[[], None]
     ) -> tuple[float, Messages | None]:
         """Deliver `messages`; return the CPU time until the handler first waited, and the rest."""
@@ -355,9 +356,9 @@ class Link:
         return used_s or time.thread_time() - began_s, rest
 
     async def _say_bye(self) -> None:
-        assert self._why is not None, "a farewell follows close()"
+        assert self._why is not None, "BYE follows close()"
         message = pack(BYE, self._why.encode()[:REASON_BYTES_MAX])
-        with trio.move_on_after(FAREWELL_S):
+        with trio.move_on_after(BYE_S):
             try:
                 await self._stream.send_all(self._writer.seal(message, trio.current_time()))
             except trio.BrokenResourceError:
@@ -371,7 +372,7 @@ def _readable(text: bytes) -> str:
 
 
 class Wakeup:
-    """A wake-up call for a single waiting task; without a waiting task, `ring` does nothing.
+    """A wake-up call for a single waiting task; without a waiting task, `wake` does nothing.
 
     The task checks its condition before it waits, so it misses nothing. This class costs a third
     of a trio.lowlevel.ParkingLot (measured).
@@ -382,13 +383,13 @@ class Wakeup:
     def __init__(self) -> None:
         self._sleeper: trio.lowlevel.Task | None = None
 
-    def ring(self) -> None:
+    def wake(self) -> None:
         if self._sleeper is not None:
             trio.lowlevel.reschedule(self._sleeper)
             self._sleeper = None
 
     async def wait(self) -> None:
-        assert self._sleeper is None, "a bell wakes one task"
+        assert self._sleeper is None, "only one task may wait"
         self._sleeper = trio.lowlevel.current_task()
         await trio.lowlevel.wait_task_rescheduled(self._abort)
 

@@ -2,14 +2,17 @@
 
 One nursery has all tasks: the listener, one for each dial and each live link, a timer for the
 reconnect policy, and one tick per second for all links (pings, maximum age, ended trust).
-`reconnect_policy.py` decides when to dial and which of two links to keep. Transports open the
-connections.
+`reconnect_policy.py` decides when to dial and which of two links to keep. `dialer.py` and the
+transports open the connections.
+
+    handshake ─▶ live ──Adopt──▶ current ──closed or replaced──▶ retired ─▶ its task ends
+
+A peer has at most one current link, and `send` uses only that one. The sink gets `link_up` when a
+link becomes current, and `link_down` when it is retired.
 """
 
-import math
 import secrets
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, assert_never
@@ -29,14 +32,12 @@ from akshi_mesh.transport.base import (
     TimestampStore,
     Transport,
 )
+from akshi_mesh.transport.dialer import Dialer
 from akshi_mesh.transport.errors import (
     DialFailed,
     MalformedRecord,
-    NoAddressAnswers,
-    NotReached,
     Unanswered,
     key_shared,
-    no_address,
 )
 from akshi_mesh.transport.handshake import Initiation, Reason, Refusal
 from akshi_mesh.transport.limits import THROUGH
@@ -67,12 +68,10 @@ from identity.keys import Did, SigningKey
 from sandbox.rate import LoopShare, TokenBucket
 from sandbox.ticks import wait_tick
 
-OPENINGS_BURST = 30  # links that one peer may open at once; who opens more hears "busy"
+OPENINGS_BURST = 30  # links that one peer may open at once; further ones are refused as "busy"
 OPENINGS_PER_S = 1.0
-RELAYS_TRIED = 3  # neighbours, one after the other, in each dial
-DIRECT_S = 2.0  # for the addresses of a peer; then relays are tried, where there are any
-RELAYED_S = 600.0  # between two looks for a direct way to a peer with a relayed link
-LINKS_MAX = 1_024  # beyond it a trusted peer hears "busy"
+UPGRADE_EVERY_S = 600.0  # between two attempts to replace a relayed link by a direct one
+LINKS_MAX = 1_024  # further peers are refused as "busy"
 TICK_S = 1.0
 # If a direct link opens earlier than this, the policy may keep the relayed one.
 SETTLED_S = BOTH_DIALLED_S + TICK_S
@@ -87,7 +86,7 @@ class _LiveLink:
     address: str
     dialled_by_us: bool
     via: bytes | None  # the peer that relays the link
-    look_at: float  # when to look for a direct way, if there is none
+    upgrade_at: float  # the next attempt to replace this link, if it is relayed
 
 
 class Links:
@@ -105,7 +104,7 @@ class Links:
         random: the source of jitter.
         is_useful: returns True if a peer has rights here or works for this node. Only such a
             peer may use more than its share of an otherwise idle event loop.
-        sponsor_of: returns the node that counts for a peer where a limit is for one peer.
+        sponsor_of: returns the node whose limits a peer shares, or the peer itself.
         grants: the grants that nodes show each other in handshakes.
         slept_s: returns the seconds that this machine was suspended since its boot.
         passes_on: True if peers may connect to each other through this node.
@@ -153,9 +152,12 @@ class Links:
         made = (transport(self.authenticator) for transport in transports)
         self._transports = {one.scheme: one for one in made}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
+        self._dialer = Dialer(
+            self._transports, self._relay, self.authenticator, self._neighbours, random
+        )
         self._nursery: trio.Nursery | None = None
         self._relay_is_first = False
-        self.has_neighbours = False  # is there a direct link?
+        self.has_neighbours = False  # True while there is a direct link
         self._policy_changed = trio.Event()
         self._last_link = 0
         self._live: dict[int, _LiveLink] = {}  # by number; for a moment, a peer may have two
@@ -163,10 +165,10 @@ class Links:
         self._dials: dict[bytes, trio.CancelScope] = {}
         self._failures: dict[bytes, DialFailed] = {}
         self._down_since: dict[bytes, float] = {}  # peers without a link
-        self._shares: dict[bytes, LoopShare] = {}  # by sponsor: a new key gives no new share
-        self._shared = SharedKeys()
+        self._loop_shares: dict[bytes, LoopShare] = {}  # by sponsor: a new key gives no new share
+        self._shared_keys = SharedKeys()
         self._openings: dict[bytes, TokenBucket] = {}
-        self._bans: dict[bytes, float] = {}  # until when, on trio's clock: the other may jump
+        self._bans: dict[bytes, float] = {}  # their ends on trio's clock; the wall clock may jump
 
     def pass_on(self, *, allowed: bool) -> None:
         """Change whether peers may open connections to each other through this node."""
@@ -228,7 +230,7 @@ class Links:
             Unanswered: the peer does not let this node in.
             DialFailed: the peer refuses for another reason, or another node answers.
         """
-        connection = await self._connect_directly(peer, addresses)
+        connection = await self._dialer.connect_directly(peer, addresses)
         is_accepted = False
         try:
             with trio.move_on_after(ANSWER_S):  # its first record comes once it trusts this node
@@ -259,10 +261,10 @@ class Links:
                 raise failure
             await self._policy_changed.wait()
 
-    def prove_alive(self) -> None:
-        """Give up each link whose peer does not answer soon, since this node's address changed."""
+    def probe(self) -> None:
+        """Close each link whose peer does not answer soon; for a new address or after a suspend."""
         for live in self._live.values():
-            live.link.prove_alive(trio.current_time())
+            live.link.probe(trio.current_time())
 
     def forget(self, peer: bytes, why: str) -> None:
         """Close the link to `peer` now, stop dialling it, and lift its ban."""
@@ -278,9 +280,9 @@ class Links:
         if number is not None:
             self._close(number, why)
 
-    def runs_as(self, peer: bytes, epoch: bytes) -> None:
+    def note_epoch(self, peer: bytes, epoch: bytes) -> None:
         """Record the epoch of `peer`, which identifies the run of its node."""
-        if self._shared.met(peer, epoch, trio.current_time()):
+        if self._shared_keys.met(peer, epoch, trio.current_time()):
             did = str(Did(peer))
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
@@ -310,7 +312,7 @@ class Links:
         live, now = self._link_to(peer), trio.current_time()
         next_dial = None if live else self._policy.next_dial(peer)
         failure = self._failures.get(peer)
-        if live and self._shared.is_shared(peer, now):
+        if live and self._shared_keys.is_shared(peer, now):
             failure = key_shared("this peer")
         state: LinkState = "waiting"
         if live:
@@ -363,8 +365,8 @@ class Links:
         if call.timestamp <= highest:
             return Refusal(Reason.STALE, highest)
         now = trio.current_time()
-        if call.key in self._current and self._shared.is_shared(call.key, now):
-            self._shared.saw_another(call.key, now)
+        if call.key in self._current and self._shared_keys.is_shared(call.key, now):
+            self._shared_keys.saw_another(call.key, now)
             return Refusal(Reason.SHARED)  # the other one keeps its link, and none of them flaps
         if self._openings_of(call.key, now).wait_s(now) > 0:
             return Refusal(Reason.BUSY)
@@ -374,7 +376,7 @@ class Links:
 
     def _openings_of(self, peer: bytes, now: float) -> TokenBucket:
         openings = self._openings.get(peer)
-        if openings is None:  # as many as are trusted, no stranger gets here
+        if openings is None:  # only trusted peers get here, so the dict stays small
             openings = TokenBucket(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now)
             self._openings[peer] = openings
         return openings
@@ -388,7 +390,7 @@ class Links:
             try:
                 connection = await self._connect(peer, addresses)
             except DialFailed as failure:
-                self._note_failure(peer, failure, is_news=bool(addresses))
+                self._note_failure(peer, failure, had_addresses=bool(addresses))
                 self._inform_policy(DialEnded(peer, failure.pause_s))
             finally:
                 if self._dials.get(peer) is scope:
@@ -400,58 +402,21 @@ class Links:
                 await self._run_link(connection, dialled_by_us=True)
 
     async def _connect(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
-        """Return a connection to the peer: by one of its addresses, else through a neighbour."""
+        """Return a connection to `peer`, unless it is untrusted or banned."""
         if not self._is_trusted(peer):
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
         if (ban_s := self._banned_for_s(peer)) > 0:
             raise DialFailed("this node has banned it", pause_s=ban_s)
-        failure: NotReached | None = None
-        with trio.move_on_after(DIRECT_S if self.has_neighbours else math.inf):
-            try:
-                return await self._connect_directly(peer, addresses)
-            except NotReached as reason:
-                failure = reason
-        connection = await self._connect_through_any(peer)
-        if connection is not None:
-            return connection
-        if failure is not None:
-            raise failure
-        return await self._connect_directly(peer, addresses)  # slowly, since nothing else works
+        return await self._dialer.connect(peer, addresses)
 
-    async def _connect_directly(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
-        why: DialFailed = no_address(str(Did(self._relay.me)))
-        for address in addresses:
-            try:
-                return await self._transports[address.scheme].dial(peer, address)
-            except NoAddressAnswers as failure:
-                # If the peer itself has refused, that says more than a dead address.
-                why = failure if isinstance(why, NoAddressAnswers) else why
-            except DialFailed as failure:
-                why = failure
-        raise why
-
-    async def _connect_through_any(self, peer: bytes) -> Connection | None:
-        neighbours = [one for one in self._current if one != peer and self.is_neighbour(one)]
-        first = int(self._random.random() * len(neighbours))  # each gets its turn
-        for via in (neighbours[first:] + neighbours[:first])[:RELAYS_TRIED]:
-            with suppress(DialFailed):  # it does not reach the peer, or passes on nothing
-                return await self._connect_through(via, peer)
-        return None
-
-    async def _connect_through(self, via: bytes, peer: bytes) -> Connection:
-        async def connect() -> RelayStream:
-            return self._relay.open(via, peer)
-
-        return await self.authenticator.dial(peer, connect, f"{THROUGH}{Did(via)}")
-
-    def _note_failure(self, peer: bytes, failure: DialFailed, *, is_news: bool) -> None:
+    def _note_failure(self, peer: bytes, failure: DialFailed, *, had_addresses: bool) -> None:
         if self._link_to(peer) is not None:
             return  # it has dialled this node in the meantime
         last = self._failures.get(peer)
-        if last is None or is_news:  # else only relays were tried, which says less
+        if last is None or had_addresses:  # else only relays were tried, which says less
             self._failures[peer] = failure
-        if is_news and (last is None or last.topic != failure.topic):
+        if had_addresses and (last is None or last.topic != failure.topic):
             hint = {"hint": failure.hint} if failure.hint else {}
             self._sink.note("link.unreached", did=str(Did(peer)), why=str(failure), **hint)
 
@@ -469,8 +434,10 @@ class Links:
         )
         stream = connection.stream
         via = stream.via if isinstance(stream, RelayStream) else None
-        look_at = trio.current_time() + SETTLED_S
-        self._live[number] = _LiveLink(peer, link, connection.address, dialled_by_us, via, look_at)
+        upgrade_at = trio.current_time() + SETTLED_S
+        self._live[number] = _LiveLink(
+            peer, link, connection.address, dialled_by_us, via, upgrade_at
+        )
         with share:
             self._inform_policy(LinkOpened(peer, number, dialled_by_us))
         why = "the node is stopping"
@@ -478,7 +445,7 @@ class Links:
             why = await link.run()
             is_ours = self._current.get(peer) == number and via is None
             if why == f"{CLOSED_THERE}{REPLACED}" and is_ours:
-                self._note_key_shared(peer)  # we opened no newer one
+                self._note_key_shared(peer)  # this node has opened no newer link
         finally:
             self._retire(number, why)
             del self._live[number]
@@ -486,9 +453,9 @@ class Links:
 
     def _share_of(self, peer: bytes) -> LoopShare:
         sponsor = self._sponsor_of(peer)
-        share = self._shares.get(sponsor)
+        share = self._loop_shares.get(sponsor)
         if share is None:
-            share = self._shares[sponsor] = LoopShare(share=SHARE)
+            share = self._loop_shares[sponsor] = LoopShare(share=SHARE)
         return share.also_for(takes_idle_time=partial(self._is_useful, peer))
 
     def charge(self, peer: bytes, used_ms: float) -> None:
@@ -496,7 +463,7 @@ class Links:
         self._share_of(peer).charge(used_ms)
 
     def _note_key_shared(self, at: bytes) -> None:
-        """Tell what a peer claims: that another node has proven our own key to it."""
+        """Log the claim of a peer that a second node uses this node's key."""
         failure = key_shared("this node", is_claim=True)
         if str(self._failures.get(at)) != str(failure):
             self._sink.note(
@@ -532,12 +499,12 @@ class Links:
         live = self._link_to(peer)
         if live is not None:
             wait_s = max(0.0, SETTLED_S - live.link.age_s)
-            live.look_at = min(live.look_at, trio.current_time() + wait_s)
+            live.upgrade_at = min(live.upgrade_at, trio.current_time() + wait_s)
 
-    async def _look_for_direct_way(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
+    async def _upgrade(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
         """Replace a relayed link by a direct one, if the peer answers at one of its addresses."""
         try:
-            connection = await self._connect_directly(peer, addresses)
+            connection = await self._dialer.connect_directly(peer, addresses)
         except DialFailed:
             return
         await self._run_link(connection, dialled_by_us=True)
@@ -549,21 +516,24 @@ class Links:
             now = trio.current_time()
             before, slept_s = slept_s, self._slept_s()
             if slept_s - before > TICK_S:
-                self.prove_alive()
+                self.probe()
             for number, live in list(self._live.items()):
                 if self._is_trusted(live.peer):
                     live.link.tick(now)
-                    is_due = live.via is not None and now >= live.look_at
+                    is_due = live.via is not None and now >= live.upgrade_at
                     # An address may still have a pause, since it was dialled before.
                     if is_due and (addresses := self._addresses.to_dial(live.peer, now)):
-                        live.look_at = now + RELAYED_S
-                        nursery.start_soon(self._look_for_direct_way, live.peer, addresses)
+                        live.upgrade_at = now + UPGRADE_EVERY_S
+                        nursery.start_soon(self._upgrade, live.peer, addresses)
                 else:
                     self._close(number, "it is not trusted any more")
 
     def _link_to(self, peer: bytes) -> _LiveLink | None:
         number = self._current.get(peer)
         return None if number is None else self._live[number]
+
+    def _neighbours(self) -> list[bytes]:
+        return [peer for peer in self._current if self.is_neighbour(peer)]
 
     def _send_directly(self, peer: bytes, message_type: int, body: bytes) -> bool:
         return self.is_neighbour(peer) and self.send(peer, message_type, body)
@@ -588,7 +558,7 @@ class Links:
                 self._failures.pop(peer, None)
                 self._down_since.pop(peer, None)
                 self._sink.link_up(peer)
-                self._count_neighbours()
+                self._report_neighbours()
             case CloseLink(link, why):
                 self._close(link, why)
             case _:
@@ -597,11 +567,11 @@ class Links:
     def _close(self, number: int, why: str) -> None:
         live = self._live[number]
         self._retire(number, why)
-        # Who is trusted no more is told nothing, as at the door.
-        live.link.close(why, farewell=self._is_trusted(live.peer))
+        # An untrusted node gets no bytes, not even the reason.
+        live.link.close(why, send_bye=self._is_trusted(live.peer))
 
     def _retire(self, number: int, why: str) -> None:
-        """From now on this link is not the peer's; said once."""
+        """Stop using this link and notify the sink, if it is the peer's current link."""
         peer = self._live[number].peer
         if self._current.get(peer) == number:
             was_direct = self.is_neighbour(peer)
@@ -610,9 +580,9 @@ class Links:
             self._sink.link_down(peer, why)
             if was_direct:
                 self._relay.lost(peer)
-                self._count_neighbours()
+                self._report_neighbours()
 
-    def _count_neighbours(self) -> None:
+    def _report_neighbours(self) -> None:
         """Tell the policy when the first direct link opens or the last one closes."""
         exist = any(map(self.is_neighbour, self._current))
         if exist != self.has_neighbours:

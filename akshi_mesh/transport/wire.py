@@ -66,7 +66,7 @@ RECORD_BYTES_MAX: Final = 65_519  # of plaintext: Noise allows 65,535 with the t
 PAYLOAD_BYTES_MAX: Final = RECORD_BYTES_MAX - HEADER_BYTES
 # More than a correct sender needs. The limit keeps the cost of reading a record below 2 ms.
 MESSAGES_MAX: Final = 4_096
-OWN_MESSAGES_MAX: Final = 128
+TRANSPORT_MESSAGES_MAX: Final = 128
 REKEY_RECORDS: Final = 1 << 20
 REKEY_S: Final = 600.0
 
@@ -78,15 +78,17 @@ QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
 # Credit is returned for at least this many bytes, by lane. The remaining window still has space for
 # the largest message of that lane, so a sender never waits forever. Each credit is a packet if the
 # link is idle, so the small messages of the sync lane share one.
-GIVE_BACK_BYTES: Final = (512, 4_000)
+CREDIT_THRESHOLD_BYTES: Final = (512, 4_000)
 SYNC_BODY_BYTES_MAX: Final = 61_440  # of a message in the sync lane
 TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
 
 _HEADER = struct.Struct(">BH")
 _CREDIT = struct.Struct(">BI")
-_OWN_SIZES: Final = {READY: 0, PING: 0, PONG: 0, CREDIT: CREDIT_BYTES, REKEY: 0}
-_OWN_MAX: Final = 64  # queued PONGs; further pings get no answer
-_CLASS_SYNC: Final = 3
+_TRANSPORT_SIZES: Final = {READY: 0, PING: 0, PONG: 0, CREDIT: CREDIT_BYTES, REKEY: 0}
+_PONGS_MAX: Final = 64  # queued PONGs; further pings get no answer
+LAST_TRANSPORT_TYPE: Final = 0x0F
+_LAST_TYPE: Final = 0x3F
+_CREDIT_MESSAGE_BYTES: Final = HEADER_BYTES + CREDIT_BYTES
 _SEALED_BYTES_MIN: Final = HEADER_BYTES + TAG_BYTES
 
 
@@ -129,9 +131,9 @@ class Cipher:
 
 
 def lane_of(message_type: int) -> int:
-    """Return the lane of a message of the node: 0 for control and tasks, 1 for sync."""
-    assert 0x10 <= message_type <= 0x3F, "not a type the node sends"
-    return 1 if message_type >> 4 == _CLASS_SYNC else 0
+    """Return the lane of a message of the node."""
+    assert LAST_TRANSPORT_TYPE < message_type <= _LAST_TYPE, "not a type the node sends"
+    return SYNC_LANE if message_type >= SYNC else FIRST_LANE
 
 
 def pack(message_type: int, body: bytes) -> bytes:
@@ -160,14 +162,14 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
         end = begin + length
         if end > size_max:
             raise MalformedRecord("a message is longer than its record")
-        if message_type > 0x3F or length > BODY_BYTES_MAX:
+        if message_type > _LAST_TYPE or length > BODY_BYTES_MAX:
             raise MalformedRecord("no such class of messages, or too long")
-        if message_type <= 0x0F:
-            _check_own(message_type, length)
+        if message_type <= LAST_TRANSPORT_TYPE:
+            _check_transport_message(message_type, length)
             own += 1
-            if own > OWN_MESSAGES_MAX:
+            if own > TRANSPORT_MESSAGES_MAX:
                 raise MalformedRecord(
-                    f"more than {OWN_MESSAGES_MAX} messages of the transport's own"
+                    f"more than {TRANSPORT_MESSAGES_MAX} messages of the transport's own"
                 )
             if message_type == REKEY and end < size_max:
                 raise MalformedRecord("a message after the last one under its key")
@@ -193,11 +195,11 @@ def unpack_credit(body: bytes) -> tuple[int, int]:
     return lane, amount
 
 
-def _check_own(message_type: int, length: int) -> None:
+def _check_transport_message(message_type: int, length: int) -> None:
     if message_type == BYE:
         if length > REASON_BYTES_MAX:
             raise MalformedRecord("a reason is too long")
-    elif _OWN_SIZES.get(message_type) != length:
+    elif _TRANSPORT_SIZES.get(message_type) != length:
         raise MalformedRecord("no such message of the transport's own")
 
 
@@ -271,18 +273,20 @@ class SendQueue:
     """The queue of messages to send: two lanes with credit, and transport messages before them."""
 
     def __init__(self) -> None:
-        self._own: deque[bytes] = deque(maxlen=_OWN_MAX)
+        self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
-        self._queued = [0] * LANES
-        self._credit = [WINDOW_BYTES] * LANES
-        self._handled = [0] * LANES
+        self._queued = [0] * LANES  # bytes in each queue
+        self._credit = [WINDOW_BYTES] * LANES  # bytes that this node may still send
+        self._handled = [0] * LANES  # received bytes for which the peer has no new credit yet
         self._refused = False
 
     @property
     def is_waiting(self) -> bool:
         """Return True if a message is queued, even if there is no credit for it."""
         first, sync = self._queues
-        return bool(self._own or first or sync) or any(map(ge, self._handled, GIVE_BACK_BYTES))
+        return bool(self._transport or first or sync) or any(
+            map(ge, self._handled, CREDIT_THRESHOLD_BYTES)
+        )
 
     def put(self, message_type: int, body: bytes) -> bool:
         """Queue a message of the node; return False if its lane is full."""
@@ -296,14 +300,14 @@ class SendQueue:
         self._queues[lane].append(message)
         return True
 
-    def put_own(self, message: bytes) -> None:
+    def put_transport(self, message: bytes) -> None:
         """Queue a transport message before all others."""
-        self._own.append(message)
+        self._transport.append(message)
 
     def handled(self, lane: int, size: int) -> bool:
         """Count handled bytes of the peer; return True if it is time to send credit."""
         self._handled[lane] += size
-        return self._handled[lane] >= GIVE_BACK_BYTES[lane]
+        return self._handled[lane] >= CREDIT_THRESHOLD_BYTES[lane]
 
     def granted(self, lane: int, amount: int) -> None:
         """Add the credit that the peer returns.
@@ -320,9 +324,9 @@ class SendQueue:
         if not self.is_waiting:
             return b""
         out: list[bytes] = []
-        while self._own and len(self._own[0]) <= budget:
-            budget -= len(self._own[0])
-            out.append(self._own.popleft())
+        while self._transport and len(self._transport[0]) <= budget:
+            budget -= len(self._transport[0])
+            out.append(self._transport.popleft())
         first_of_node = len(out)
         for lane, queue in enumerate(self._queues):
             room = limit = min(budget, self._credit[lane])
@@ -335,8 +339,9 @@ class SendQueue:
             self._queued[lane] -= spent
         # Add credit if a record is sent anyway, or if enough bytes were handled.
         for lane, handled in enumerate(self._handled):
-            if handled and (out or handled >= GIVE_BACK_BYTES[lane]) and budget >= 8:
-                budget -= 8
+            is_due = out or handled >= CREDIT_THRESHOLD_BYTES[lane]
+            if handled and is_due and budget >= _CREDIT_MESSAGE_BYTES:
+                budget -= _CREDIT_MESSAGE_BYTES
                 out.insert(first_of_node, pack_credit(lane, handled))
                 self._handled[lane] = 0
         return b"".join(out)
@@ -359,7 +364,7 @@ class ReceiveQueue:
 
     def __init__(self) -> None:
         self.queues: tuple[deque[tuple[int, bytes]], ...] = tuple(deque() for _ in range(LANES))
-        self._open = [0] * LANES
+        self._unhandled = [0] * LANES  # bytes, queued or taken
 
     def arrived(self, message_type: int, body: bytes) -> int:
         """Queue a message of the peer and return its lane.
@@ -368,8 +373,8 @@ class ReceiveQueue:
             MalformedRecord: the peer has exceeded its credit.
         """
         lane = lane_of(message_type)
-        self._open[lane] += HEADER_BYTES + len(body)
-        if self._open[lane] > WINDOW_BYTES:
+        self._unhandled[lane] += HEADER_BYTES + len(body)
+        if self._unhandled[lane] > WINDOW_BYTES:
             raise MalformedRecord("more in flight than there was credit for")
         self.queues[lane].append((message_type, body))
         return lane
@@ -390,4 +395,5 @@ class ReceiveQueue:
         return sum(HEADER_BYTES + len(body) for _, body in messages)
 
     def handled(self, lane: int, size: int) -> None:
-        self._open[lane] -= size
+        """Free `size` bytes of the window, after the node has handled them."""
+        self._unhandled[lane] -= size

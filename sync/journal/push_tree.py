@@ -6,19 +6,21 @@ along a tree, and each node announces them to one more peer (Plumtree, Leitão e
     new entries ─┬─▶ eager peers: the entries, at once
                  └─▶ one lazy peer, a little later: the size of the log
 
-    a peer asks for announced entries       ─▶ it becomes eager: nobody else has sent them
-    a peer had pushed entries from another  ─▶ it becomes lazy
+    a peer asks for announced entries       ─▶ it becomes eager (GRAFT)
+    a peer already had the pushed entries   ─▶ it becomes lazy (PRUNE)
 
 Plumtree learns its tree from the entries that a node gets twice. Here, the tree is known before:
 all nodes of a journal, ordered by key, form a heap. Nodes with different links see different trees;
 there, the two rules above correct it. So whoever withholds entries, or says that it has them
 already, delays the others once, by one announcement.
+
+`sharing.py` sends the entries and announcements; `wants.py` requests announced entries.
 """
 
 from collections.abc import Collection
 from typing import Final
 
-BRANCHES: Final = 4  # of each node in the tree; a node with no more links than this uses them all
+BRANCHES: Final = 4  # children of a node; with at most this many peers, all are eager
 PUSH_MAX: Final = 12  # eager peers for one entry; peers that ask for more entries have to wait
 LEARNED_MAX: Final = 8_192  # beyond this, all is forgotten and learned again
 
@@ -56,7 +58,7 @@ class PushTree:
         self._learned[peer, writer] = is_eager
 
     def forget(self) -> None:
-        """Begin again with the heap, because a link has come or gone."""
+        """Drop all corrections, because a link has opened or closed."""
         self._learned.clear()
 
     def _near(self, peers: Collection[bytes]) -> list[bytes]:

@@ -5,6 +5,9 @@
                 └──silence──▶ the next peer that has it ──▶ no peer left: forgotten
 
 The next reconciliation finds forgotten logs again.
+
+In Plumtree's terms (see `push_tree.py`), `note` handles IHAVE, and a request is a GRAFT.
+Invariant: each wanted log has a holder, and is either idle or has exactly one open request.
 """
 
 import math
@@ -15,10 +18,10 @@ from typing import Final
 
 # Logs wanted at the same time; the others wait for the next reconciliation.
 WANTS_MAX: Final = 4_096
-# Of which one peer may announce this many, so that it cannot crowd out the others.
+# Wanted logs that one peer may hold, so that it cannot crowd out other peers.
 OF_A_PEER_MAX: Final = 1_024
 ASKED_MAX: Final = 8  # open requests to one peer
-RETRY_S: Final = 5.0  # estimate for a stretch of 48 KiB over a slow line
+RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connection
 
 
 @dataclass(slots=True)
@@ -34,10 +37,10 @@ class Wants:
     def __init__(self) -> None:
         self._wants: dict[bytes, _Want] = {}  # by log
         self._idle: dict[bytes, None] = {}  # logs without an open request, the longest idle first
-        self._under_way: dict[bytes, int] = {}  # the number of open requests, by peer
-        self._of_peer: Counter[bytes] = Counter()  # the number of wanted logs, by holder
+        self._in_flight: Counter[bytes] = Counter()  # the number of open requests, by peer
+        self._held_by: Counter[bytes] = Counter()  # the number of wanted logs, by holder
         # Linked peers that have answered a request with nothing; others are asked first.
-        self._doubted: set[bytes] = set()
+        self._unreliable: set[bytes] = set()
 
     @property
     def deadline(self) -> float:
@@ -49,21 +52,21 @@ class Wants:
 
     def note(self, log: bytes, peer: bytes, size: int) -> None:
         """Remember that `peer` has `size` entries of `log`, more than this node."""
-        want, own = self._wants.get(log), self._of_peer[peer]
-        if (want is None or peer not in want.holders) and own >= OF_A_PEER_MAX:
+        want, slots = self._wants.get(log), self._held_by[peer]
+        if (want is None or peer not in want.holders) and slots >= OF_A_PEER_MAX:
             return
         if want is None:
-            # Keys are free, so a peer may have only as many as it leaves places free: whatever
-            # others announce, the next free place is for a peer that has none.
-            if own >= WANTS_MAX - len(self._wants):
+            # Many keys together must not fill the table. So a peer gets a slot only while it holds
+            # fewer than are free, and the last slot goes to a peer that holds none.
+            if slots >= WANTS_MAX - len(self._wants):
                 return
             want = self._wants[log] = _Want()
             self._idle[log] = None
         if peer not in want.holders:
-            self._of_peer[peer] += 1
+            self._held_by[peer] += 1
         want.holders[peer] = max(size, want.holders.get(peer, 0))
-        if want.asked in self._doubted and peer not in self._doubted:
-            self._release(log, want)  # ask the new one instead
+        if want.asked in self._unreliable and peer not in self._unreliable:
+            self._end_request(log, want)  # ask the new one instead
 
     def is_asked(self, log: bytes, peer: bytes) -> bool:
         """Return whether `peer` has an open request for `log`."""
@@ -71,15 +74,15 @@ class Wants:
         return want is not None and want.asked == peer
 
     def expects_more(self, log: bytes) -> bool:
-        """Return whether a peer that keeps its word has more entries of `log` than this node."""
+        """Return whether a reliable peer has more entries of `log` than this node."""
         want = self._wants.get(log)
-        return want is not None and not self._doubted.issuperset(want.holders)
+        return want is not None and not self._unreliable.issuperset(want.holders)
 
     def doubt(self, log: bytes, peer: bytes) -> None:
         """Ask others first: `peer` said that it has more entries of `log`, but sent none."""
         want = self._wants.get(log)
         if want is not None and peer in want.holders:
-            self._doubted.add(peer)
+            self._unreliable.add(peer)
 
     def arrived(self, log: bytes, size: int) -> None:
         """Update a log of which this node now has `size` entries."""
@@ -87,28 +90,29 @@ class Wants:
         if want is None:
             return
         for peer in [peer for peer, held in want.holders.items() if held <= size]:
-            self._without(want, peer)
-        self._release(log, want)
+            self._remove_holder(want, peer)
+        self._end_request(log, want)
 
     def failed(self, log: bytes, peer: bytes) -> None:
         """Stop asking `peer` for `log`: its answer was useless."""
         want = self._wants.get(log)
         if want is not None and peer in want.holders:
-            self._without(want, peer)
-            self._release(log, want)
+            self._remove_holder(want, peer)
+            self._end_request(log, want)
 
     def lost(self, peer: bytes) -> None:
+        """Forget `peer`, whose link has closed."""
         for log in [log for log, want in self._wants.items() if peer in want.holders]:
             self.failed(log, peer)
-        self._under_way.pop(peer, None)
-        self._doubted.discard(peer)
+        self._in_flight.pop(peer, None)
+        self._unreliable.discard(peer)
 
     def wake(self, now_s: float) -> None:
         """Give up on requests without an answer."""
         late = [(log, want) for log, want in self._wants.items() if want.retry_s <= now_s]
         for log, want in late:
             assert want.asked is not None
-            self._doubted.add(want.asked)
+            self._unreliable.add(want.asked)
             self.failed(log, want.asked)
 
     def asks(
@@ -118,14 +122,14 @@ class Wants:
         asks = []
         for log in list(self._idle):
             want = self._wants[log]
-            for peer in sorted(want.holders, key=self._doubted.__contains__):
-                if self._under_way.get(peer, 0) >= ASKED_MAX:
+            for peer in sorted(want.holders, key=self._unreliable.__contains__):
+                if self._in_flight[peer] >= ASKED_MAX:
                     continue
                 if not allowed(peer, log):
-                    self._without(want, peer)
+                    self._remove_holder(want, peer)
                     continue
                 want.asked, want.retry_s = peer, now_s + RETRY_S
-                self._under_way[peer] = self._under_way.get(peer, 0) + 1
+                self._in_flight[peer] += 1
                 del self._idle[log]
                 asks.append((peer, log))
                 break
@@ -133,19 +137,14 @@ class Wants:
                 self._forget(log)
         return asks
 
-    def _without(self, want: _Want, peer: bytes) -> None:
+    def _remove_holder(self, want: _Want, peer: bytes) -> None:
         del want.holders[peer]
-        self._of_peer[peer] -= 1
-        if not self._of_peer[peer]:
-            del self._of_peer[peer]
+        _decrement(self._held_by, peer)
 
-    def _release(self, log: bytes, want: _Want) -> None:
+    def _end_request(self, log: bytes, want: _Want) -> None:
+        """Make `log` idle again, or forget it if no holder is left."""
         if want.asked is not None:
-            left = self._under_way.get(want.asked, 0) - 1
-            if left > 0:
-                self._under_way[want.asked] = left
-            else:
-                self._under_way.pop(want.asked, None)
+            _decrement(self._in_flight, want.asked)
         want.asked, want.retry_s = None, math.inf
         self._idle[log] = None
         if not want.holders:
@@ -154,3 +153,9 @@ class Wants:
     def _forget(self, log: bytes) -> None:
         self._wants.pop(log, None)
         self._idle.pop(log, None)
+
+
+def _decrement(counts: Counter[bytes], peer: bytes) -> None:
+    counts[peer] -= 1
+    if counts[peer] <= 0:
+        del counts[peer]

@@ -112,7 +112,7 @@ class LinksForRecords(Protocol):
 
     def host_of(self, peer: bytes) -> str | None: ...
 
-    def prove_alive(self) -> None: ...
+    def probe(self) -> None: ...
 
 
 class AddressRecords:
@@ -314,7 +314,7 @@ class AddressRecords:
         )
         self._keep(self._me, _Kept(data, now_ms, until_ms, record))
         if before and before.record.addresses != record.addresses:
-            self._links.prove_alive()  # the old ones end without a word
+            self._links.probe()  # the old ones end without a word
         for peer in self._present():
             self._tell(peer, AddressMessage(data))
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from trio.testing import MockClock, memory_stream_pair
 
 from akshi_mesh.transport import wire
-from akshi_mesh.transport.authenticator import ANSWER_S, HAIL_S
+from akshi_mesh.transport.authenticator import ANSWER_S, INITIATION_S
 from akshi_mesh.transport.errors import HandshakeFailed, Stranger, Unanswered
 from akshi_mesh.transport.handshake import (
     IK,
@@ -198,7 +198,7 @@ async def test_message_1_must_be_complete_within_a_second(autojump_clock: MockCl
         with pytest.raises(trio.BrokenResourceError):
             await dribble()
         assert trio.current_time() - began == pytest.approx(1.2)
-    assert HAIL_S == 1.0
+    assert INITIATION_S == 1.0
     assert [facts["why"] for name, facts in bob.sink.notes] == ["too slow"]
 
 

@@ -215,15 +215,15 @@ async def test_nothing_is_written_beside_a_write_in_flight(autojump_clock: MockC
     link._write_began = 0.5
     assert link.send(wire.ENVELOPE, b"while the writer writes")
     link._write_began = None
-    link._rest = b"what the socket did not take"
+    link._unsent = b"what the socket did not take"
     assert link.send(wire.ENVELOPE, b"while a rest waits")
     assert out == []
-    link._rest = b""
+    link._unsent = b""
     assert link.send(wire.ENVELOPE, b"now")
     await trio.sleep(1)
     assert link.send(wire.ENVELOPE, b"later")
     assert len(out) == 1
-    bodies = [body for _, body in reader.feed(out[0] + link._rest)]
+    bodies = [body for _, body in reader.feed(out[0] + link._unsent)]
     assert bodies == [b"while the writer writes", b"while a rest waits", b"now"]
 
 
@@ -417,7 +417,7 @@ async def test_dead_link_is_closed_soon_after_suspend(
         nursery.start_soon(tick)
         nursery.start_soon(ended, link)
         await trio.sleep(2)
-        link.prove_alive(trio.current_time())
+        link.probe(trio.current_time())
         while link.is_open:
             await trio.sleep(1)
         assert trio.current_time() <= 2 + link_module.AWAKE_S + 1
@@ -430,7 +430,7 @@ async def test_working_link_survives_suspend(autojump_clock: MockClock) -> None:
         nursery.start_soon(ours.run)
         nursery.start_soon(theirs.run)
         await trio.sleep(2)
-        ours.prove_alive(trio.current_time())
+        ours.probe(trio.current_time())
         for _ in range(15):
             await trio.sleep(1)
             ours.tick(trio.current_time())

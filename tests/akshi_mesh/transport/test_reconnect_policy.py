@@ -357,7 +357,7 @@ async def test_shared_key_is_reported_and_links_stay_stable(
         copy.links = copy.make({2: alice.transport})
         await nursery.start(partial(copy.links.run, listen=None))
         epochs = iter((b"1", b"2", b"1", b"2", b"1", b"2"))
-        alice.sink.on_up = lambda peer: alice.links.runs_as(peer, next(epochs))
+        alice.sink.on_up = lambda peer: alice.links.note_epoch(peer, next(epochs))
         for one in (bob, copy):
             one.dial(alice)
         shared = await alice.sink.wait_note("peer.key_shared")

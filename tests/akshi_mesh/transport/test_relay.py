@@ -13,11 +13,12 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address
-from akshi_mesh.transport.authenticator import ANSWER_S, HAIL_S
+from akshi_mesh.transport.authenticator import ANSWER_S, INITIATION_S
 from akshi_mesh.transport.base import Connection
+from akshi_mesh.transport.dialer import DIRECT_S
 from akshi_mesh.transport.errors import MalformedRecord, NoAddressAnswers
 from akshi_mesh.transport.limits import HALF_OPEN_MAX, HALF_OPEN_PER_SOURCE_MAX
-from akshi_mesh.transport.links import DIRECT_S, SETTLED_S, TICK_S
+from akshi_mesh.transport.links import SETTLED_S, TICK_S
 from akshi_mesh.transport.relay import (
     CIRCUITS_PER_PEER_MAX,
     DATA_BYTES_MAX,
@@ -289,7 +290,7 @@ def test_one_peer_opens_few_circuits_to_the_same_node() -> None:
         else:
             relay.take(A, Frame(RelayKind.CLOSE, circuit).dumps())
     # A peer that the node trusts can send message 1 and then nothing.
-    assert OPENINGS_PER_S * (HAIL_S + ANSWER_S) < HALF_OPEN_PER_SOURCE_MAX
+    assert OPENINGS_PER_S * (INITIATION_S + ANSWER_S) < HALF_OPEN_PER_SOURCE_MAX
 
 
 def test_keys_of_one_sponsor_share_its_circuits() -> None:

@@ -12,7 +12,7 @@ from akshi_mesh.transport import wire
 from akshi_mesh.transport.errors import MalformedRecord
 from akshi_mesh.transport.handshake import Answering, Cipher, Dialling, Response, prologue
 from akshi_mesh.transport.wire import (
-    GIVE_BACK_BYTES,
+    CREDIT_THRESHOLD_BYTES,
     PAYLOAD_BYTES_MAX,
     QUEUE_BYTES_MAX,
     REKEY_S,
@@ -113,7 +113,7 @@ def test_repeated_or_reordered_record_is_refused() -> None:
         b"\x20\xff\xff" + bytes(65_535 - 20),
         b"\x20" + (65_001).to_bytes(2, "big") + bytes(65_001),
         wire.pack(wire.REKEY, b"") + wire.pack(wire.PING, b""),
-        wire.pack(wire.PING, b"") * (wire.OWN_MESSAGES_MAX + 1),
+        wire.pack(wire.PING, b"") * (wire.TRANSPORT_MESSAGES_MAX + 1),
         wire.pack(wire.HELLO, b"") * (wire.MESSAGES_MAX + 1),
     ],
     ids=lambda plaintext: plaintext[:4].hex() or "empty",
@@ -195,7 +195,7 @@ def test_control_messages_are_sent_first_and_without_credit() -> None:
     outbox.take(PAYLOAD_BYTES_MAX)
     while outbox.put(wire.ENVELOPE, bytes(1_000)):
         pass
-    outbox.put_own(wire.pack(wire.PING, b""))
+    outbox.put_transport(wire.pack(wire.PING, b""))
     assert wire.unpack(outbox.take(PAYLOAD_BYTES_MAX))[0] == (wire.PING, b"")
 
 
@@ -307,7 +307,7 @@ TestTwoEnds.settings = settings(stateful_step_count=40, deadline=None)
 
 def test_credit_is_returned_early_enough_for_the_largest_message() -> None:
     for due, largest in zip(
-        GIVE_BACK_BYTES, (wire.BODY_BYTES_MAX, wire.SYNC_BODY_BYTES_MAX), strict=True
+        CREDIT_THRESHOLD_BYTES, (wire.BODY_BYTES_MAX, wire.SYNC_BODY_BYTES_MAX), strict=True
     ):
         assert WINDOW_BYTES - due + 1 >= largest + wire.HEADER_BYTES
     assert wire.SYNC_BODY_BYTES_MAX >= MESSAGE_BYTES_MAX

@@ -144,7 +144,7 @@ class Site:
     def host_of(self, peer: bytes) -> str | None:
         return self.hosts.get(peer, "192.0.2.1") if peer in self.linked else None
 
-    def prove_alive(self) -> None:
+    def probe(self) -> None:
         self.proofs += 1
 
     def trust(self, *others: "Site") -> None:

@@ -1,0 +1,80 @@
+"""Open a connection to a peer: at one of its addresses, or else through a neighbour.
+
+A neighbour is a peer with a direct link. `reconnect_policy.py` decides when to dial.
+"""
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.authenticator import Authenticator
+from akshi_mesh.transport.base import Connection, Transport
+from akshi_mesh.transport.errors import DialFailed, NoAddressAnswers, NotReached, no_address
+from akshi_mesh.transport.limits import THROUGH
+from akshi_mesh.transport.reconnect_policy import JitterSource
+from akshi_mesh.transport.relay import Relay, RelayStream
+from identity.keys import Did
+
+DIRECT_S: Final = 2.0  # the time limit for all addresses of a peer, if a neighbour could relay
+RELAYS_TRIED: Final = 3  # neighbours in one dial
+
+
+@dataclass(frozen=True, slots=True)
+class Dialer:
+    """Tries the ways to a peer, one after the other. It keeps no state and checks no trust."""
+
+    transports: Mapping[str, Transport]  # by the scheme of their addresses
+    relay: Relay
+    authenticator: Authenticator
+    neighbours: Callable[[], list[bytes]]
+    random: JitterSource
+
+    async def connect(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
+        """Return a direct or a relayed connection to `peer`.
+
+        Raises:
+            DialFailed: the failure of the direct attempt, which tells the owner most.
+        """
+        failure: NotReached | None = None
+        with trio.move_on_after(DIRECT_S if self.neighbours() else math.inf):
+            try:
+                return await self.connect_directly(peer, addresses)
+            except NotReached as reason:
+                failure = reason
+        for via in self._choose_relays(peer):
+            with suppress(DialFailed):  # `via` has no link to the peer, or does not relay
+                return await self._connect_through(via, peer)
+        if failure is not None:
+            raise failure
+        # The direct attempt only ran out of time. Repeat it without DIRECT_S.
+        return await self.connect_directly(peer, addresses)
+
+    async def connect_directly(self, peer: bytes, addresses: tuple[Address, ...]) -> Connection:
+        """Return a connection at the first address that works, or raise `DialFailed`."""
+        why: DialFailed = no_address(str(Did(self.relay.me)))
+        for address in addresses:
+            try:
+                return await self.transports[address.scheme].dial(peer, address)
+            except NoAddressAnswers as failure:
+                # If the peer itself has refused, that says more than a dead address.
+                why = failure if isinstance(why, NoAddressAnswers) else why
+            except DialFailed as failure:
+                why = failure
+        raise why
+
+    def _choose_relays(self, peer: bytes) -> list[bytes]:
+        """Return some neighbours from a random start, so that repeated dials try them all."""
+        others = [one for one in self.neighbours() if one != peer]
+        first = int(self.random.random() * len(others))
+        return (others[first:] + others[:first])[:RELAYS_TRIED]
+
+    async def _connect_through(self, via: bytes, peer: bytes) -> Connection:
+        async def open_stream() -> RelayStream:
+            return self.relay.open(via, peer)
+
+        return await self.authenticator.dial(peer, open_stream, f"{THROUGH}{Did(via)}")
