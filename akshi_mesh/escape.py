@@ -34,7 +34,7 @@ _JOINED: Final = "\0"  # replaces the spaces in a command; `readable` text never
 def escape_text(text: str, *, lines: bool = False) -> str:
     r"""Return `text` with dangerous characters escaped; `lines` keeps newlines and tabs.
 
-    >>> inert("ok\x1b[2J")
+    >>> escape_text("ok\x1b[2J")
     'ok\\x1b[2J'
     """
     if text.isprintable():

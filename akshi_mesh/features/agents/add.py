@@ -141,7 +141,7 @@ def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str,
 def uses_of(sources: Iterable[str]) -> Uses:
     r"""Return the capabilities that modules use, as far as their text shows it.
 
-    >>> uses_of(["import akshi\\nakshi.http.get('https://example.org/a')"])
+    >>> uses_of(["import akshi\nakshi.http.get('https://example.org/a')"])
     {<Capability.HTTP_FETCH: 'http_fetch'>: ('example.org',)}
 
     Raises:
