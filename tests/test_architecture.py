@@ -16,7 +16,7 @@ SHARED = {
 }
 LOOSE = {
     "sync": "engine, clocks",
-    "sandbox": "gate, policy",
+    "sandbox": "gate, ports",
     "akshi_mesh": "node, services, router",
 }
 
