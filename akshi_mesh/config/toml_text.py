@@ -39,7 +39,7 @@ _MEANT = {
     **dict.fromkeys("–—−", "-"),
     "＝": "=",
 }
-_GOES_ON = frozenset(string.ascii_letters + ".:/-")  # what no number ends with
+_GOES_ON = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
 Match = Callable[[str, int], re.Match[str] | None]  # the `match` of a pattern
 _SYNTAX_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 _BLANK = re.compile(r"(?:[ \t\r\n]|#[^\n]*\n)*(?:#[^\n]*)?")

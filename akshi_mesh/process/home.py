@@ -347,7 +347,7 @@ class Home:
             A list of the new paths. The block appends the files that it creates in the home.
         """
         made = self.make_lockable()
-        with self.lock():  # who does not get it leaves all to who has it
+        with self.lock():  # a command that fails to lock must remove nothing
             if self.exists:  # another command was quicker, and what it made here is not ours
                 made.clear()
             try:
@@ -369,7 +369,7 @@ class Home:
             _check_private(self.path, self.path.stat())
             made += make_private_directory(self.run_path)
         except OSError as failure:
-            for empty in reversed(made):  # without the lock, what lies in them may be another's
+            for empty in reversed(made):  # only empty folders: files may be of another command
                 with suppress(OSError):
                     empty.rmdir()
             raise _unusable(self.path, failure) from failure

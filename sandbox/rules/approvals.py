@@ -59,7 +59,7 @@ LINES_MAX = 4_096
 _SEGMENT = re.compile(r"[A-Za-z0-9_*/-]+|\*")
 _ODD = re.compile(r"[^A-Za-z0-9_./-]")
 HASH_BYTES: Final = 32
-# Of one text in a subject; longer ones are replaced by their start and digest
+# The limit of one text in a subject; longer ones are replaced by their start and digest.
 TEXT_BYTES_MAX: Final = 256
 _HEAD_BYTES: Final = 176  # the kept start of such a text, before 64 hex digits
 CHAIN_MAX: Final = 4  # hops of a task, the general limit

@@ -108,7 +108,7 @@ def remedy(fault: Fault) -> str:
     """
     if fault.code is FaultCode.CAPABILITY_DENIED:
         return f"[agents.capabilities] {fault.why.rpartition(' ')[2]} = true"
-    # The end of a refusal is the gate's. The agent chose what stands before it.
+    # Parse from the end: the gate wrote that part, and the agent chose the text before it.
     target, _, rest = fault.why.rpartition(" is not in [agents.")
     section, _, agent = rest.partition("] allowed of ")
     if fault.code is not FaultCode.NOT_ALLOWED or not target or section not in _LISTS or not agent:

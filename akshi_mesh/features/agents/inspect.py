@@ -134,7 +134,7 @@ def read_component(wasm: bytes) -> Component:
             inside = item.ty.exports(engine).items()
             members = tuple(m for m, one in inside if isinstance(one.ty, component.FuncType))
         if not wasm.startswith(MAGIC):
-            # What a node puts around a core module imports all that any module may call.
+            # The adapter of a core module imports everything, so list only the functions in use.
             members = tuple(member for member in members if calls(wasm, name, member))
         if provider(name) is None and name != PROGRAM_END:
             imports.append(Import(name, members))

@@ -190,7 +190,7 @@ def unpack(locked: str, into: Path) -> None:
         shutil.rmtree(unused, ignore_errors=True)
     for path in into.rglob("*"):
         if path.name.endswith(NATIVE):
-            path.write_bytes(b"")  # its name explains the error of who imports it
+            path.write_bytes(b"")  # keep the name, so that a failed import can explain itself
 
 
 def _pip(*arguments: str) -> str:

@@ -201,6 +201,6 @@ def decoded(text: str) -> str:
     except ValueError:
         return ""
     found = data.decode(errors="replace")
-    # Of pictures and of ordinary words, half or more is unreadable.
+    # Pictures and ordinary words decode to text of which half or more is unreadable.
     unreadable = sum(one == "\ufffd" or not (one.isprintable() or one.isspace()) for one in found)
     return found if 4 * unreadable <= len(found) else ""

@@ -58,7 +58,7 @@ CREATE TABLE IF NOT EXISTS approvals_seen (
 ) STRICT, WITHOUT ROWID
 """
 SEEN_MAX: Final = 512  # stored questions; one peer may have as many as it leaves free
-PER_PEER_MAX: Final = SEEN_MAX // 2  # so many, if no other peer has any
+PER_PEER_MAX: Final = SEEN_MAX // 2  # the resulting limit if only one peer asks
 KEPT_MS: Final = 24 * 3_600_000  # the time that a closed question is kept
 AHEAD_MS_MAX: Final = TIMEOUT_S_MAX * 1_000 + 10 * 60_000  # the latest expiry, from now
 RETRY_S: Final = 10.0  # between two attempts to send an unconfirmed answer

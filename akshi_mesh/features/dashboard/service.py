@@ -89,7 +89,7 @@ def build(node: NodeContext) -> DashboardService:
     async def serve(
         config: DashboardConfig, api: Api, *, task_status: trio.TaskStatus[Served]
     ) -> None:
-        # Nobody pays for the pages before somebody opens them. The import takes 60 ms.
+        # Import the pages only when somebody opens them: it takes 60 ms.
         server = await trio.to_thread.run_sync(import_module, GATEWAY)
         await server.serve_dashboard(config, api, cleaned=node.cleaned, task_status=task_status)
 

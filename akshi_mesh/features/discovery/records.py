@@ -314,7 +314,7 @@ class AddressRecords:
         )
         self._keep(self._me, _Kept(data, now_ms, until_ms, record))
         if before and before.record.addresses != record.addresses:
-            self._links.probe()  # the old ones end without a word
+            self._links.probe()  # links over the old address die silently
         for peer in self._present():
             self._tell(peer, AddressMessage(data))
 

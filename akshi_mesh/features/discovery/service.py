@@ -151,7 +151,7 @@ class LanProcess:
 
     def __exit__(self, *_: object) -> None:
         self._stream.socket.close()
-        # It says goodbye to the others, which takes 0.3 s.
+        # The process announces its end on the network, which takes 0.3 s.
         threading.Thread(target=_end, args=(self._process,), name="discovery-end").start()
 
     async def ask(self, question: object) -> Any:

@@ -339,7 +339,7 @@ class GrantService:
             known = self.book.of(peer, self.trust.store, self.trust.now_ms())
             is_new = known is None or known.raw != grant.raw
             if is_new:
-                self.book.check_room("shown", grant)  # first: what is refused is worth no record
+                self.book.check_room("shown", grant)  # first: a refused grant gets no audit record
                 self._count_shown(grant)
                 self._note("grant-shown", grant)
                 self.book.keep("shown", grant)

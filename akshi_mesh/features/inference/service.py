@@ -130,7 +130,7 @@ class Router:
     def __init__(self, spec: RouterSpec, secrets: SecretsPort) -> None:
         self.change(spec)
         self._secrets = secrets
-        # By agent and route: one that asks for what a provider refuses closes no model to others.
+        # By agent and route, so that the refused prompts of one agent block no other agent.
         self._rests: dict[tuple[str, str], float] = {}  # until when a route counts as unavailable
         self._latencies: dict[str, tuple[float, float]] = {}  # of each route, and when measured
         self._breakers: defaultdict[tuple[str, str], Breaker] = defaultdict(Breaker)

@@ -267,7 +267,7 @@ class InviteService:
         shared = known.rights if known else frozenset()
         exact = [right for right in named if "*" not in right.glob]
         journals = [right for right in exact if right in shared or self._may_share(right.glob)]
-        # What cannot be stored later is refused before the invitation is used.
+        # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         if known and store.lookup(peer, self._trust.now_ms()) is None:
             raise Denied(f"the trust in {did} has ended", hint=f"akshi-node trust remove {did}")
@@ -353,7 +353,7 @@ class InviteService:
     def _is_over(self, one: _Stored) -> bool:
         if one.until_ms is None:
             return False
-        # It ends later than any may: it was made while the clock was ahead.
+        # An expiry beyond the maximum means that the clock was ahead when it was set.
         is_ahead = one.until_ms > self._trust.now_ms() + LIFE_MS_MAX
         return is_ahead or one.until_ms <= self._trust.now_ms()
 

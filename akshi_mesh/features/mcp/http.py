@@ -94,7 +94,7 @@ class RemoteServer:
             if "method" in message and "id" in message:
                 async with self._free:
                     await self._ask(body, headers, _Answer(self._session, message["id"]))
-            else:  # a note, or an answer of ours: nothing is to come back
+            else:  # a notification or a response, which gets no reply
                 async with self._response("POST", headers, body):
                     pass
         except LineTooLong:

@@ -29,14 +29,14 @@ from akshi_mesh.features.mcp.transports import (
 from sandbox.rate import TokenBucket, settle
 from sandbox.spans import current_traceparent
 
-# Of all definitions of a server, which are judged in one turn; a large one has 200,000.
+# The size of all tool definitions of a server, checked in one turn; large servers have 200,000.
 LISTING_CHARS_MAX: Final = 2 << 20
 PAGES_MAX: Final = 64  # of one listing; a server that goes on for ever is cut off
-# Messages while nobody waits for an answer; whoever says more is stopped. During a call they cost
+# The limit of unsolicited messages; a server that exceeds it is stopped. During a call they cost
 # the server its share of the loop, and are not counted: many a tool reports each step.
 UNASKED_AT_ONCE: Final = 1_000
 UNASKED_PER_S: Final = 10.0
-FRESH_S_MAX: Final = 60.0  # that a listing is believed, unless the server says when it changes
+FRESH_S_MAX: Final = 60.0  # the life of a cached listing, unless the server announces changes
 WITH_HELLO: Final = ("2024-11-05", "2025-03-26", "2025-06-18", "2025-11-25")  # newest last
 WITHOUT_HELLO: Final = "2026-07-28"
 ABOUT_US: Final = {"name": "akshi-mesh", "version": "1"}
@@ -120,7 +120,7 @@ class McpSession:
             try:
                 found = await self._ask("initialize", hello)
             except ToolRefused:
-                # The older hello comes first: who knows only that is often silent at the newer one.
+                # `initialize` was tried first: older servers often ignore `server/discover`.
                 self._version = WITHOUT_HELLO
                 found = await self._ask("server/discover", {})
                 versions = found.get("supportedVersions")

@@ -119,7 +119,7 @@ def shown(failure: Exception, clean: Callable[[str], str]) -> str:
     """
     try:
         text = clean(str(failure)[: 3 * READ_CHARS_MAX])[:READ_CHARS_MAX]
-    except AuditUnavailable:  # one was found, and nobody can be told: then nothing is
+    except AuditUnavailable:  # the text has a secret, which cannot be recorded: withhold it
         return type(failure).__name__
     except PortRefused as withheld:  # too many were found
         return withheld.why
@@ -219,7 +219,7 @@ async def _read_messages(program: Program, session: Listener, noise: Said) -> No
                     await settle()
                 if line.strip() and not messages:
                     noise(_shown(line))
-                    session.pass_over()  # who floods is stopped
+                    session.pass_over()  # counts against the limit of unsolicited messages
                 await settle()
     except LineTooLong:
         why = f"was stopped: it sent a line over {LINE_BYTES_MAX} bytes"

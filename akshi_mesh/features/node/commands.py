@@ -35,7 +35,7 @@ MIB = 1 << 20
 # The node answers at once; one that hangs is killed, because stop means stop.
 STOP_ANSWER_S = 1.0
 STOP_END_S = 1.0
-GIVE_UP_S = 10.0  # for what even SIGKILL does not end: a process that waits for its disk
+GIVE_UP_S = 10.0  # even SIGKILL does not end a process that waits for its disk
 POLL_S = 0.005
 LINES_SHOWN = 200  # of the node's log, before those that follow
 TAIL_BYTES = 1 << 20
@@ -202,7 +202,7 @@ def stop(session: Session) -> None:
         note = Client.at(session.home).call(in_time)["note"]
     except (NoNode, BadToken):  # the file of the token may be damaged
         note = ""
-        _end(busy, signal.SIGTERM)  # a thread of the node hears it, also where its loop hangs
+        _end(busy, signal.SIGTERM)  # the watchdog gets it even if the loop hangs
     killed = False
     while (busy := _busy(session.home)) is not None:
         waited_s = time.monotonic() - began
@@ -260,7 +260,7 @@ def _end(busy: HomeBusy, number: signal.Signals) -> bool:
     Raises:
         HomeBusy: it runs in another container or on another machine, or is no node.
     """
-    if busy.holder is None:  # it has the lock, and has not yet said who it is
+    if busy.holder is None:  # the node has the lock, but has not written its pid yet
         return False
     if busy.holder.elsewhere or _is_command(busy):
         raise busy

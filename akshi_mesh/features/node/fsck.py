@@ -70,7 +70,7 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     yield from (_bad("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
         yield _good("audit", "every record holds")
-    # Nobody gets a yes of a row that cannot be read; the agent asks again.
+    # An unreadable row approves nothing; the agent asks again.
     lost = load("approvals", "local").ApprovalStore(reader).check()
     yield from (_bad("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
 
@@ -84,7 +84,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
     if not path.exists():
         return report_of([_good("store", "none yet")])
     for index in (path.parent / "cache").glob("search-*.db"):
-        forget_index(index)  # it is built anew from what holds
+        forget_index(index)  # the node rebuilds it from the intact entries
     try:
         with _opened(path) as database:
             if not database.check():
@@ -151,7 +151,7 @@ def _copied(damaged: Database, fresh: Database, table: str) -> Finding:
         is_whole = True
         break
     kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    if is_whole:  # a row that lacks what every row must have is not copied
+    if is_whole:  # skip a row that violates a constraint
         is_whole = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
     return _good(f"table {table}", f"{kept} rows kept" + ("" if is_whole else ", others are lost"))
 

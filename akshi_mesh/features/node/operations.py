@@ -9,7 +9,7 @@ from akshi_mesh.api.shapes import CheckReport, Done, Finding, NodeStatus, PeerAd
 if TYPE_CHECKING:
     from akshi_mesh.features.node.service import NodeService
 
-PATIENT_S = 3_600.0  # for what reads every store
+PATIENT_S = 3_600.0  # the time limit of operations that read all stored data
 DIAL_S = 30.0  # the node tries for half of it
 RELOAD_S = 60.0  # reads the files of new agents, on a busy machine
 

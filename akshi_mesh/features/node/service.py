@@ -275,7 +275,7 @@ class NodeService:
             "peers": self.peers.all(),
             "agents": self._agents(),
             "journals": self._journals(),
-            # Of every peer there ever was, and of this node itself.
+            # Totals over this node and all peers, former ones included.
             "tasks": task_counts(self._mesh, None),
             "refusals": dict(self._refusals),
             "loop": self.turns.info(),

@@ -73,8 +73,8 @@ class NotifyService:
         self._changes = changes
         self._secrets = secrets
         self._cleaned = cleaned
-        self._waiting: dict[tuple[str, str], Waiting] = {}  # not told yet, by place and id
-        self._told: set[tuple[str, str]] = set()  # what is open, and a message has named
+        self._waiting: dict[tuple[str, str], Waiting] = {}  # not sent yet, by place and id
+        self._told: set[tuple[str, str]] = set()  # open questions that were sent already
         self._is_new = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -18,7 +18,7 @@ from akshi_mesh.features.secrets import operations
 from akshi_mesh.features.secrets.operations import SecretInfo
 
 Name = Annotated[str, Argument("NAME", help="Name of the secret.")]
-# What must not be there: caught here, so that no message repeats it.
+# Catches a secret that was typed as an argument, so that no error message repeats it.
 Typed = Annotated[list[str] | None, Argument("")]
 
 

@@ -65,7 +65,7 @@ from sandbox.ticks import wait_tick
 from sync.storage.database import Database
 
 GUESSES_LOG10_MIN: Final = 15.0  # 300 years at 100,000 guesses a second
-JUDGED_CHARS: Final = 32  # enough for what a machine drew; more costs more than 15 ms
+JUDGED_CHARS: Final = 32  # enough for a random value; judging more takes over 15 ms
 NOTHING: Final = Search(())
 _WORDS: Final = re.compile(r"[^\s\"'\\]++|[\s\"'\\]++")  # of a line or of JSON, and between them
 log = structlog.get_logger()
@@ -393,7 +393,7 @@ class SecretRevocations:
             "INSERT OR IGNORE INTO secret_revocations VALUES (?, ?, ?, ?)",
             (wanted.name, wanted.agent, wanted.place, now_ms),
         )
-        # At once, before the commit: what must not be used is refused rather early than late.
+        # Do not wait for the commit: it is safer to refuse a revoked secret too early.
         self._rows.setdefault(wanted, now_ms)
 
     def restore(self, row: Revocation) -> None:

@@ -48,7 +48,7 @@ SALT_BYTES: Final = 16
 NONCE_BYTES: Final = 24
 NAMES_MAX: Final = 64  # every value is looked for in every answer
 BINDINGS_MAX: Final = 16  # of one name
-RETIRED_MAX: Final = 8  # of one name; who rotates more often within a day loses the oldest
+RETIRED_MAX: Final = 8  # old values of one secret; further rotations in a day drop the oldest
 BOX_BYTES_MAX: Final = 4 << 20  # 64 names with 9 values of 4 KiB, and room
 _VERSION: Final = 1
 _LABEL: Final = "akshi secrets box 1"
@@ -58,7 +58,7 @@ KEY_FILE: Final = "secrets.key"
 CREDENTIAL: Final = "akshi-secrets-key"
 SERVICE: Final = "akshi-mesh secrets"
 CREDENTIAL_BYTES_MAX: Final = 1_024
-# Of keyrings: those that say they are none, and those that keep a readable file.
+# Keyring backends that store nothing, or store secrets in a readable file.
 _UNREAL: Final = ("keyring.backends.fail", "keyring.backends.null", "keyrings.alt")
 BOX_FILE: Final = "secrets.box"
 LIST: Final = "akshi-node secrets list"
@@ -416,7 +416,7 @@ class SystemKeyring:
         try:
             self._found.set_password(service, username, password)
         except self._errors as failure:
-            # Without the cause: that one may hold what was to be kept.
+            # Drop the cause, since its message may contain the secret.
             raise _keyring_refused(failure) from None
 
 
@@ -432,7 +432,7 @@ def system_keyring() -> Keyring | None:
         backends = getattr(found, "backends", [found])  # of one that asks several in turn
         if any(type(b).__module__.startswith(_UNREAL) or b.priority < 1 for b in backends):
             return None
-    except (KeyringError, RuntimeError):  # what a backend says that cannot run here
+    except (KeyringError, RuntimeError):  # the backend cannot run on this machine
         return None
     return SystemKeyring(found, KeyringError)
 

@@ -18,13 +18,13 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
 from sync.tasks.messages import TaskState
 
 STATES = {state.word: state for state in TaskState}
-# What people say where A2A has another word.
+# Everyday synonyms for the task states of A2A.
 _ALSO = {"queued": "submitted", "cancelled": "canceled", "refused": "rejected"}
-# As JSON: of the 60 KiB of an envelope, what signature, ids and names leave for certain.
+# Measured as JSON. An envelope has 60 KiB, and needs the rest for its signature, ids and names.
 TEXT_BYTES_MAX = 58 * 1024
 EXPIRES_S_MAX = 7 * 86_400
-LOOK_S = 2.0  # after that somebody who waits wants to know what for
-FIRST_LOOK_S = 0.5  # while it waits so long, the command cannot tell the id of the task
+LOOK_S = 2.0  # after this time, the command says what the task waits for
+FIRST_LOOK_S = 0.5  # short, since the command learns the id of the task only after it
 TaskId = Annotated[str, Argument("ID", help="Id of the task, or its first 8 digits.")]
 
 
@@ -267,7 +267,7 @@ def why(session: Session, any_id: str) -> None:
     if session.as_json:
         output.say_json(answer)
         return
-    # Each on a line of its own: what a peer said in one makes no second.
+    # Print line by line, so that a newline in a peer's text cannot forge another line.
     for line in (f"{answer['kind']} {answer['id']}", *answer["story"]):
         output.say_line(line)
     if answer["hint"]:

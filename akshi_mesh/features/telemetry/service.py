@@ -28,7 +28,7 @@ from sandbox.spans import Span
 
 SECRETS_USER: Final = "telemetry"  # for `akshi-node secrets set NAME --agent telemetry`
 SPANS_MAX: Final = 4_096  # that wait; 2 MB
-# Of one trace that wait: an agent that calls all the time must not take the room of others.
+# Waiting spans of one trace, so that a busy agent cannot fill the queue.
 SPANS_OF_TRACE_MAX: Final = 512
 BATCH: Final = 512  # spans in one request
 SPANS_A_TURN: Final = 32  # written in one turn of the loop; 1 ms

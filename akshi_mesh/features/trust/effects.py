@@ -31,8 +31,8 @@ log = structlog.get_logger()
 
 # While trust or a grant has an end, that is noticed so soon: its tasks are gone within a second.
 TICK_S = 0.25
-# Told by peers, of keys to which this node gave nothing itself: whoever attests, or hands a grant
-# on, makes those up. Beyond it, the grant that a revoked key had a part of is withdrawn whole.
+# Revocations from peers, of keys that this node never trusted directly. A peer can make any number
+# of such keys. Beyond the limit, the node withdraws the whole grant that the key depends on.
 HEARSAY_MAX = 256
 PAGE = 64  # proofs read at once for a peer that is told all of them
 
@@ -197,7 +197,7 @@ class Revocations:
     is_author: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
-        self._told: dict[bytes, bytes] = {}  # by peer, up to which key, until it was told all
+        self._told: dict[bytes, bytes] = {}  # by peer, the last key sent, until all are sent
 
     def restore(self) -> None:
         """Revoke again what the trust file does not know: it was read-only, or is an older copy."""
@@ -212,7 +212,7 @@ class Revocations:
         if not self._matters(author):
             grants = self.trust.grants
             return grants is not None and grants.withdraw_origin(author)
-        # The trust file first: what a crash leaves out is then only the news, which comes again.
+        # Write the trust file first. A crash then loses only the proof, which peers send again.
         is_dropped = self.trust.revoke(author)
         if not is_dropped and self._holds(author):
             return True

@@ -119,7 +119,7 @@ class TrustService(TrustManager):
     def take_revocation(self, revocation: bytes) -> bytes:
         """Drop the author of `revocation` for good, and return its key."""
         author = open_revocation(revocation, network=self._network())
-        self.revoke(author)  # whatever the room for what peers tell
+        self.revoke(author)  # the limit on revocations from peers does not apply
         self._pass_on(author, revocation)
         return author
 

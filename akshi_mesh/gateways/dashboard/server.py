@@ -193,7 +193,7 @@ class Dashboard:
         if path.startswith("/static/"):
             return _static(path.removeprefix("/static/"))
         if path.startswith("/login/"):
-            if "sec-purpose" in request.headers:  # the browser guesses what its user will open
+            if "sec-purpose" in request.headers:  # a prefetch of the browser
                 return Response(status_code=503)
             return self._log_in(path.removeprefix("/login/"), cookie, now_s)
         if session is None:

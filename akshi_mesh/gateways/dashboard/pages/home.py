@@ -28,7 +28,7 @@ _EVENTS: Final = (
 )
 
 
-# Commands in warnings about what the list of Home has already.
+# Warnings with these commands are left out, since Home lists them already.
 _LISTED: Final = (" task resume ", " peers pending")
 
 
