@@ -72,6 +72,7 @@ class NodeContext:
         wait_changed: returns at the next change of a task, by id, or a journal, by name.
         ports: what agents can reach; a feature sets the port that it implements.
         schedules: returns the schedule of each agent that has one; `str` gives its rule.
+        model_routes: the names of the configured routes to models.
         spent_today: returns whether payments are stopped, and what each agent has spent.
         budget_of_client: returns the budget of a program with a token, such as `client.editor`.
         starts: called before the node serves anybody.
@@ -114,6 +115,7 @@ class NodeContext:
     ports: Ports
     # Features set or extend the rest. Each default is right for a node without that feature.
     schedules: Callable[[], Mapping[str, object]] = dict
+    model_routes: Sequence[str] = ()
     spent_today: Callable[[], SpentToday] = lambda: (False, ())
     budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
     starts: list[Callable[[], None]] = field(default_factory=list)

@@ -44,7 +44,6 @@ from akshi_mesh.features.audit.service import (
     Retention,
 )
 from akshi_mesh.features.grant.service import GrantService, GrantStore
-from akshi_mesh.features.inference.config import RouterConfig
 from akshi_mesh.features.journal.config import EmbeddingsConfig
 from akshi_mesh.features.journal.embeddings import embedder_of
 from akshi_mesh.features.journal.service import JournalSearch, JournalService
@@ -490,7 +489,7 @@ class NodeServices(Services):
         self.native = NativeRuntime(
             lines=self.agent_log,
             hidden=[str(self.home.path)],
-            routes=lambda: [one.name for one in self.config.section(RouterConfig).spec.routes],
+            routes=lambda: self.context.model_routes,
         )
         self.supervisor = Supervisor(
             self.config.agents,

@@ -521,6 +521,7 @@ def build(node: NodeContext) -> ModelClients:
     def use(config: Config) -> None:
         section = config.section(RouterConfig)
         router.change(section.spec, config.of_agents(RouteProfile))
+        node.model_routes = [route.name for route in section.spec.routes]
         clients.change(risks=config.risks, rate=section.client_rate)
 
     use(node.config)
