@@ -6,6 +6,7 @@ with_a2a URL TOKEN       only the client; it asks the agent at URL
 
 import asyncio
 import os
+import socket
 import subprocess
 import sys
 
@@ -47,6 +48,8 @@ def serve() -> None:
     """Serve the agent on a free port, and print its URL."""
     config = uvicorn.Config(Starlette(), port=0, log_level="error", access_log=False)
     with config.bind_socket() as listener:
+        # asyncio does this only for sockets of its own. Without it, each answer waits 40 ms.
+        listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
         url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
         card = a2a.AgentCard(
             name="echo",
