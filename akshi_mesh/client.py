@@ -46,7 +46,7 @@ from akshi_mesh.api.connection import (
 )
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, BadToken, ControlError
-from akshi_mesh.api.operation import Event, Operation
+from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.process.home import Home
@@ -68,7 +68,6 @@ EventT = TypeVar("EventT", bound=Event)
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
 WAIT_S: Final = 20.0  # for an answer, in one request
-CROWDED_S: Final = 1.0  # the same while other calls wait for a connection
 AGAIN_S: Final = 0.5  # between two attempts to reach a node that has gone
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
 _PROXY_ERRORS: Final = {502, 503, 504}  # of a proxy that does not reach the node
@@ -332,10 +331,9 @@ class _Requests:
         """Send a task again and again until its answer is there; with its id, it is the same."""
         send = load("task", "operations").send
         message_id = message_id or os.urandom(16).hex()
-        end_s = time.monotonic() + wait_s
+        end_s, most_s = time.monotonic() + wait_s, BRIEF_WAIT_S
         while True:
             left_s = max(0.0, end_s - time.monotonic())
-            most_s = CROWDED_S if self._waits.is_crowded else WAIT_S
             passed = send.bind(agent, text, message_id=message_id, wait_s=min(left_s, most_s))
             task = await self.patiently(partial(self.call, send, passed))
             if task["final"]:
@@ -344,6 +342,7 @@ class _Requests:
                 return str(task["text"])
             if not left_s:
                 raise TimeoutError(f"no answer within {wait_s:g} s; task {task['id']} goes on")
+            most_s = BRIEF_WAIT_S if self._waits.is_crowded else WAIT_S
 
     async def patiently(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Return the result of `act`. While the node has gone, try again until patience ends."""

@@ -77,7 +77,7 @@ class Did:
         if len(text) > _LENGTH_MAX:
             raise MalformedDid(text, why=f"{len(text)} characters are too many")
         try:
-            decoded = base58.b58decode(text[len(_PREFIX) :])
+            decoded = _decoded(text[len(_PREFIX) :])
         except ValueError as failure:
             raise MalformedDid(text, why="not base58") from failure
         if not decoded.startswith(_ED25519_PUB):
@@ -95,6 +95,9 @@ class Did:
 @functools.lru_cache(maxsize=1_024)
 def _text(public_key: bytes) -> str:
     return _PREFIX + base58.b58encode(_ED25519_PUB + public_key).decode("ascii")
+
+
+_decoded = functools.lru_cache(maxsize=1_024)(base58.b58decode)
 
 
 class SignedFormat(enum.Enum):

@@ -52,6 +52,8 @@ def decode(data: Any, kind: Any) -> Any:
     Raises:
         ValueError: `data` has another type; the message names the wanted one.
     """
+    if type(kind) is type and kind in _WANTED:
+        return _decode_scalar(data, kind)
     origin, inner = get_origin(kind), get_args(kind)
     if origin is Annotated:
         return decode(data, inner[0])
@@ -67,8 +69,6 @@ def decode(data: Any, kind: Any) -> Any:
         if data not in inner:
             raise ValueError(f"wants {' or '.join(map(str, inner))}")
         return data
-    if kind in _WANTED:
-        return _decode_scalar(data, kind)
     if hasattr(kind, "parse"):
         return kind.parse(_decode_scalar(data, str))
     if isinstance(kind, type) and is_dataclass(kind):

@@ -158,6 +158,9 @@ async def _answer(
     try:
         with connected:
             connected.setblocking(False)
+            # Else the second piece of an answer waits 40 ms for the client's delayed ACK.
+            with suppress(OSError):  # a unix socket
+                connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             await _converse(app, connected, connection(connected), places)
     finally:
         places.release()
@@ -227,6 +230,7 @@ class _Connection:
         self.falls_silent: Callable[[], None] = _stay  # called when everything it has sent is read
         self._socket = connected
         self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._head = b""  # of an answer, until its body follows
 
     async def request(self) -> h11.Request | None:
         """Return the head of the request, or None if the client closes the connection first."""
@@ -257,14 +261,18 @@ class _Connection:
         return True
 
     async def send(self, message: Mapping[str, Any]) -> None:
-        """Send a part of the answer."""
+        """Send a part of the answer. A body of known length leaves in one piece with its head."""
         if message["type"] == "http.response.start":
-            await self._say(h11.Response(status_code=message["status"], headers=message["headers"]))
+            head = h11.Response(status_code=message["status"], headers=message["headers"])
+            if b"content-length" in dict(message["headers"]):
+                self._head = self._h11.send(head)
+            else:
+                await self._say(head)
             return
-        if body := message.get("body"):
-            await self._say(h11.Data(data=body))
+        events: list[h11.Event] = [h11.Data(data=body)] if (body := message.get("body")) else []
         if not message.get("more_body"):
-            await self._say(h11.EndOfMessage())
+            events.append(h11.EndOfMessage())
+        await self._say(*events)
 
     async def refuse(self, status: int) -> None:
         """Answer with `status` alone, unless an answer has begun."""
@@ -297,9 +305,10 @@ class _Connection:
             self.is_over = not data
             return data
 
-    async def _say(self, event: h11.Event) -> None:
-        """Send `event`. If the client has gone, do nothing: `receive` reports that."""
-        await self._write(self._h11.send(event) or b"")
+    async def _say(self, *events: h11.Event) -> None:
+        """Send `events`. If the client has gone, do nothing: `receive` reports that."""
+        head, self._head = self._head, b""
+        await self._write(b"".join([head, *(self._h11.send(event) or b"" for event in events)]))
 
     async def _write(self, data: bytes) -> None:
         left = memoryview(data)

@@ -38,6 +38,7 @@ class TaskView:
     context_id: str = ""  # of A2A; by default the id of the task
     client: str | None = None  # the program that asked for it, if one did
     updated_ms: int = 0
+    delivery: DeliveryStatus | None = None  # of a sent task
 
     @property
     def is_ended(self) -> bool:
@@ -227,4 +228,5 @@ def _view_sent(task: SentTask) -> TaskView:
         context_id=task.context_id or task.id.hex(),
         client=task.client,
         updated_ms=task.updated_ms,
+        delivery=task.counted,
     )

@@ -10,7 +10,8 @@ first. The table has a maximum size. Old rows are deleted together with old audi
 
 import hashlib
 from collections.abc import Callable, Sequence
-from dataclasses import KW_ONLY, astuple, dataclass
+from dataclasses import KW_ONLY, dataclass
+from operator import attrgetter
 from typing import Final
 
 from akshi_mesh.audit_log import AuditLog, as_store_error
@@ -59,6 +60,7 @@ _COLUMNS = (
     " receipt, other, at_ms, standing"
 )
 _REPLACED = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", ")[2:])
+_row = attrgetter(*_COLUMNS.split(", "))
 _STATE_PREFIX = "TASK_STATE_"
 
 
@@ -276,7 +278,7 @@ class ReceiptStore(TaskObserver):
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
             f" ON CONFLICT (peer, task_id) DO UPDATE SET {_REPLACED}"
             f" WHERE asked <> excluded.asked OR {over}",
-            astuple(held),
+            _row(held),
         )
         return self.database.changes() > 0
 

@@ -154,7 +154,7 @@ async def send(
     `expires_s`, or 24 hours. The task may use the capabilities of `scope` at most; without it, all
     that this node may.
     """
-    sent = await tasks.send(
+    return await tasks.send(
         caller,
         target,
         parts or [{"text": text}],
@@ -162,10 +162,8 @@ async def send(
         message_id=message_id,
         expires_s=expires_s,
         scope=scope,
+        wait_s=wait_s,
     )
-    if wait_s <= 0 or sent["final"]:
-        return sent
-    return await tasks.wait(caller, sent["id"], wait_s=wait_s)
 
 
 @operations.reads(for_clients=True)

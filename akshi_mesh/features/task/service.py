@@ -71,7 +71,6 @@ from sync.tasks.messages import (
     CLOCK_AHEAD,
     ENDED,
     REFUSED_RIGHT,
-    DeliveryStatus,
     TaskState,
     words_of,
 )
@@ -245,6 +244,7 @@ class TaskService:
         message_id: str | None,
         expires_s: float | None,
         scope: Sequence[str] | None,
+        wait_s: float = 0.0,
     ) -> TaskInfo:
         bounds = None if scope is None else read_scope(scope, None, self.trust.store)
         if caller.work is not None:
@@ -274,7 +274,7 @@ class TaskService:
                 self._traced.setdefault(task_id, str(span.context))
                 if len(self._traced) > TRACED_MAX:
                     del self._traced[next(iter(self._traced))]
-        return self._info(self.mesh.tasks.views.get(task_id, "sent"))
+        return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
     def _submit(self, order: NewTask, now: Moment) -> bytes | SubmitRefused | MalformedTask:
         """Store the task and return its id, or why it is refused: then nothing was changed."""
@@ -304,13 +304,15 @@ class TaskService:
         return self._info(self.view(caller, task_id))
 
     async def wait(self, caller: Caller, task_id: str, *, wait_s: float) -> TaskInfo:
-        view = self.view(caller, task_id)
-        if view.is_ended:
+        return await self._wait_ended(self.view(caller, task_id), wait_s)
+
+    async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
+        if view.is_ended or wait_s <= 0:
             return self._info(view)
         traceparent = self._traced.get(view.id)
         span = self.tracer.span(f"wait {view.agent}") if traceparent else nullcontext()
         with continuing(traceparent), span:
-            with trio.move_on_after(max(0.0, wait_s)):
+            with trio.move_on_after(wait_s):
                 while not view.is_ended:
                     await self.wait_changed([view.id])
                     view = self.mesh.tasks.views.get(view.id)
@@ -612,7 +614,7 @@ class TaskService:
             "message_id": view.message_id or "",
             "context_id": view.context_id,
             "client": view.client or "",
-            "delivery": self._delivery(view),
+            "delivery": "accepted" if view.delivery is None else view.delivery.name.lower(),
             "state": view.state.value,
             "final": view.is_ended,
             "why": self._why_of(view) or waits or self._waits_there(view),
@@ -623,12 +625,6 @@ class TaskService:
             "expires_ms": view.expires_ms,
             "result": result,
         }
-
-    def _delivery(self, view: TaskView) -> str:
-        if view.role == "received":
-            return "accepted"
-        sent = self._sent.get(view.id)
-        return (sent.counted if sent else DeliveryStatus.QUEUED).name.lower()
 
     def _why_of(self, view: TaskView) -> str:
         """Return the reason of a task's bad end; words of a peer are marked as such."""

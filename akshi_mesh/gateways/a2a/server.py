@@ -21,7 +21,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
 from akshi_mesh.api.http_server import Stream, while_connected
-from akshi_mesh.api.operation import Caller
+from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
 from akshi_mesh.api.server import Api, read_body
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task import operations
@@ -198,7 +198,7 @@ class A2AServer:
             raise A2AError(errors.INVALID_PARAMS, str(refused)) from refused
         return found
 
-    async def _submit(self, call: "_Call") -> tuple[TaskInfo, bool]:
+    async def _submit(self, call: "_Call", *, wait_s: float = 0.0) -> tuple[TaskInfo, bool]:
         """Store the task that the client sends; return it, and whether the client waits for it."""
         sent = read_sent(call.params)
         if task_id := call.params["message"].get("taskId"):
@@ -214,13 +214,14 @@ class A2AServer:
                 parts=sent.parts,
                 context_id=sent.context_id,
                 message_id=sent.message_id,
+                wait_s=wait_s if sent.waits and sent.push is None else 0.0,
             )
         if sent.push is not None:
             self._pusher.add(call.caller, read_push(sent.push, task["id"]))
         return task, sent.waits
 
     async def _send(self, call: "_Call") -> Json:
-        task, waits = await self._submit(call)
+        task, waits = await self._submit(call, wait_s=BRIEF_WAIT_S)
         if waits and not task["final"]:
             async with while_connected(call.request):
                 task = await self._api.call(call.caller, operations.wait, task["id"], wait_s=WAIT_S)

@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from starlette.types import Receive, Scope, Send
 
-from akshi_mesh.api.http_server import HEAD_S, _Places, answer_requests, serve
+from akshi_mesh.api.http_server import HEAD_S, _Connection, _Places, answer_requests, serve
 from sandbox import rate
 from sandbox.rate import LoopShare
 from tests.sandbox.http.test_client import HOST, server_tls
@@ -270,3 +270,23 @@ async def test_clients_have_only_their_share_of_the_loop(path: Path) -> None:
             await say(path, post("/a", b""))
             nursery.cancel_scope.cancel()
     assert charged == [share]
+
+
+async def test_an_answer_leaves_at_once_and_in_one_piece(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Nagle's algorithm would keep a second piece for 40 ms."""
+    write, is_prompt = _Connection._write, []
+
+    async def watched(self: _Connection, data: bytes) -> None:
+        is_prompt.append(bool(self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)))
+        await write(self, data)
+
+    monkeypatch.setattr(_Connection, "_write", watched)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(partial(answer_requests, echo, listener, connections_max=1))
+            async with await trio.open_tcp_stream(*listener.getsockname()) as stream:
+                await stream.send_all(post("/a", b"b"))
+                assert (await stream.receive_some()).endswith(b"/a b")
+            nursery.cancel_scope.cancel()
+    assert is_prompt == [True]

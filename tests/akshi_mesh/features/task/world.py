@@ -70,7 +70,7 @@ class FixedTasks:
 
     async def send(
         self,
-        _: Caller,
+        caller: Caller,
         target: str,
         parts: list[dict[str, str]],
         *,
@@ -78,6 +78,7 @@ class FixedTasks:
         message_id: str | None,
         expires_s: float | None,
         scope: list[str] | None,
+        wait_s: float,
     ) -> TaskInfo:
         ((text,),) = (part.values() for part in parts)
         assert context_id is None
@@ -85,6 +86,8 @@ class FixedTasks:
         if text in ENDINGS:
             delivery, state = ENDINGS[text]
             return {**info(state), "delivery": delivery, "why": f"it was {text}", "hint": "do this"}
+        if wait_s > 0:
+            return await self.wait(caller, TASK_ID, wait_s=wait_s)
         return info("TASK_STATE_SUBMITTED", final=False)
 
     def get(self, _: Caller, task_id: str) -> TaskInfo:
