@@ -259,9 +259,6 @@ class NodeServices(Services):
         def withdraw(key: bytes) -> bool:
             return self.grant.withdraw_key(key)  # looked up late, since `grant` needs `trust`
 
-        def places(agent: str) -> int:
-            return self.supervisor.places(agent)  # looked up late, too
-
         self.grant_store = GrantStore(
             self.database, me=self.me, network=self.network, reserve=self.reserve
         )
@@ -296,7 +293,6 @@ class NodeServices(Services):
             journals=self.config.journals,
             me=self.me,
             trust=self.trust,
-            places=places,
         )
 
     def _make_engines(self) -> None:
@@ -497,6 +493,7 @@ class NodeServices(Services):
             runtime=TieredRuntime(WasmRuntime(self.zygote, compiler), self.native),
             refusal=self.refusal,
         )
+        self.policy.places = self.supervisor.places
         self.agents = AgentService(
             self.specs,
             self.components,

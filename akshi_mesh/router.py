@@ -291,7 +291,7 @@ class MessageRouter:
 
     def send(self, peer: bytes, message_type: int, body: bytes) -> bool:
         if peer != self._me:
-            return self._links.send(peer, message_type, body)
+            return self._links.send(peer, message_type, body, has_more=self.window.is_shared)
         if message_type == ENVELOPE:
             if len(self._local) >= LOCAL_MESSAGES_MAX:
                 return False

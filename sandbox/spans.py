@@ -85,6 +85,7 @@ class Tracer:
 
     def __init__(self, ended: Callable[[Span], None] | None = None) -> None:
         self._ended = ended
+        self.is_on = ended is not None
 
     def export_to(self, ended: Callable[[Span], None]) -> None:
         """Record spans from now on, and call `ended` with each."""

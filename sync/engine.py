@@ -211,7 +211,8 @@ class SyncEngine:
         now = self._clock()
         with self.transaction():
             self.say(self.tasks.wake(now))
-            self.say(self.journals.wake(now))
+            if self.journals.deadline <= now.mono_s:
+                self.say(self.journals.wake(now))
 
     def flush(self) -> None:
         """Send what has accumulated: one envelope of receipts per peer, one checkpoint per log."""

@@ -3,7 +3,7 @@
 `storage.database.Database` implements it. The machines cannot open, close or copy a database.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
@@ -12,6 +12,11 @@ class SqlConnection(Protocol):
     """An open database; `Database` describes each method."""
 
     commits: int
+    before_commit: list[Callable[[], None]]
+    after_rollback: list[Callable[[], None]]
+
+    @property
+    def in_transaction(self) -> bool: ...
 
     def transaction(self, *, fsync: bool = False) -> AbstractContextManager[None]: ...
 

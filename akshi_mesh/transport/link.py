@@ -129,11 +129,14 @@ class Link:
     def is_open(self) -> bool:
         return self._why is None
 
-    def send(self, message_type: int, body: bytes) -> bool:
-        """Queue a message; return False if its lane is full or the link is closing."""
+    def send(self, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
+        """Queue a message; return False if its lane is full or the link is closing.
+
+        With `has_more`, it shares a record with the other messages of this turn of the loop.
+        """
         if not self.is_open or not self._outbox.put(message_type, body):
             return False
-        if self._send_now and self._write_began is None and not self._unsent:
+        if not has_more and self._send_now and self._write_began is None and not self._unsent:
             now = trio.current_time()
             if now - self._wrote_now_at >= NOW_AGAIN_S and self._write_now(self._send_now, now):
                 return True

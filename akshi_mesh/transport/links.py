@@ -287,10 +287,10 @@ class Links:
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
 
-    def send(self, peer: bytes, message_type: int, body: bytes) -> bool:
+    def send(self, peer: bytes, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
         """Queue a message; False if there is no live link or its queue is full."""
         live = self._link_to(peer)
-        return live is not None and live.link.send(message_type, body)
+        return live is not None and live.link.send(message_type, body, has_more=has_more)
 
     def is_neighbour(self, peer: bytes) -> bool:
         """Return True if there is a direct link to `peer`."""

@@ -240,7 +240,7 @@ class Attempt:
 
     async def _play_in_span(self, request: Request) -> Answer:
         """Answer the call; if it needs a capability, traces show how long that took."""
-        if request.function.capability is None:
+        if request.function.capability is None or not self._ports.tracer.is_on:
             return await self._play(request)
         # The query of a URL may have what nobody else should read.
         target = request.call.target.partition("?")[0]

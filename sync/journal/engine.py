@@ -98,6 +98,7 @@ class Writer:
         self.may_have_unsealed = True
         self.has_more = False  # entries of ended tasks need another flush
         self._staged_bytes: dict[bytes, int] = {}
+        self._staging: set[bytes] | None = None  # see `_staging_tasks`
 
     def append(
         self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
@@ -140,7 +141,14 @@ class Writer:
         _entry(staged, task_id, self._clock.tick(now.wall_ms)).encode()
         self._refuse_the_epoch_too_many(journal, author)
         self._count_staged(task_id, len(text))
+        self._staging_tasks().add(task_id)
         return self._store.stage(task_id, number, staged).nonce.hex()
+
+    def _staging_tasks(self) -> set[bytes]:
+        """Return the tasks that may have staged entries; most tasks have none."""
+        if self._staging is None:
+            self._staging = self._store.staging_tasks()
+        return self._staging
 
     def _count_staged(self, task_id: bytes, size: int) -> None:
         held = self._staged_bytes.get(task_id, STAGED_BYTES_MAX) + size
@@ -157,6 +165,8 @@ class Writer:
 
     def check_staged(self, task_id: bytes) -> None:
         """Raise the errors that `commit_staged` would raise, without changing anything."""
+        if task_id not in self._staging_tasks():
+            return
         for staged in self._store.staged(task_id):
             self._refuse_the_epoch_too_many(staged.journal, staged.author)
 
@@ -167,6 +177,9 @@ class Writer:
         `has_more` tells that another flush is needed.
         """
         self._staged_bytes.pop(task_id, None)
+        if task_id not in self._staging_tasks():
+            return []
+        self._staging_tasks().remove(task_id)
         ids = [nonce.hex() for nonce in self._store.commit(task_id)]
         self.may_have_unsealed |= bool(ids)
         return ids
@@ -174,6 +187,7 @@ class Writer:
     def drop_staged(self, task_id: bytes) -> None:
         """Drop the staged entries of a task that has failed."""
         self._staged_bytes.pop(task_id, None)
+        self._staging_tasks().discard(task_id)
         self._store.drop_staged(task_id)
 
     def staged(self, task_id: bytes) -> list[Staged]:
@@ -189,7 +203,8 @@ class Writer:
         self._store.accept_forks(author)
 
     def rolled_back(self) -> None:
-        """Check for unsigned entries again after a failed transaction."""
+        """Check for unsigned and staged entries again after a failed transaction."""
+        self._staging = None
         self.may_have_unsealed = True
 
     def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
@@ -305,15 +320,18 @@ class JournalEngine(Writer):
         self._receiver = EntryReceiver(store, self._sharing.admission, network=network)
         self._wants = Wants()
         self._search = ForkSearch(store, network=network)
+        self._deadline: float | None = None  # each commit asks, and few are about journals
 
     @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
-        links = self._sharing.links.values()
-        next_s = min((min(link.reconcile_s, link.announce_s) for link in links), default=math.inf)
-        return min(next_s, self._wants.deadline, self._search.deadline)
+        if self._deadline is None:
+            times = (min(one.reconcile_s, one.announce_s) for one in self._sharing.links.values())
+            self._deadline = min(self._wants.deadline, self._search.deadline, *times)
+        return self._deadline
 
     def handle(self, event: Event, now: Moment) -> list[Effect]:
+        self._deadline = None
         match event:
             case LinkUp(peer):
                 self._drop(peer)
@@ -338,6 +356,7 @@ class JournalEngine(Writer):
                 return self._policy_changed()
 
     def wake(self, now: Moment) -> list[Effect]:
+        self._deadline = None
         self._wants.wake(now.mono_s)
         self._search.wake(now.mono_s)
         effects: list[Effect] = []
@@ -361,7 +380,9 @@ class JournalEngine(Writer):
         """Sign the new entries, one checkpoint for each stretch, and send them to peers."""
         effects: list[Effect] = []
         for log, entries in self.seal(now):
-            effects += self._sharing.spread(log, entries, now.mono_s)
+            if any(log.name.journal in link.mine for link in self._sharing.links.values()):
+                self._deadline = None
+                effects += self._sharing.spread(log, entries, now.mono_s)
             if Grew(log.name.journal) not in effects:
                 effects.append(Grew(log.name.journal))
         return effects

@@ -584,6 +584,10 @@ class JournalStore:
         rows = self._db.rows(f"{_STAGED} ORDER BY number", (task_id,))
         return [Staged(*row) for row in rows]
 
+    def staging_tasks(self) -> set[bytes]:
+        """Return the tasks that have staged entries."""
+        return {row[0] for row in self._db.rows("SELECT DISTINCT task FROM journal_staged")}
+
     def staged_bytes(self, task_id: bytes) -> int:
         sql = "SELECT coalesce(sum(length(text)), 0) FROM journal_staged WHERE task = ?"
         return int(self._db.value(sql, (task_id,)))

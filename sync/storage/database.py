@@ -119,6 +119,10 @@ class Database:
         self.commits = 0  # outermost commits since the start
         self.failures = 0  # statements that failed because of the disk or another program
         self.syncs = 0  # commits that are safe from a power cut
+        # For tables that keep something in memory. They write it before each commit and savepoint,
+        # so a rollback only has to make them forget it.
+        self.before_commit: list[Callable[[], None]] = []
+        self.after_rollback: list[Callable[[], None]] = []
 
     @classmethod
     def open(
@@ -237,10 +241,12 @@ class Database:
             self._sync_wanted, self._failure, self._has_begun = False, None, False
         self._sync_wanted |= fsync
         if depth:
+            _call_all(self.before_commit)
             self.execute(f"SAVEPOINT nested{depth}")
         self._depth += 1
         try:
             yield
+            _call_all(self.before_commit)
             if depth:
                 self.execute(f"RELEASE nested{depth}")
             elif self._has_begun:
@@ -429,6 +435,7 @@ class Database:
         assert self.in_memory, "a file is restored by copying it"
         assert self._depth == 0, "not inside a transaction"
         self._connection.deserialize("main", image)
+        _call_all(self.after_rollback)
 
     def close(self) -> None:
         if self._log is not None:
@@ -459,6 +466,7 @@ class Database:
         return self._failure
 
     def _undo(self, depth: int) -> None:
+        _call_all(self.after_rollback)
         if not self._connection.in_transaction:
             return  # SQLite has already rolled it back
         if depth == 0:
@@ -504,6 +512,11 @@ _FAMILIES: dict[int, type[StoreError]] = {  # error classes by the low byte of S
     apsw.SQLITE_INTERRUPT: StoreStopped,
 }
 _DAMAGED = {apsw.SQLITE_IOERR_DATA, apsw.SQLITE_IOERR_SHORT_READ, apsw.SQLITE_IOERR_CORRUPTFS}
+
+
+def _call_all(functions: Sequence[Callable[[], None]]) -> None:
+    for function in functions:
+        function()
 
 
 def _explained(error: apsw.Error, where: apsw.Connection | str) -> Exception:

@@ -231,6 +231,11 @@ class TaskEngine:
         """
         return self._sender.cancel(task_id, now)
 
+    def release(self, client: str, now: Moment) -> list[Effect]:
+        """Cancel the tasks of a client, and forget which tasks it has sent."""
+        unfinished = self._store.sent.release(client)
+        return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
+
     def unfinished(self, agent: str) -> list[bytes]:
         """Return the tasks for an agent of this node that have no result yet."""
         rows, most = self._store.received, 2 * self._limits.waiting_max

@@ -267,7 +267,9 @@ class TaskObserver:
     same task: results are offered and acknowledged until both sides know them.
     """
 
-    def result_offered(self, task: ReceivedTask, offered: Outgoing, body: bytes) -> None:
+    def result_offered(
+        self, task: ReceivedTask, offered: Outgoing, body: bytes, state: TaskState
+    ) -> None:
         """Handle a result that this node has signed for a peer."""
 
     def result_acknowledged(self, offered: Outgoing, receipt: Envelope) -> None:

@@ -523,7 +523,7 @@ class TaskReceiver:
     ) -> list[Effect]:
         row, effects = self._offer_result(task, result, now)
         self._store.received.finish(
-            task.id, finished_ms=now.wall_ms, reason=reason, result=result, outbox=row.number
+            task, finished_ms=now.wall_ms, reason=reason, result=result, outbox=row.number
         )
         self._store.count(task.peer, kept_bytes=len(result.encode()))
         return effects
@@ -542,7 +542,7 @@ class TaskReceiver:
         row, effects = self._outbox.put(
             Kind.RESULT, body, peer=task.peer, now=now, until_ms=until_ms, about=task.id
         )
-        self._outbox.observer.result_offered(task, row, body)
+        self._outbox.observer.result_offered(task, row, body, messages.state_of(result))
         if self._outbox.delivery.number(task.peer, row.id) is not None:
             self._outbox.receipts.forget(task.peer, task.id)  # the result implies the receipt
         return row, effects

@@ -17,6 +17,7 @@ Recordings of finished tasks are kept, so that they can be replayed. The newest 
 recordings are kept, with at most TRACES_BYTES_MAX bytes in all.
 """
 
+import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -139,12 +140,12 @@ class RunningTasks:
             )
         return len(self.waiting())
 
-    def began(self, task_id: bytes) -> None:
-        """Record that the task starts to run."""
+    def began(self, *task_ids: bytes) -> None:
+        """Record that these tasks start to run."""
         self._db.execute(
-            "INSERT INTO tasks_running VALUES (?, 1, 0, 0, '')"
-            " ON CONFLICT DO UPDATE SET is_running = 1",
-            (task_id,),
+            "INSERT INTO tasks_running SELECT unhex(value), 1, 0, 0, '' FROM json_each(?)"
+            " WHERE true ON CONFLICT DO UPDATE SET is_running = 1",
+            (json.dumps([task_id.hex() for task_id in task_ids]),),
         )
 
     def forget(self, task_id: bytes) -> None:
@@ -268,8 +269,8 @@ class Recordings:
 
     def _make_room(self) -> None:
         self._db.execute(
-            "DELETE FROM task_traces WHERE number NOT IN"
-            " (SELECT number FROM task_traces ORDER BY number DESC LIMIT ?)",
+            "DELETE FROM task_traces WHERE number <="
+            " (SELECT number FROM task_traces ORDER BY number DESC LIMIT 1 OFFSET ?)",
             (TRACES_MAX,),
         )
         self._count, self._bytes = self._measured()

@@ -206,6 +206,7 @@ class TaskSender:
         match line.disposition:
             case Disposition.ACCEPTED | Disposition.DUPLICATE | Disposition.DONE:
                 self._move(task, DeliveryStatus.ACKNOWLEDGED)
+                self._store.sent.set_counted(task.id, DeliveryStatus.ACKNOWLEDGED)
                 self._outbox.keep(outgoing)
                 return [Changed(task.id)]
             case Disposition.EXPIRED:
@@ -251,8 +252,11 @@ class TaskSender:
         self._outbox.observer.result_received(task, envelope, state)
         if task.answered:
             return []
-        self._settle(task, DeliveryStatus.ACKNOWLEDGED)
-        self._store.sent.end(task_id, ended_ms=now.wall_ms, answered=True, reason="", result=text)
+        counted = DeliveryStatus.ACKNOWLEDGED
+        self._settle(task, counted)
+        self._store.sent.end(
+            task_id, counted, ended_ms=now.wall_ms, answered=True, reason="", result=text
+        )
         return [Changed(task_id), *self._outbox.pump(task.peer, now)]
 
     def progress(self, envelope: Envelope) -> list[Effect]:
@@ -369,6 +373,7 @@ class TaskSender:
         assert not isinstance(outcome, Completed), "only the peer can say that"
         self._store.sent.end(
             task.id,
+            counted,
             ended_ms=now.wall_ms,
             answered=False,
             reason=outcome.why,
@@ -384,11 +389,10 @@ class TaskSender:
                 self._outbox.drop(task.peer, number)
 
     def _move(self, task: SentTask, counted: DeliveryStatus) -> None:
-        """Move the task to another status, in its row and in the peer's account."""
+        """Move the task to another status in the peer's account."""
         if task.counted is counted:
             return
         changes = {task.counted.name.lower(): -1, counted.name.lower(): 1}
         if task.counted is DeliveryStatus.QUEUED:
             changes["queued_bytes"] = -task.size_bytes
-        self._store.sent.set_counted(task.id, counted)
         self._store.count(task.peer, **changes)

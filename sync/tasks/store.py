@@ -14,13 +14,17 @@ A commit writes whole pages, and that is most of what a task costs here. So inde
 partial, the outbox is one tree without any, and a task writes, for sender and receiver: 5 and 5
 pages when it is submitted and accepted, 4 and 4 when it is answered and finished, 3 when the
 result is acknowledged; fewer for each where several share a commit.
+
+New rows and the lengths of queues are also in memory, and accounts are written once a commit. So
+only one `TaskStore` may write these tables. A rollback empties its memory.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
 import hashlib
 import json
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, fields
+from collections import Counter
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import asdict, dataclass, fields
 from operator import attrgetter
 from typing import Any, Generic, TypeVar
 
@@ -314,7 +318,32 @@ SENT = RecordRows(SentTask)
 RECEIVED = RecordRows(ReceivedTask, provenance="chain")
 _OUTGOING = RecordRows(Outgoing)
 _TOTALS = RecordRows(PeerTotals)
-_COUNTERS = {field.name for field in fields(PeerTotals)} - {"purged_through_ms", "epoch"}
+_NO_ACCOUNT = asdict(PeerTotals())
+ACCOUNTS_MAX = 256  # in memory; beyond this, all are read again
+AGENTS_MAX = 256  # whose queues are in memory; likewise
+NEW_ROWS_MAX = 64  # of each table; a row has up to 60 KB
+
+
+class NewRows(Generic[RecordT]):
+    """The latest rows of a table as they were inserted; most are read again within milliseconds.
+
+    Whoever changes or deletes a row calls `drop` or `clear` first.
+    """
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._rows: dict[Hashable, RecordT] = {}
+        self.get: Callable[[Hashable], RecordT | None] = self._rows.get
+        self.clear = self._rows.clear
+        database.after_rollback.append(self.clear)
+
+    def add(self, key: Hashable, row: RecordT) -> None:
+        self._rows[key] = row
+        if len(self._rows) > NEW_ROWS_MAX:
+            del self._rows[next(iter(self._rows))]
+
+    def drop(self, key: Hashable) -> None:
+        self._rows.pop(key, None)
+
 
 # --- tables ---------------------------------------------------------------------------------------
 
@@ -329,7 +358,11 @@ class TaskStore:
         self.received = ReceivedTable(database)
         self.outbox = OutboxTable(database)
         self.running = running.RunningTasks(database)
-        self._updates: dict[tuple[str, ...], str] = {}
+        self._accounts: dict[bytes, dict[str, Any]] = {}  # the fields of `PeerTotals`
+        self._unwritten: set[bytes] = set()  # peers whose accounts this transaction has changed
+        self._sponsors: set[bytes] | None = None  # trusted peers, so they are few
+        database.before_commit.append(self._write_accounts)
+        database.after_rollback.append(self._forget_accounts)
 
     @property
     def commits(self) -> int:
@@ -338,16 +371,23 @@ class TaskStore:
 
     def peer(self, peer: bytes) -> PeerTotals:
         """Return the account of `peer`; all counters are 0 if there was no task."""
-        row = self._db.row(f"SELECT {_TOTALS.columns} FROM tasks_peers WHERE peer = ?", (peer,))
-        return PeerTotals() if row is None else _TOTALS.read(row)
+        return PeerTotals(**self._account(peer))
 
     def sponsor(self, peer: bytes, sponsor: bytes) -> None:
         """Count the tasks of `peer` for its sponsor, too, even after the sponsor has dropped it."""
         if sponsor != peer:
             self._db.execute("INSERT OR IGNORE INTO tasks_sponsored VALUES (?, ?)", (sponsor, peer))
+            if self._sponsors is not None:
+                self._sponsors.add(sponsor)
 
     def with_sponsored(self, sponsor: bytes) -> PeerTotals:
         """Return what a peer and all those that it has sponsored take at this node together."""
+        if self._sponsors is None:
+            rows = self._db.rows("SELECT DISTINCT sponsor FROM tasks_sponsored")
+            self._sponsors = {row[0] for row in rows}
+        if sponsor not in self._sponsors:
+            return self.peer(sponsor)
+        self._write_accounts()
         row = self._db.row(
             "SELECT coalesce(sum(received), 0), coalesce(sum(owed), 0),"
             " coalesce(sum(owed_bytes), 0), coalesce(sum(kept_bytes), 0) FROM tasks_peers"
@@ -362,6 +402,7 @@ class TaskStore:
 
     def all_peers(self) -> PeerTotals:
         """Return the sum of all accounts: very many, if grants are handed on to ever new keys."""
+        self._write_accounts()
         row = self._db.row(
             "SELECT coalesce(sum(sent), 0), coalesce(sum(acknowledged), 0),"
             " coalesce(sum(expired), 0), coalesce(sum(refused), 0) FROM tasks_peers"
@@ -370,33 +411,21 @@ class TaskStore:
         return PeerTotals(*row)
 
     def peers(self) -> list[bytes]:
+        self._write_accounts()
         return [row[0] for row in self._db.rows("SELECT peer FROM tasks_peers ORDER BY peer")]
 
     def count(self, peer: bytes, **changes: int) -> None:
         """Add to the counters of the peer's account."""
-        names = tuple(changes)
-        sql = self._updates.get(names)
-        if sql is None:
-            assert _COUNTERS.issuperset(names), "only counters are counted"
-            sums = ", ".join(f"{name} = {name} + ?" for name in names)
-            sql = self._updates[names] = f"UPDATE tasks_peers SET {sums} WHERE peer = ?"
-        self._db.execute(sql, (*changes.values(), peer))
-        if not self._db.changes():
-            self._db.execute("INSERT INTO tasks_peers (peer) VALUES (?)", (peer,))
-            self._db.execute(sql, (*changes.values(), peer))
+        account = self._changed_account(peer)
+        for name, change in changes.items():
+            account[name] += change
 
     def set_epoch(self, peer: bytes, epoch: bytes) -> None:
-        self._db.execute(
-            "INSERT INTO tasks_peers (peer, epoch) VALUES (?1, ?2)"
-            " ON CONFLICT DO UPDATE SET epoch = ?2",
-            (peer, epoch),
-        )
+        self._changed_account(peer)["epoch"] = epoch
 
     def raise_purged(self, peer: bytes, through_ms: int) -> None:
-        self._db.execute(
-            "UPDATE tasks_peers SET purged_through_ms = max(purged_through_ms, ?) WHERE peer = ?",
-            (through_ms, peer),
-        )
+        account = self._changed_account(peer)
+        account["purged_through_ms"] = max(account["purged_through_ms"], through_ms)
 
     def clock_high_ms(self) -> int:
         high_ms: int = self._db.value("SELECT high_ms FROM tasks_clock")
@@ -407,11 +436,42 @@ class TaskStore:
 
     def correct_clock(self, wall_ms: int) -> None:
         """Lower the stored clock after a clock that was ahead."""
+        self._write_accounts()
+        self._forget_accounts()
         self._db.execute("UPDATE tasks_clock SET high_ms = ?", (wall_ms,))
         self._db.execute(
             "UPDATE tasks_peers SET purged_through_ms = ?1 WHERE purged_through_ms > ?1",
             (wall_ms,),
         )
+
+    def _account(self, peer: bytes) -> dict[str, Any]:
+        if peer not in self._accounts:
+            if len(self._accounts) >= ACCOUNTS_MAX:
+                self._write_accounts()
+                self._accounts.clear()
+            row = self._db.row(f"SELECT {_TOTALS.columns} FROM tasks_peers WHERE peer = ?", (peer,))
+            self._accounts[peer] = dict(zip(_NO_ACCOUNT, row or _NO_ACCOUNT.values(), strict=True))
+        return self._accounts[peer]
+
+    def _changed_account(self, peer: bytes) -> dict[str, Any]:
+        assert self._db.in_transaction, "its commit writes the account"
+        account = self._account(peer)
+        self._unwritten.add(peer)
+        return account
+
+    def _write_accounts(self) -> None:
+        for peer in sorted(self._unwritten):
+            self._db.execute(
+                f"INSERT OR REPLACE INTO tasks_peers (peer, {_TOTALS.columns})"
+                f" VALUES (?, {_TOTALS.marks})",
+                (peer, *self._accounts[peer].values()),
+            )
+        self._unwritten.clear()
+
+    def _forget_accounts(self) -> None:
+        self._accounts.clear()
+        self._unwritten.clear()
+        self._sponsors = None
 
 
 class SentTable:
@@ -419,6 +479,11 @@ class SentTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._new = NewRows[SentTask](database)
+
+    def _update(self, task_id: bytes, columns: str, *params: object) -> None:
+        self._new.drop(task_id)
+        self._db.execute(f"UPDATE tasks_sent SET {columns} WHERE id = ?", (*params, task_id))
 
     def _where(self, condition: str, *params: object) -> list[SentTask]:
         sql = f"SELECT {SENT.columns} FROM tasks_sent WHERE {condition}"
@@ -428,8 +493,11 @@ class SentTable:
         self._db.execute(
             f"INSERT INTO tasks_sent ({SENT.columns}) VALUES ({SENT.marks})", SENT.write(task)
         )
+        self._new.add(task.id, task)
 
     def get(self, task_id: bytes) -> SentTask | None:
+        if new := self._new.get(task_id):
+            return new
         row = self._db.row(f"SELECT {SENT.columns} FROM tasks_sent WHERE id = ?", (task_id,))
         return None if row is None else SENT.read(row)
 
@@ -478,6 +546,7 @@ class SentTable:
 
     def release(self, client: str) -> list[bytes]:
         """Forget which tasks a client has sent; return those that have not ended."""
+        self._new.clear()
         rows = self._db.rows(
             "UPDATE tasks_sent SET client = NULL WHERE client = ?"
             " RETURNING iif(ended_ms IS NULL, id, NULL)",
@@ -506,27 +575,30 @@ class SentTable:
         return min((at for at in (queued, acknowledged) if at is not None), default=None)
 
     def set_counted(self, task_id: bytes, counted: DeliveryStatus) -> None:
-        self._db.execute("UPDATE tasks_sent SET counted = ? WHERE id = ?", (counted, task_id))
+        self._update(task_id, "counted = ?", counted)
 
     def set_progress(self, task_id: bytes, update: str, issued_ms: int) -> None:
-        self._db.execute(
-            "UPDATE tasks_sent SET progress = ?, progress_ms = ? WHERE id = ?",
-            (update, issued_ms, task_id),
-        )
+        self._update(task_id, "progress = ?, progress_ms = ?", update, issued_ms)
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
         """Store that the task was cancelled, and the row of the request until the peer answers."""
-        self._db.execute(
-            "UPDATE tasks_sent SET cancel = 1, cancel_outbox = ? WHERE id = ?", (outbox, task_id)
-        )
+        self._update(task_id, "cancel = 1, cancel_outbox = ?", outbox)
 
     def end(
-        self, task_id: bytes, *, ended_ms: int, answered: bool, reason: str, result: str
+        self,
+        task_id: bytes,
+        counted: DeliveryStatus,
+        *,
+        ended_ms: int,
+        answered: bool,
+        reason: str,
+        result: str,
     ) -> None:
-        self._db.execute(
-            "UPDATE tasks_sent SET ended_ms = ?, answered = ?, reason = ?, result = ?,"
-            " progress = NULL, outbox = NULL, cancel_outbox = NULL WHERE id = ?",
-            (ended_ms, answered, reason, result, task_id),
+        self._update(
+            task_id,
+            "counted = ?, ended_ms = ?, answered = ?, reason = ?, result = ?,"
+            " progress = NULL, outbox = NULL, cancel_outbox = NULL",
+            *(counted, ended_ms, answered, reason, result),
         )
 
     def purge(self, before_ms: int, keep: int, limit: int) -> None:
@@ -534,6 +606,7 @@ class SentTable:
 
         Tasks whose creator still runs are kept: otherwise a new attempt would send them again.
         """
+        self._new.clear()
         self._db.execute(
             """
             DELETE FROM tasks_sent WHERE number IN (
@@ -554,6 +627,21 @@ class ReceivedTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._new = NewRows[ReceivedTask](database)  # unfinished ones only
+        self._queues: dict[str, Counter[Queue]] = {}  # by agent
+        database.after_rollback.append(self._queues.clear)
+
+    def _update(self, task_id: bytes, columns: str, *params: object) -> None:
+        self._new.drop(task_id)
+        self._db.execute(f"UPDATE tasks_received SET {columns} WHERE id = ?", (*params, task_id))
+
+    def _count(self, task: ReceivedTask, change: int) -> None:
+        """Change the length of the task's queue, if that is in memory."""
+        if (queues := self._queues.get(task.agent)) is not None:
+            queue = task.peer, bool(task.provenance)
+            queues[queue] += change
+            if not queues[queue]:
+                del queues[queue]
 
     def _one(self, condition: str, param: object) -> ReceivedTask | None:
         sql = f"SELECT {RECEIVED.columns} FROM tasks_received WHERE {condition}"
@@ -572,9 +660,12 @@ class ReceivedTable:
             f" VALUES ({RECEIVED.marks}, ?)",
             (*RECEIVED.write(task), key),
         )
+        if task.finished_ms is None:
+            self._new.add(task.id, task)
+            self._count(task, 1)
 
     def get(self, task_id: bytes) -> ReceivedTask | None:
-        return self._one("id = ?", task_id)
+        return self._new.get(task_id) or self._one("id = ?", task_id)
 
     def by_message_id(self, peer: bytes, agent: str, message_id: str) -> ReceivedTask | None:
         return self._one("message_key = ?", _message_key(peer, agent, message_id))
@@ -593,12 +684,16 @@ class ReceivedTable:
 
     def queues(self, agent: str) -> dict[Queue, int]:
         """Return the number of unfinished tasks for the agent in each queue that has some."""
-        rows = self._db.rows(
-            "SELECT peer, chain <> '' AS is_of_agents, count(*) FROM tasks_received"
-            " WHERE finished_ms IS NULL AND agent = ? GROUP BY peer, is_of_agents",
-            (agent,),
-        )
-        return {(peer, bool(is_of_agents)): count for peer, is_of_agents, count in rows}
+        if agent not in self._queues:
+            if len(self._queues) >= AGENTS_MAX:
+                self._queues.clear()
+            rows = self._db.rows(
+                "SELECT peer, chain <> '' AS is_of_agents, count(*) FROM tasks_received"
+                " WHERE finished_ms IS NULL AND agent = ? GROUP BY peer, is_of_agents",
+                (agent,),
+            )
+            self._queues[agent] = Counter({(row[0], bool(row[1])): row[2] for row in rows})
+        return dict(self._queues[agent])
 
     def unfinished(self, agent: str) -> int:
         """Return the number of unfinished tasks for the agent."""
@@ -625,22 +720,22 @@ class ReceivedTable:
         return at
 
     def set_cancel(self, task_id: bytes, why: str) -> None:
-        self._db.execute(
-            "UPDATE tasks_received SET cancel = 1, reason = ? WHERE id = ?", (why, task_id)
-        )
+        self._update(task_id, "cancel = 1, reason = ?", why)
 
     def set_outbox(self, task_id: bytes, outbox: int | None) -> None:
         """Store the row of the result in the outbox; None after the peer has acknowledged it."""
-        self._db.execute("UPDATE tasks_received SET outbox = ? WHERE id = ?", (outbox, task_id))
+        self._update(task_id, "outbox = ?", outbox)
 
     def finish(
-        self, task_id: bytes, *, finished_ms: int, reason: str, result: str, outbox: int
+        self, task: ReceivedTask, *, finished_ms: int, reason: str, result: str, outbox: int
     ) -> None:
-        self._db.execute(
-            "UPDATE tasks_received SET finished_ms = ?, reason = ?, result = ?, outbox = ?,"
-            " message = '', chain = '' WHERE id = ?",
-            (finished_ms, reason, result, outbox, task_id),
+        self._update(
+            task.id,
+            "finished_ms = ?, reason = ?, result = ?, outbox = ?, message = '', chain = ''",
+            *(finished_ms, reason, result, outbox),
         )
+        if task.finished_ms is None:
+            self._count(task, -1)
 
     def empty(self, peer: bytes, after: int, limit: int) -> tuple[int | None, int]:
         """Delete the answers in finished tasks of `peer`, but keep the final state of each task.
@@ -705,6 +800,7 @@ class OutboxTable:
 
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
+        self._new = NewRows[Outgoing](database)
 
     def _where(self, condition: str, *params: object) -> list[Outgoing]:
         sql = f"SELECT {_OUTGOING.columns} FROM tasks_outbox WHERE {condition}"
@@ -715,8 +811,11 @@ class OutboxTable:
             f"INSERT INTO tasks_outbox ({_OUTGOING.columns}) VALUES ({_OUTGOING.marks})",
             _OUTGOING.write(outgoing),
         )
+        self._new.add((outgoing.peer, outgoing.number), outgoing)
 
     def get(self, peer: bytes, number: int) -> Outgoing | None:
+        if new := self._new.get((peer, number)):
+            return new
         sql = f"SELECT {_OUTGOING.columns} FROM tasks_outbox WHERE peer = ? AND number = ?"
         row = self._db.row(sql, (peer, number))
         return None if row is None else _OUTGOING.read(row)
@@ -736,6 +835,7 @@ class OutboxTable:
         return number or 0
 
     def keep(self, peer: bytes, number: int) -> None:
+        self._new.drop((peer, number))
         self._db.execute(
             "UPDATE tasks_outbox SET kept = 1 WHERE peer = ? AND number = ?", (peer, number)
         )
@@ -746,11 +846,10 @@ class OutboxTable:
         return self._db.changes()
 
     def drop(self, peer: bytes, number: int) -> Outgoing | None:
-        row = self._db.row(
-            f"DELETE FROM tasks_outbox WHERE peer = ? AND number = ? RETURNING {_OUTGOING.columns}",
-            (peer, number),
-        )
-        return None if row is None else _OUTGOING.read(row)
+        outgoing = self.get(peer, number)
+        self._new.drop((peer, number))
+        self._db.execute("DELETE FROM tasks_outbox WHERE peer = ? AND number = ?", (peer, number))
+        return outgoing
 
 
 def _message_key(peer: bytes, agent: str, message_id: str) -> bytes:

@@ -63,8 +63,8 @@ def cost_of(tasks: int, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
 
 
 def test_a_task_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert cost_of(1, monkeypatch) == (26, 4)
+    assert cost_of(1, monkeypatch) == (16, 4)
 
 
 def test_tasks_that_share_their_commits(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert cost_of(TOGETHER, monkeypatch) == (461, 4)
+    assert cost_of(TOGETHER, monkeypatch) == (226, 4)

@@ -1,5 +1,7 @@
 """What a killed run staged does not outlive its task."""
 
+import pytest
+
 from sync.messages import ENVELOPE
 from sync.tasks.events import TrustLost
 from tests.sync.test_engine import ALICE, BOB, NOW, Node
@@ -30,3 +32,28 @@ def test_staged_entries_of_a_killed_attempt_are_deleted() -> None:
 
     assert alice.mesh.tasks.views.get(task_id, "received").is_ended
     assert journals.staged(task_id) == []
+
+
+def test_staged_entries_outlive_an_end_that_was_rolled_back() -> None:
+    mesh, task_id = Node(ALICE).mesh, bytes(32)
+    with mesh.transaction():
+        entry_id = mesh.journals.stage(
+            "echo",
+            ALICE.public_key,
+            task_id=task_id,
+            number=0,
+            tag="t",
+            text="x",
+            originator="bob",
+            now=NOW,
+        )
+
+    def end_and_fail() -> None:
+        with mesh.transaction():
+            mesh.journals.commit_staged(task_id)
+            raise InterruptedError
+
+    with pytest.raises(InterruptedError):
+        end_and_fail()
+    with mesh.transaction():
+        assert mesh.journals.commit_staged(task_id) == [entry_id]

@@ -185,7 +185,10 @@ class Attempts:
     async def _attempt_in_span(self, attempt: StartAttempt) -> None:
         """Run the task as a part of its sender's trace; the agent does not see that."""
         message, traceparent = messages.split_traceparent(attempt.message)
-        CURRENT.set(SpanContext.read(traceparent))
+        CURRENT.set(SpanContext.read(traceparent) if traceparent else None)
+        if not traceparent and not self.tracer.is_on:
+            await self._store_outcome(attempt, await self._outcome_on_a_well_disk(attempt))
+            return
         tracer, name, came_ns = self.tracer, attempt.agent, attempt.received_ms * 1_000_000
         about = {"task": attempt.task_id.hex(), "peer": str(Did(attempt.peer))}
         with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=came_ns, **about):
@@ -198,6 +201,9 @@ class Attempts:
             outcome = await self._outcome_on_a_well_disk(attempt)
             if span is not None and not isinstance(outcome, messages.Completed):
                 span.error = outcome.code if isinstance(outcome, messages.Failed) else "cancelled"
+        await self._store_outcome(attempt, outcome)
+
+    async def _store_outcome(self, attempt: StartAttempt, outcome: messages.Outcome | None) -> None:
         while outcome is not None:
             try:
                 outcome = presentable(self._without_secrets(attempt, outcome))
@@ -442,8 +448,7 @@ class CallLog:
 
     def began(self, task_ids: Sequence[bytes]) -> None:
         with self.transaction():
-            for task_id in task_ids:
-                self.running.began(task_id)
+            self.running.began(*task_ids)
 
 
 class TaskChanges(Protocol):

@@ -19,9 +19,8 @@ from identity.envelope import Envelope
 from identity.keys import Did
 from sandbox.audit import AuditEvent, AuditRecord
 from sync.storage.database import Database, Row
-from sync.tasks import messages
 from sync.tasks.events import TaskObserver
-from sync.tasks.messages import Disposition, JsonBody, Receipt, TaskState
+from sync.tasks.messages import Disposition, Receipt, TaskState
 from sync.tasks.store import Outgoing, ReceivedTask, SentTask
 
 SCHEMA = (
@@ -115,12 +114,14 @@ class ReceiptStore(TaskObserver):
 
     # --- TaskObserver, called in the engine's transaction -----------------------------------------
 
-    def result_offered(self, task: ReceivedTask, offered: Outgoing, body: bytes) -> None:
+    def result_offered(
+        self, task: ReceivedTask, offered: Outgoing, body: bytes, state: TaskState
+    ) -> None:
         if task.peer == self.me:
             return
         answer = hashlib.sha256(body).digest()
         held = HeldReceipts(
-            *(task.peer, task.id, False, task.agent, state_of(body), task.body_hash, answer),
+            *(task.peer, task.id, False, task.agent, _word(state), task.body_hash, answer),
             *(offered.id, offered.data, b"", b"", b""),
             self.wall_ms(),
             OPEN,
@@ -281,11 +282,6 @@ class ReceiptStore(TaskObserver):
             _row(held),
         )
         return self.database.changes() > 0
-
-
-def state_of(body: bytes) -> str:
-    """Return the state in a RESULT: completed, failed, canceled or rejected."""
-    return _word(messages.state_of(JsonBody.decode(body).text))
 
 
 def _word(state: TaskState) -> str:

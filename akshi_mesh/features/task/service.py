@@ -76,7 +76,6 @@ from sync.tasks.messages import (
 )
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
-from sync.tasks.store import SentTable
 from sync.tasks.views import Fact, Role, TaskView
 
 AGENTS = "akshi-node agents list"
@@ -227,7 +226,6 @@ class TaskService:
     tracer: Tracer = OFF
 
     def __post_init__(self) -> None:
-        self._sent = SentTable(self.database)
         self._lists = TaskLists(self.database)
         self._counted_at = (0, 0, 0)
         self._counted: list[AgentDay] = []
@@ -377,8 +375,7 @@ class TaskService:
     def release(self, client: str) -> None:
         """Cancel the tasks of a client that is removed; what has ended belongs to the owner."""
         with self.mesh.transaction():
-            for task_id in self._sent.release(client):
-                self.mesh.say(self.mesh.tasks.cancel(task_id, self.clock()))
+            self.mesh.say(self.mesh.tasks.release(client, self.clock()))
 
     def find(self, name: str) -> str | None:
         """Return an agent such as ``bob/reader`` as ``did:key:…/reader``; None for no address."""

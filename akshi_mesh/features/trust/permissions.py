@@ -266,12 +266,11 @@ class PeerPolicy:
         journals: Iterable["JournalConfig"],
         me: bytes,
         trust: TrustManager,
-        places: Callable[[str], int],
     ) -> None:
         self._me = me
         self._trust = trust
         self._agents = agents
-        self._places = places
+        self.places: Callable[[str], int] = lambda _agent: 0  # until agents have a supervisor
         self.share(journals)
 
     def share(self, journals: Iterable["JournalConfig"]) -> None:
@@ -293,7 +292,7 @@ class PeerPolicy:
         return None
 
     def slots(self, agent: str) -> int:
-        return self._places(agent) if agent in self._agents else 0
+        return self.places(agent) if agent in self._agents else 0
 
     def sponsor_of(self, peer: bytes) -> bytes:
         return self._trust.sponsor_of(peer)

@@ -23,6 +23,7 @@ from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database
+from sync.tasks.messages import DeliveryStatus
 from sync.tasks.running import CALLS_MAX
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTable, SentTask, TaskStore
 
@@ -87,7 +88,14 @@ async def test_a_wait_reads_no_task_that_goes_on(monkeypatch: pytest.MonkeyPatch
             await trio.lowlevel.checkpoint()
             reads.append([])
             if len(reads) == 4:
-                tables.sent.end(ids[1], ended_ms=1, answered=True, reason="", result="{}")
+                tables.sent.end(
+                    ids[1],
+                    DeliveryStatus.ACKNOWLEDGED,
+                    ended_ms=1,
+                    answered=True,
+                    reason="",
+                    result="{}",
+                )
 
     mesh: Any = SimpleNamespace(me=AUTHOR)
     unused: Any = None

@@ -42,7 +42,6 @@ def policy(book: TrustManager) -> PeerPolicy:
         journals=[JournalConfig("notes", "mesh"), JournalConfig("secret", "local")],
         me=ME.public_key,
         trust=book,
-        places={"echo": 3, "nosuch": 1}.__getitem__,
     )
 
 
@@ -110,6 +109,7 @@ def test_the_node_itself_needs_no_right_but_an_agent(policy: PeerPolicy) -> None
 
 
 def test_slots_are_the_places_of_agents_that_exist(policy: PeerPolicy) -> None:
+    policy.places = {"echo": 3, "nosuch": 1}.__getitem__
     assert (policy.slots("echo"), policy.slots("nosuch")) == (3, 0)
 
 

@@ -1,0 +1,114 @@
+"""What the store keeps in memory is what its tables hold, whatever is rolled back."""
+
+from collections import Counter
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from identity.envelope import Kind
+from sync.storage.database import MEMORY, Database
+from sync.tasks import store as module
+from sync.tasks.messages import DeliveryStatus
+from sync.tasks.store import SCHEMA, Outgoing, ReceivedTask, SentTask, TaskStore
+
+IDS = [bytes([number]) for number in range(4)]
+PEERS = (b"ann", b"bob", b"cy")
+AGENTS = ("echo", "clerk")
+
+
+def change(store: TaskStore, dice: Random) -> None:
+    """Call one of the methods that write."""
+    id_, peer, agent = dice.choice(IDS), dice.choice(PEERS), dice.choice(AGENTS)
+    sent, received, outbox, n = store.sent, store.received, store.outbox, dice.randrange(1, 99)
+    task, chain = received.get(id_), dice.choice(["", '["hop"]'])
+    new_sent = SentTask(id_, peer, agent, "m", None, b"", None, None, n, n, n, n, client="editor")
+    new = ReceivedTask(
+        id_,
+        peer,
+        agent,
+        None,
+        None,
+        b"",
+        n,
+        n,
+        chain,
+        "{}",
+        finished_ms=dice.choice([None, None, n]),
+    )
+    outgoing = Outgoing(PEERS[0], id_[0], id_, Kind.TASK, id_, b"", n)
+    counted = dice.choice(list(DeliveryStatus))
+    dice.choice(
+        [
+            lambda: sent.get(id_) or sent.add(new_sent),
+            lambda: sent.set_counted(id_, counted),
+            lambda: sent.set_progress(id_, "{}", n),
+            lambda: sent.set_cancel(id_, n),
+            lambda: sent.end(id_, counted, ended_ms=n, answered=True, reason="", result="{}"),
+            lambda: sent.release("editor"),
+            lambda: sent.purge(100, 0, 9),
+            lambda: task or received.add(new),
+            lambda: received.set_cancel(id_, "why"),
+            lambda: received.set_outbox(id_, None),
+            lambda: task and received.finish(task, finished_ms=n, reason="", result="{}", outbox=n),
+            lambda: received.purge(100, 9),
+            lambda: outbox.get(PEERS[0], id_[0]) or outbox.add(outgoing),
+            lambda: outbox.keep(PEERS[0], id_[0]),
+            lambda: outbox.offer_kept(PEERS[0]),
+            lambda: outbox.drop(PEERS[0], id_[0]),
+            lambda: store.sponsor(peer, PEERS[0]),
+            lambda: store.set_epoch(peer, bytes([n])),
+            lambda: store.raise_purged(peer, n),
+            lambda: store.correct_clock(n),
+        ]
+    )()
+
+
+def block(store: TaskStore, dice: Random, depth: int = 0) -> Counter[bytes]:
+    """Run a transaction with savepoints, of which any may fail; return what stays counted."""
+    counted = Counter[bytes]()
+    with suppress(InterruptedError), store.database.transaction():
+        for peer in dice.choices(PEERS, k=3):
+            change(store, dice)
+            store.count(peer, received=1)
+            counted[peer] += 1
+            if depth < 2 and dice.random() < 0.2:
+                counted += block(store, dice, depth + 1)
+        if dice.random() < 0.2:
+            counted.clear()
+            raise InterruptedError
+    return counted
+
+
+def answers(store: TaskStore) -> list[object]:
+    return [
+        *map(store.sent.get, IDS),
+        *map(store.received.get, IDS),
+        *(store.outbox.get(PEERS[0], id_[0]) for id_ in IDS),
+        *map(store.received.queues, AGENTS),
+        *map(store.peer, PEERS),
+        *map(store.with_sponsored, PEERS),
+    ]
+
+
+@pytest.mark.parametrize("most", [1, 9])
+def test_a_store_answers_as_a_new_one_does(most: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("NEW_ROWS_MAX", "ACCOUNTS_MAX", "AGENTS_MAX"):
+        monkeypatch.setattr(module, name, most)
+    for seed in range(12):
+        database = Database.open(MEMORY, schemas=SCHEMA)
+        store, dice, counted = TaskStore(database), Random(seed), Counter[bytes]()
+        for _ in range(25):
+            counted += block(store, dice)
+            assert answers(TaskStore(database)) == answers(store), seed
+            assert all(store.peer(peer).received == counted[peer] for peer in PEERS), seed
+
+
+def test_limits_see_what_the_open_transaction_has_counted() -> None:
+    """Else sponsored peers could exceed them with tasks that share a commit."""
+    store = TaskStore(Database.open(MEMORY, schemas=SCHEMA))
+    with store.database.transaction():
+        for count, peer in enumerate(PEERS, start=1):
+            store.sponsor(peer, PEERS[0])
+            store.count(peer, received=1)
+            assert store.with_sponsored(PEERS[0]).received == count
