@@ -269,10 +269,9 @@ class _Connection:
             else:
                 await self._say(head)
             return
-        events: list[h11.Event] = [h11.Data(data=body)] if (body := message.get("body")) else []
-        if not message.get("more_body"):
-            events.append(h11.EndOfMessage())
-        await self._say(*events)
+        await self._say(h11.Data(data=body) if (body := message.get("body")) else None)
+        if not message.get("more_body"):  # only now: an answer that was cut must not count as sent
+            await self._say(h11.EndOfMessage())
 
     async def refuse(self, status: int) -> None:
         """Answer with `status` alone, unless an answer has begun."""
@@ -305,10 +304,13 @@ class _Connection:
             self.is_over = not data
             return data
 
-    async def _say(self, *events: h11.Event) -> None:
-        """Send `events`. If the client has gone, do nothing: `receive` reports that."""
-        head, self._head = self._head, b""
-        await self._write(b"".join([head, *(self._h11.send(event) or b"" for event in events)]))
+    async def _say(self, event: h11.Event | None) -> None:
+        """Send a waiting head and `event`. If the client has gone, `receive` reports that."""
+        data, self._head = self._head, b""
+        if event is not None:
+            data += self._h11.send(event) or b""
+        if data:
+            await self._write(data)
 
     async def _write(self, data: bytes) -> None:
         left = memoryview(data)

@@ -305,7 +305,7 @@ class TaskService:
         return await self._wait_ended(self.view(caller, task_id), wait_s)
 
     async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
-        if view.is_ended or wait_s <= 0:
+        if wait_s <= 0 or view.is_ended:
             return self._info(view)
         traceparent = self._traced.get(view.id)
         span = self.tracer.span(f"wait {view.agent}") if traceparent else nullcontext()

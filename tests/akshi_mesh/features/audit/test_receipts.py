@@ -17,7 +17,7 @@ from akshi_mesh.features.audit.receipts import (
 )
 from identity.envelope import Kind, open_envelope
 from sync.errors import StoreFull
-from sync.tasks.messages import JsonBody
+from sync.tasks.messages import JsonBody, TaskState
 from tests.akshi_mesh.features.audit.signing_nodes import SigningNode, done, signing_pair
 from tests.sync.task_nodes import NETWORK, START_MS, arrived, deliver, linked, pass_time, unlinked
 
@@ -211,12 +211,16 @@ def test_a_result_that_is_sealed_anew_takes_the_place_of_one_that_nobody_has_sig
     assert task is not None
     assert offered is not None
     result = open_envelope(offered.data, network=NETWORK, me=ann.me, now_ms=START_MS)
-    bob.receipts.result_offered(task, replace(offered, id=b"x" * 32), result.body)
+    bob.receipts.result_offered(
+        task, replace(offered, id=b"x" * 32), result.body, TaskState.COMPLETED
+    )
     assert held(bob, task_id).result_id == b"x" * 32
-    bob.receipts.result_offered(task, offered, result.body)
+    bob.receipts.result_offered(task, offered, result.body, TaskState.COMPLETED)
     bob.receipts.result_acknowledged(offered, result)
     signed = held(bob, task_id)
-    bob.receipts.result_offered(task, replace(offered, id=b"x" * 32), result.body)
+    bob.receipts.result_offered(
+        task, replace(offered, id=b"x" * 32), result.body, TaskState.COMPLETED
+    )
     bob.receipts.result_acknowledged(offered, result)
     assert held(bob, task_id) == signed
     assert [leaf.event.value for leaf in bob.leaves] == ["receipt"]
