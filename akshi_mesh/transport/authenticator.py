@@ -29,6 +29,7 @@ from akshi_mesh.transport.base import (
     TimestampStore,
 )
 from akshi_mesh.transport.errors import (
+    CallerRefused,
     DialFailed,
     HandshakeFailed,
     MalformedRecord,
@@ -36,7 +37,6 @@ from akshi_mesh.transport.errors import (
     NotReached,
     StaleTimestamp,
     Stranger,
-    TurnedAway,
     Unanswered,
     key_shared,
 )
@@ -46,19 +46,19 @@ from akshi_mesh.transport.handshake import (
     TIMESTAMP_AHEAD_MAX,
     TIMESTAMP_MAX,
     VERSIONS,
-    Answering,
-    Dialling,
     Initiation,
+    Initiator,
     Keys,
     Reason,
     Refusal,
+    Responder,
     common_version,
 )
 from akshi_mesh.transport.limits import (
     NAMED_PER_MINUTE_MAX,
-    GrantLooks,
+    GrantCheckLimit,
     HalfOpen,
-    StrangerLines,
+    StrangerLogLimit,
     site_of,
     source_of,
 )
@@ -121,13 +121,13 @@ class Authenticator:
         self._is_trusted = is_trusted
         self._refusal = refusal
         self._wall_ms = wall_ms
-        self._looks = GrantLooks()
+        self._looks = GrantCheckLimit()
         self._half_open = HalfOpen()
         # Each has its own limit, so that a flood of one kind does not hide the others.
-        self._named = StrangerLines(lines_max=NAMED_PER_MINUTE_MAX)
-        self._lines = StrangerLines()
-        self._lines_of_noise = StrangerLines()
-        self._lines_of_peers = StrangerLines()
+        self._named = StrangerLogLimit(lines_max=NAMED_PER_MINUTE_MAX)
+        self._lines = StrangerLogLimit()
+        self._lines_of_noise = StrangerLogLimit()
+        self._lines_of_peers = StrangerLogLimit()
         self._scopes: dict[int, trio.CancelScope] = {}
         self._share: LoopShare | None = None  # the share of the loop for all callers together
 
@@ -184,7 +184,7 @@ class Authenticator:
         """Do the handshake as the dialler, and send the first record."""
         now_ms, buffer = self._wall_ms(), bytearray()
         timestamp = self._timestamps.next_timestamp(peer, above=above)
-        dialling = Dialling(
+        dialling = Initiator(
             key=self._key,
             peer=peer,
             network=self._network,
@@ -256,7 +256,7 @@ class Authenticator:
             why_not = self.invitations.why_not(key, invitation) or ""
             return not why_not
 
-        def read(answering: Answering, message: bytes) -> Initiation:
+        def read(answering: Responder, message: bytes) -> Initiation:
             return answering.read(
                 message,
                 is_trusted=self._is_trusted,
@@ -273,7 +273,7 @@ class Authenticator:
                 initiation, connection = await self._answer(stream, source, ticket, read)
         except Stranger as stranger:
             self._note_stranger(stranger.claimed, source, why_not, is_named=is_named)
-        except TurnedAway as turned:
+        except CallerRefused as turned:
             why = str(turned)
             if self._lines_of_peers.may_write(f"{turned.peer.hex()} {why}", trio.current_time()):
                 self._sink.note("link.refused", did=str(Did(turned.peer)), source=source, why=why)
@@ -297,10 +297,10 @@ class Authenticator:
         stream: trio.abc.Stream,
         source: str,
         ticket: int,
-        read: Callable[[Answering, bytes], Initiation],
+        read: Callable[[Responder, bytes], Initiation],
     ) -> tuple[Initiation, Connection]:
         """Do the handshake as the listener; the first record proves that message 1 is no replay."""
-        answering = Answering(
+        answering = Responder(
             key=self._key, network=self._network, ephemeral_secret=secrets.token_bytes(32)
         )
         buffer = bytearray()
@@ -317,7 +317,7 @@ class Authenticator:
                 if version is None or refusal:
                     assert refusal is not None, "no common version is a refusal"
                     await _send_message(stream, answering.refuse(refusal))
-                    raise TurnedAway(initiation.key, why=Reason(refusal.reason).name.lower())
+                    raise CallerRefused(initiation.key, why=Reason(refusal.reason).name.lower())
                 answer, keys = answering.accept(version)
                 await _send_message(stream, answer)
                 writer, reader = _halves(keys)

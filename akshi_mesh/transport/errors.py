@@ -93,7 +93,7 @@ class Stranger(HandshakeFailed):
         self.claimed = claimed
 
 
-class TurnedAway(HandshakeFailed):
+class CallerRefused(HandshakeFailed):
     """A trusted caller was refused and has received the reason."""
 
     def __init__(self, peer: bytes, *, why: str) -> None:

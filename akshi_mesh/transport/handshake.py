@@ -347,7 +347,7 @@ class Keys:
     version: int
 
 
-class Dialling:
+class Initiator:
     """The dialler's side of a handshake: call `initiate`, then `settle` with the answer."""
 
     def __init__(
@@ -390,7 +390,7 @@ class Dialling:
         return Keys(*self._noise.split(), answer.outcome)
 
 
-class Answering:
+class Responder:
     """The listener's side of a handshake: `read` message 1, then `accept` or `refuse`."""
 
     def __init__(self, *, key: SigningKey, network: str, ephemeral_secret: bytes) -> None:
@@ -512,7 +512,7 @@ def owners(static: bytes) -> tuple[bytes, ...]:
     """Return the two Ed25519 keys, A and −A, that could belong to the X25519 key `static`.
 
     The formula is y = (u − 1) / (u + 1) mod p (RFC 7748 §4.1). The result serves only to look
-    up keys and may not be on the curve; `Answering.read` does the real check with libsodium.
+    up keys and may not be on the curve; `Responder.read` does the real check with libsodium.
 
     Cost: about 30 µs.
     """

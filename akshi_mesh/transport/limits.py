@@ -139,7 +139,7 @@ class HalfOpen:
         return next(ticket for ticket, source in waiting.items() if source == largest)
 
 
-class GrantLooks:
+class GrantCheckLimit:
     """The limit for checking grants of unknown callers; beyond it, a caller is refused."""
 
     def __init__(self) -> None:
@@ -152,7 +152,7 @@ class GrantLooks:
         return is_within and self._all.take(now)
 
 
-class StrangerLines:
+class StrangerLogLimit:
     """The limit for log lines about strangers: one per name in 10 min, `lines_max` per minute.
 
     Of these, one source gets 4, so that it cannot hide the strangers of all others.

@@ -82,7 +82,7 @@ GRACE_S: Final = 1.0
 _READ_BYTES: Final = 1 << 18
 log = structlog.get_logger()
 
-PEN_WAIT_S = 5.0  # maximum wait for another writing task of the same agent
+WRITE_LOCK_WAIT_S = 5.0  # maximum wait for another writing task of the same agent
 IDLE_S = 60  # a process without requests and tasks ends after this time
 BESIDES_BYTES = 48 << 20  # memory of a process besides SQLite's heap: messages, and rows as text
 
@@ -275,7 +275,7 @@ class _Database:
     """The node's state about one agent's database."""
 
     agent: str
-    pen: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
+    write_lock: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     turn: trio.Lock = field(default_factory=trio.Lock)  # the lock for requests to the process
     process: DatabaseProcess | None = None
     life: int = 0  # the number of processes so far
@@ -321,7 +321,7 @@ class _Session:
     database: _Database
     task_id: bytes
     life: int | None = None  # the number of the process that knows this task
-    has_pen: bool = False
+    has_write_lock: bool = False
     has_written: bool = False
     is_over: bool = False
     is_committing: bool = False
@@ -371,8 +371,8 @@ class Databases:
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
         """Stage a change. Raises ActFailed."""
         session = self._session(agent, task_id)
-        if not session.has_pen:
-            await self._take_pen(session)
+        if not session.has_write_lock:
+            await self._acquire_write_lock(session)
         return _text(await self._ask(session, Verb.EXECUTE, statement.sql, statement.parameters))
 
     # --- for the end of a task ------------------------------------------------------------------
@@ -422,8 +422,8 @@ class Databases:
         database.unsaid.append((task_id, is_settled))
         if not database.turn.locked():
             database.say()
-        if session.has_pen:
-            database.pen.release_on_behalf_of(session)
+        if session.has_write_lock:
+            database.write_lock.release_on_behalf_of(session)
 
     def close(self) -> None:
         """End all processes; unfinished tasks run again after the next start."""
@@ -491,14 +491,14 @@ class Databases:
     def _database(self, agent: str) -> _Database:
         return self._databases.setdefault(agent, _Database(agent))
 
-    async def _take_pen(self, session: _Session) -> None:
-        pen = session.database.pen
-        with trio.move_on_after(PEN_WAIT_S):
-            await pen.acquire_on_behalf_of(session)
+    async def _acquire_write_lock(self, session: _Session) -> None:
+        write_lock = session.database.write_lock
+        with trio.move_on_after(WRITE_LOCK_WAIT_S):
+            await write_lock.acquire_on_behalf_of(session)
             if session.is_over:
-                pen.release_on_behalf_of(session)
+                write_lock.release_on_behalf_of(session)
                 raise ActFailed(FaultCode.CANCELLED, "the task has ended")
-            session.has_pen = True
+            session.has_write_lock = True
             return
         raise ActFailed(FaultCode.UNAVAILABLE, "another task of this agent is writing")
 

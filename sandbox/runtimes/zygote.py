@@ -139,7 +139,7 @@ class WorkerProcess:
         self._exited.set()
 
 
-class _Birth:
+class _PendingChild:
     """A requested child that the zygote has not reported yet."""
 
     def __init__(self, accepted: frozenset[FrameKind]) -> None:
@@ -161,7 +161,7 @@ class Zygote:
         self._command = tuple(command)
         self.jail_required = jail_required
         self._control: trio.socket.SocketType | None = None
-        self._births: dict[int, _Birth] = {}
+        self._births: dict[int, _PendingChild] = {}
         self._workers: dict[int, WorkerProcess] = {}
         self._next_number = 0
         self._sending = trio.Lock()
@@ -225,7 +225,7 @@ class Zygote:
             ZygoteLost: the zygote has ended; try again.
         """
         await self._up.wait()
-        number, birth = self._next_number, _Birth(accepted)
+        number, birth = self._next_number, _PendingChild(accepted)
         self._next_number = (self._next_number + 1) % (1 << 32)
         self._births[number] = birth
         try:

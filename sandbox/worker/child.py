@@ -26,7 +26,7 @@ Compile = Callable[[bytes], bytes]
 
 
 @dataclass(frozen=True, slots=True)
-class Birth:
+class ChildParameters:
     """The parameters of a new child."""
 
     channel: int
@@ -37,7 +37,7 @@ class Birth:
     inherited: frozenset[int] = frozenset()  # other files that stay open
 
 
-def work(birth: Birth, load: Load) -> NoReturn:
+def work(birth: ChildParameters, load: Load) -> NoReturn:
     """Run a worker: load the component in the jail, then run its tasks one by one."""
 
     def life(channel: Channel, compiled: bytes) -> None:
@@ -52,7 +52,7 @@ def work(birth: Birth, load: Load) -> NoReturn:
     _live(birth, life)
 
 
-def compile_component(birth: Birth, compile_: Compile) -> NoReturn:
+def compile_component(birth: ChildParameters, compile_: Compile) -> NoReturn:
     """Run a compile process: send the machine code in chunks, then end."""
     jail.processor_time(settings.COMPILE_CPU_S_MAX)
 
@@ -65,7 +65,7 @@ def compile_component(birth: Birth, compile_: Compile) -> NoReturn:
     _live(birth, life)
 
 
-def _live(birth: Birth, life: Callable[[Channel, bytes], None]) -> NoReturn:
+def _live(birth: ChildParameters, life: Callable[[Channel, bytes], None]) -> NoReturn:
     """Enter the jail, run `life`, and exit without the interpreter's cleanup."""
     code = EXIT_BUG
     channel = Channel(birth.channel)

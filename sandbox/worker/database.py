@@ -22,7 +22,7 @@ from sandbox.errors import ActFailed, ChangesLost, DatabaseClosed, FaultCode
 from sandbox.sql import LENGTH, STOP, SqlLimits, SqlOutcome, Statement, Verb
 from sandbox.worker import jail, libc, passed_files
 from sandbox.worker.channel import NodeGone
-from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, Birth
+from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, ChildParameters
 from sandbox.worker.guest_sql import GuestSql, too_much
 
 DESCRIPTORS_MAX: Final = 256  # two for each current task
@@ -30,7 +30,7 @@ FILE_FACTOR: Final = 4  # the maximum length of the log, as a multiple of the da
 _READ_BYTES: Final = 1 << 18
 
 
-def serve(birth: Birth) -> NoReturn:
+def serve(birth: ChildParameters) -> NoReturn:
     """Serve one database until the node closes the channel, or nothing is asked."""
     code = EXIT_BUG
     try:

@@ -102,7 +102,7 @@ class ZygoteProcess:
                 self._report(ChildEvent.REFUSED, order.number, refused.errno or 0)
                 return
             if pid == 0:
-                birth = child.Birth(
+                birth = child.ChildParameters(
                     channel=ours.fileno(),
                     payloads=tuple(payloads),
                     parent_pid=self._pid,

@@ -33,7 +33,7 @@ from sync.journal.entry import (
     check_name,
     due_until,
 )
-from sync.journal.fork_search import ForkLocated, ForkSearch, Lied, Outcome, leaf_at
+from sync.journal.fork_search import ForkLocated, ForkSearch, Outcome, UnsignedEntries, leaf_at
 from sync.journal.messages import (
     Effect,
     Entries,
@@ -52,9 +52,9 @@ from sync.journal.receiver import (
     EntryReceiver,
     Full,
     Gap,
-    Nonsense,
     NotAdmitted,
     NothingNew,
+    ProtocolViolation,
     Stored,
 )
 from sync.journal.sharing import JournalLink, Sharing, digest, parts, remember, tag, to_tell
@@ -622,7 +622,7 @@ class JournalEngine(Writer):
                     link.peer, log, size=log.size, accuses=True, now_s=now.mono_s
                 )
                 return [] if probe is None else [self._sharing.send(link, probe)]
-            case Nonsense(why):
+            case ProtocolViolation(why):
                 return [Misbehaved(link.peer, why)]
         return self._ask(now)
 
@@ -678,7 +678,7 @@ class JournalEngine(Writer):
         match outcome:
             case messages.Probe():
                 return [self._sharing.send(link, outcome)]
-            case Lied():
+            case UnsignedEntries():
                 return [Misbehaved(link.peer, "its entries do not have the signed root")]
             case ForkLocated(proof):
                 log = self._store.log(proof.log.id)

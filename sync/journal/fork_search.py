@@ -36,7 +36,7 @@ class ForkLocated:
 
 
 @dataclass(frozen=True, slots=True)
-class Lied:
+class UnsignedEntries:
     """The histories agree, so the peer sent entries that the author did not sign."""
 
 
@@ -47,7 +47,7 @@ class _Search:
     until_s: float  # when the answer is considered lost
 
 
-Outcome: TypeAlias = Probe | ForkLocated | Lied | None
+Outcome: TypeAlias = Probe | ForkLocated | UnsignedEntries | None
 
 
 class ForkSearch:
@@ -92,7 +92,7 @@ class ForkSearch:
         path_root = root_from_path(leaf.leaf, leaf.path, index=leaf.index, size=theirs.size)
         log = self._store.log(theirs.log.id)
         if path_root != theirs.root:
-            return Lied()
+            return UnsignedEntries()
         ours = None if log is None else self._store.checkpoint_over(log, leaf.index)
         if log is None or ours is None:
             return None
@@ -106,7 +106,7 @@ class ForkSearch:
                 return Probe(log.id, index)
         mine = self._store.subtree(log, leaf.index, leaf.index + 1)
         if mine == leaf.leaf:
-            return Lied() if search.accuses else None
+            return UnsignedEntries() if search.accuses else None
         own_path = inclusion_path(partial(self._store.subtree, log), leaf.index, ours.size)
         if root_from_path(mine, own_path, index=leaf.index, size=ours.size) != ours.root:
             raise DatabaseDamaged(

@@ -72,13 +72,13 @@ class Diverges:
 
 
 @dataclass(frozen=True, slots=True)
-class Nonsense:
+class ProtocolViolation:
     """The message breaks the protocol."""
 
     why: str
 
 
-Intake: TypeAlias = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | Nonsense
+Intake: TypeAlias = Stored | NothingNew | Gap | NotAdmitted | Full | Diverges | ProtocolViolation
 
 
 class Admission:
@@ -172,17 +172,19 @@ class EntryReceiver:
             if message.checkpoint is not None:
                 checkpoint = Checkpoint.open(message.checkpoint, network=self._network)
                 if checkpoint.log.id != message.log or checkpoint.size != message.end:
-                    return Nonsense("a checkpoint that does not cover the entries beside it")
+                    return ProtocolViolation(
+                        "a checkpoint that does not cover the entries beside it"
+                    )
                 refused = self._refused(checkpoint.log, message, shared, now)
                 return refused or self._with_checkpoint(checkpoint, message, log)
             assert message.proof is not None, "entries have a checkpoint or a proof"
             proof = ForkProof.parse(message.proof, network=self._network)
             if proof.log.id != message.log:
-                return Nonsense("a fork proof of another log")
+                return ProtocolViolation("a fork proof of another log")
             refused = self._refused(proof.log, message, shared, now)
             return refused or self._with_proof(proof, message, log)
         except (JournalError, IdentityError) as failure:
-            return Nonsense(str(failure))
+            return ProtocolViolation(str(failure))
 
     def _refused(
         self, name: LogName, message: Entries, shared: frozenset[str], now: Moment
@@ -205,7 +207,7 @@ class EntryReceiver:
         batch = _batch(message, log.frontier if log is not None else Frontier())
         if batch.frontier.root != checkpoint.root:
             if log is None or not size:
-                return Nonsense("the entries do not have the signed root")
+                return ProtocolViolation("the entries do not have the signed root")
             return Diverges(log, checkpoint.size)
         if log is None:
             if (full := self._admission.claim_log(checkpoint.log.author)) is not None:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Self
 
-from akshi_mesh.transport.handshake import Dialling
+from akshi_mesh.transport.handshake import Initiator
 from akshi_mesh.transport.wire import (
     CREDIT,
     ENVELOPE,
@@ -38,8 +38,8 @@ def now_us() -> int:
     return time.time_ns() // 1_000
 
 
-def dialling(key: SigningKey, node: Node, *, network: str = NETWORK) -> Dialling:
-    return Dialling(
+def dialling(key: SigningKey, node: Node, *, network: str = NETWORK) -> Initiator:
+    return Initiator(
         key=key,
         peer=Did.parse(node.did).public_key,
         network=network,

@@ -306,7 +306,7 @@ class GrantService:
     """The `GrantExchange` of the transport, and the operations of `akshi-node grant`."""
 
     key: SigningKey
-    book: GrantStore
+    store: GrantStore
     trust: TrustedNodes
     effects: Callable[[], Effects]
     audit: AuditLog
@@ -322,7 +322,7 @@ class GrantService:
     # --- for handshakes ---------------------------------------------------------------------------
 
     def chain_for(self, peer: bytes) -> bytes:
-        grant = self.book.held_of(peer, self.trust.now_ms())
+        grant = self.store.held_of(peer, self.trust.now_ms())
         return grant.raw if grant else b""
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
@@ -336,13 +336,13 @@ class GrantService:
         """Store the grant that a connected peer has shown; ignore an invalid one."""
         try:
             grant = self._look(peer, chain)
-            known = self.book.of(peer, self.trust.store, self.trust.now_ms())
+            known = self.store.of(peer, self.trust.store, self.trust.now_ms())
             is_new = known is None or known.raw != grant.raw
             if is_new:
-                self.book.check_room("shown", grant)  # first: a refused grant gets no audit record
+                self.store.check_room("shown", grant)  # first: a refused grant gets no audit record
                 self._count_shown(grant)
                 self._note("grant-shown", grant)
-                self.book.keep("shown", grant)
+                self.store.keep("shown", grant)
         except (IdentityError, GrantsFull) as refusal:
             log.warning("grant.refused", did=str(Did(peer)), why=str(refusal))
         except (StorageUnavailable, AuditUnavailable) as trouble:
@@ -361,7 +361,7 @@ class GrantService:
             raise GrantRefused(f"too many new ones came from {Did(first)}")
 
     def _look(self, peer: bytes, chain: bytes) -> Grant:
-        return self.book.look(
+        return self.store.look(
             chain,
             peer,
             self.trust.store,
@@ -396,7 +396,7 @@ class GrantService:
         issuer = None if source is None else self.trust.find(source)
         parent = None
         if issuer is not None:
-            parent = self.book.held_of(issuer, self.trust.now_ms())
+            parent = self.store.held_of(issuer, self.trust.now_ms())
             if parent is None:
                 raise GrantRefused(f"this node holds no grant of {Did(issuer)}")
         grant = make_grant(
@@ -411,7 +411,7 @@ class GrantService:
             parent=parent,
         )
         self._note("grant-given", grant)
-        self.book.keep("given", grant)
+        self.store.keep("given", grant)
         return _info(StoredGrant("given", grant, None))
 
     def use(self, chain: bytes) -> GrantInfo:
@@ -428,16 +428,16 @@ class GrantService:
             holder=self.key.public_key,
         )
         self._note("grant-held", grant)
-        self.book.keep("held", grant)
+        self.store.keep("held", grant)
         self.effects().show_anew(grant.issuer)
         return _info(StoredGrant("held", grant, None))
 
     def withdraw_key(self, key: bytes) -> bool:
         """Withdraw all grants to `key`; return False if there are none."""
-        if not self.book.knows(key):
+        if not self.store.knows(key):
             return False
         self.audit.note(AuditEvent.TRUST, subject=str(Did(key)), code="grant-withdrawn")
-        is_withdrawn = self.book.withdraw_key(key)
+        is_withdrawn = self.store.withdraw_key(key)
         self.effects().expire()
         return is_withdrawn
 
@@ -459,15 +459,15 @@ class GrantService:
         side, grant = kept.side, kept.grant
         self._note("grant-dropped" if side == "held" else "grant-withdrawn", grant)
         if side != "held":
-            self.book.withdraw([grant.id], grant.until_ms)
-        self.book.drop(side, grant)
+            self.store.withdraw([grant.id], grant.until_ms)
+        self.store.drop(side, grant)
         if side == "held":
             self.effects().show_anew(grant.issuer)
         self.effects().expire()
         return "deleted" if side == "held" else "withdrawn, with all grants that derive from it"
 
     def _all(self) -> list[StoredGrant]:
-        return self.book.all(self.trust.store, self.trust.now_ms())
+        return self.store.all(self.trust.store, self.trust.now_ms())
 
     def _one(self, grant_id: str) -> StoredGrant:
         if len(grant_id) < PREFIX_DIGITS_MIN:

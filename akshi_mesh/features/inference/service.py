@@ -29,8 +29,8 @@ from akshi_mesh.features.inference.stream import (
     EVENT_BYTES_MAX,
     VECTOR_VALUES_MAX,
     Events,
-    Heard,
     MalformedStream,
+    PartialAnswer,
     TextStream,
     on_text,
 )
@@ -244,7 +244,7 @@ class Router:
         route: Route,
         prompt: Prompt,
         still_allowed: StillAllowed,
-    ) -> Heard:
+    ) -> PartialAnswer:
         injected = self._secrets.injections(spec.user, spec.url, "POST")
         if spec.needs_key and not injected:
             raise ActFailed(FaultCode.UNAVAILABLE, f"the key of model {route.name} is not here")
@@ -286,9 +286,9 @@ class Router:
 
     async def _try(
         self, spec: RouteSpec, request: "_Request", still_allowed: StillAllowed
-    ) -> Heard:
+    ) -> PartialAnswer:
         """Send one request. Raise _NotProcessed if it can be repeated, else ActFailed."""
-        heard = Heard(vectors_wanted=request.vectors_wanted)
+        heard = PartialAnswer(vectors_wanted=request.vectors_wanted)
         name, halt = spec.name, _Halt(still_allowed)
         sent = RequestContext(still_allowed)
         share = self._shares.setdefault(name, LoopShare())
@@ -316,7 +316,7 @@ class Router:
         return data.decode()
 
     async def _vectors_without_secrets(
-        self, agent: str, spec: RouteSpec, route: Route, heard: Heard
+        self, agent: str, spec: RouteSpec, route: Route, heard: PartialAnswer
     ) -> ModelAnswer:
         vectors = [await self._without_secrets(agent, spec, vector) for vector in heard.vectors]
         cost = _cost(spec, route, heard)
@@ -324,7 +324,7 @@ class Router:
         return ModelAnswer(answer, cost)
 
     async def _answer_without_secrets(
-        self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, heard: Heard
+        self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, heard: PartialAnswer
     ) -> ModelAnswer:
         clean = partial(self._without_secrets, agent, spec)
 
@@ -347,7 +347,7 @@ class Router:
         )
 
 
-def _cost(spec: RouteSpec, route: Route, heard: Heard) -> Money | None:
+def _cost(spec: RouteSpec, route: Route, heard: PartialAnswer) -> Money | None:
     """Return what an answer has cost; without credible counts, all that was reserved."""
     tokens_in, tokens_out = heard.tokens_in, heard.tokens_out
     if spec.price is None or tokens_in is None or tokens_out is None:
@@ -388,7 +388,9 @@ class _Request:
     listener: TextStream | None
 
 
-async def _stream(spec: RouteSpec, request: _Request, heard: Heard, sent: RequestContext) -> None:
+async def _stream(
+    spec: RouteSpec, request: _Request, heard: PartialAnswer, sent: RequestContext
+) -> None:
     url, timeout_s = request.url, spec.timeout_s
     with closing(HttpClient()) as client:
         async with client.connection(url, is_private=True, timeout_s=timeout_s) as connection:
@@ -434,7 +436,7 @@ async def _words(response: HttpResponse) -> str:
     return "".join(c if c.isprintable() else " " for c in words) if isinstance(words, str) else ""
 
 
-async def _hear(response: HttpResponse, heard: Heard, listener: TextStream | None) -> None:
+async def _hear(response: HttpResponse, heard: PartialAnswer, listener: TextStream | None) -> None:
     """Read until the answer says that it is done, or ends.
 
     Raises:
@@ -461,7 +463,7 @@ async def _hear(response: HttpResponse, heard: Heard, listener: TextStream | Non
                 raise
 
 
-async def _take(heard: Heard, events: Events, lines: Iterable[bytes]) -> None:
+async def _take(heard: PartialAnswer, events: Events, lines: Iterable[bytes]) -> None:
     for line in lines:
         for event in events.read(line):
             if event is None:

@@ -59,7 +59,7 @@ class MalformedStream(OperatorError):
 
 
 @dataclass(slots=True)
-class HeardCall:
+class PartialToolCall:
     """The received part of a tool call; its arguments are pieces of JSON text."""
 
     id: str = ""
@@ -69,7 +69,7 @@ class HeardCall:
 
 
 @dataclass(slots=True)
-class Heard:
+class PartialAnswer:
     """The received part of an answer.
 
     Attributes:
@@ -85,9 +85,9 @@ class Heard:
 
     parts: list[str] = field(default_factory=list)
     chars: int = 0
-    calls: list[HeardCall] = field(default_factory=list)
+    calls: list[PartialToolCall] = field(default_factory=list)
     thoughts: list[str] = field(default_factory=list)
-    places: dict[int, HeardCall] = field(default_factory=dict)
+    places: dict[int, PartialToolCall] = field(default_factory=dict)
     tokens_in: int | None = None
     tokens_out: int | None = None
     finish: str = ""
@@ -240,15 +240,15 @@ class Heard:
             call.id, call.name = _word(block.get("id")), _word(block.get("name"))
             self._add_arguments(call, block.get("input") or None)
 
-    def _begin_call(self) -> HeardCall:
+    def _begin_call(self) -> PartialToolCall:
         if len(self.calls) == CALLS_MAX:
             raise MalformedStream(f"more than {CALLS_MAX} tool calls")
-        call = HeardCall()
+        call = PartialToolCall()
         self.calls.append(call)
         self._measure(" ")  # a call without arguments is an answer, too
         return call
 
-    def _add_arguments(self, call: HeardCall, part: object) -> None:
+    def _add_arguments(self, call: PartialToolCall, part: object) -> None:
         if part is None:
             return
         text = part if isinstance(part, str) else _json(part)

@@ -27,8 +27,8 @@ from akshi_mesh.features.mcp.http import over_http
 from akshi_mesh.features.mcp.pins import TABLES, Definition, Pins, read_listing
 from akshi_mesh.features.mcp.session import McpSession, open_session
 from akshi_mesh.features.mcp.transports import (
-    Complaints,
     Connect,
+    StderrLog,
     ToolRefused,
     bounded,
     over_pipes,
@@ -422,7 +422,7 @@ class McpService:
                 log.warning("mcp.weaker_jail", why=self._jail.why, hint="akshi-node doctor")
         level = require(self._jail)
         policy = policy_of(spec, hidden=self._hidden, trusted=self._trusted, environ=self._environ)
-        heard = Complaints(server.agent, spec.name)
+        heard = StderrLog(server.agent, spec.name)
         return partial(over_pipes, spec, policy, level, heard, command=self._command)
 
     def _note_end(self, server: Server, trouble: str) -> None:

@@ -81,8 +81,8 @@ class ToolRefused(Exception):
     """The server refused the call."""
 
 
-class Complaints:
-    """Log what a program says beside its messages: made harmless, and no more than is read."""
+class StderrLog:
+    """Logs the output of a server that is no message, escaped and at a limited rate."""
 
     def __init__(self, agent: str, server: str) -> None:
         self._who = {"agent": agent, "server": server}
@@ -161,7 +161,7 @@ async def over_pipes(
     spec: McpServerSpec,
     policy: JailPolicy,
     level: Level,
-    heard: Complaints,
+    heard: StderrLog,
     session: Listener,
     *,
     command: Sequence[str] = COMMAND,

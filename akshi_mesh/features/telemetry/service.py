@@ -44,7 +44,7 @@ TABLES: Final[tuple[str, ...]] = ()
 log = structlog.get_logger()
 
 
-class NotTaken(Exception):
+class ExportFailed(Exception):
     """The collector did not take the spans."""
 
 
@@ -121,7 +121,7 @@ class SpanExporter:
         """Send the oldest spans.
 
         Raises:
-            NotTaken: the collector does not answer, or refuses them; then they are dropped.
+            ExportFailed: the collector does not answer, or refuses them; then they are dropped.
             SandboxError: there is no connection, or a credential cannot be used.
         """
         spans = list(islice(self._waiting, BATCH))
@@ -137,16 +137,16 @@ class SpanExporter:
                     url, headers, body, is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise NotTaken(f"{place} did not answer in {ANSWER_S:g} s") from None
+            raise ExportFailed(f"{place} did not answer in {ANSWER_S:g} s") from None
         if status in LATER:
-            raise NotTaken(f"{place} answered {status}")
+            raise ExportFailed(f"{place} answered {status}")
         for span in spans:
             self._waiting.popleft()
             self._of_trace[span.context.trace_id] -= 1
         self._of_trace += Counter()  # forgets those that are zero
         if not 200 <= status < 300:
             self._dropped += len(spans)
-            raise NotTaken(f"{place} answered {status}")
+            raise ExportFailed(f"{place} answered {status}")
 
     async def _body(self, spans: list[Span]) -> bytes:
         """Return the request for `spans` without secrets. Others have turns of the loop."""

@@ -33,13 +33,13 @@ log = structlog.get_logger()
 TICK_S = 0.25
 # Revocations from peers, of keys that this node never trusted directly. A peer can make any number
 # of such keys. Beyond the limit, the node withdraws the whole grant that the key depends on.
-HEARSAY_MAX = 256
+INDIRECT_REVOCATIONS_MAX = 256
 PAGE = 64  # proofs read at once for a peer that is told all of them
 
 
 @dataclass(eq=False, repr=False)
 class TrustEffects:
-    """A listener of the trust book, and what looks after trust that ends by itself.
+    """Applies each change of trust to links, tasks and journals, also when trust expires.
 
     `settled_ms` is the time by which grants that have ended are forgotten.
     """
@@ -253,7 +253,7 @@ class Revocations:
         grants = self.trust.grants
         if grants is not None and grants.was_given(author):
             return True
-        if len(store.revoked) >= HEARSAY_MAX:
+        if len(store.revoked) >= INDIRECT_REVOCATIONS_MAX:
             return False  # a holder hands its grant on to as many keys as it likes
         return (grants is not None and grants.knows(author)) or self.is_author(author)
 

@@ -230,7 +230,7 @@ def money(text: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
+class ActivityLine:
     """A sentence about a record of the audit log: `agent` `did` `rest`: `why`."""
 
     at_ms: int
@@ -291,7 +291,7 @@ def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
             return code
 
 
-def happening(line: AuditLine, names: Mapping[str, str]) -> Happening | None:
+def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
     """Return a record in words; None if another record says the same.
 
     `names` has the names of nodes by their DID.
@@ -303,34 +303,36 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> Happening | None:
     wanted = money(f"to {does}" + (f": {about}" if about else ""))
     match event:
         case "asked":
-            return Happening(at_ms, agent, "asks", wanted)
+            return ActivityLine(at_ms, agent, "asks", wanted)
         case "approved":
-            return Happening(at_ms, agent, "was allowed", wanted)
+            return ActivityLine(at_ms, agent, "was allowed", wanted)
         case "denied":
-            return Happening(at_ms, agent, "was not allowed", f"to {does}", detail, is_bad=True)
+            return ActivityLine(at_ms, agent, "was not allowed", f"to {does}", detail, is_bad=True)
         case "expired":
-            return Happening(at_ms, agent, "asked", f"{wanted}. Nobody answered.")
+            return ActivityLine(at_ms, agent, "asked", f"{wanted}. Nobody answered.")
         case "refused" if code == "cancelled" or code.startswith("approval-"):
             return None
         case "refused" | "failed" | "unknown":
             did = {"refused": "was not allowed", "failed": "failed"}.get(event, "was interrupted")
-            return Happening(at_ms, agent, did, f"to {does}", detail, is_bad=True)
+            return ActivityLine(at_ms, agent, did, f"to {does}", detail, is_bad=True)
         case "violation" | "killed":
             did = "broke a rule of its jail" if event == "violation" else "was stopped by the node"
-            return Happening(at_ms, agent, did, why=detail, is_bad=True)
+            return ActivityLine(at_ms, agent, did, why=detail, is_bad=True)
         case "spent":
             amount = money(facts.get("amount", ""))
-            return Happening(at_ms, agent, "paid", f"{amount} to {facts.get('payee', '')}")
+            return ActivityLine(at_ms, agent, "paid", f"{amount} to {facts.get('payee', '')}")
         case "agent":
             what = "the file of " if code == "approved" else ""
-            return Happening(at_ms, "", f"You {code} {what}{agent or facts.get('subject', '')}")
+            return ActivityLine(at_ms, "", f"You {code} {what}{agent or facts.get('subject', '')}")
         case "kill-switch":
-            return Happening(at_ms, "", f"Payments were {'stopped' if code == 'on' else 'allowed'}")
+            return ActivityLine(
+                at_ms, "", f"Payments were {'stopped' if code == 'on' else 'allowed'}"
+            )
         case "trust" if code == "invitation-used":
             return None  # the node is trusted by another record
         case "trust":
             subject = facts.get("subject", "")
             did = _TRUST.get(code, f"Trust of a node: {code}:")
-            return Happening(at_ms, "", did, names.get(subject, "…" + subject[-8:]))
+            return ActivityLine(at_ms, "", did, names.get(subject, "…" + subject[-8:]))
         case _:
-            return Happening(at_ms, "", f"The {event}", code)
+            return ActivityLine(at_ms, "", f"The {event}", code)

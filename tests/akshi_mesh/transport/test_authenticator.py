@@ -17,10 +17,10 @@ from akshi_mesh.transport.handshake import (
     MESSAGE_1_BYTES_MAX,
     MESSAGE_BYTES_MAX,
     VERSIONS,
-    Answering,
-    Dialling,
     Handshake,
     Initiation,
+    Initiator,
+    Responder,
     invitation_key,
     prologue,
 )
@@ -29,7 +29,7 @@ from akshi_mesh.transport.limits import (
     GRANT_LOOKS_PER_SOURCE_MAX,
     HALF_OPEN_MAX,
     LINES_PER_MINUTE_MAX,
-    GrantLooks,
+    GrantCheckLimit,
 )
 from akshi_mesh.transport.links import OPENINGS_BURST
 from identity.errors import IdentityError
@@ -57,7 +57,7 @@ def framed(message: bytes) -> bytes:
 
 
 def first_message_from(key: SigningKey, to: Node, *, timestamp: int = WALL_MS * 1000) -> bytes:
-    dialling = Dialling(key=key, peer=to.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
+    dialling = Initiator(key=key, peer=to.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
     return framed(dialling.initiate(timestamp))
 
 
@@ -240,7 +240,7 @@ async def test_repeated_message_1_does_not_use_up_the_links_of_its_peer(
 async def test_link_needs_a_ready_message_first(autojump_clock: MockClock) -> None:
     alice, bob = trusting(1, 2)
     ours, theirs = memory_stream_pair()
-    dialling = Dialling(key=alice.key, peer=bob.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
+    dialling = Initiator(key=alice.key, peer=bob.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
     async with running(bob) as nursery:
         nursery.start_soon(bob.transport.serve, theirs, "127.0.0.1")
         await ours.send_all(framed(dialling.initiate(WALL_MS * 1000)))
@@ -256,7 +256,7 @@ async def test_trust_is_checked_again_at_the_first_record(
 ) -> None:
     alice, bob = trusting(1, 2)
     ours, theirs = memory_stream_pair()
-    dialling = Dialling(key=alice.key, peer=bob.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
+    dialling = Initiator(key=alice.key, peer=bob.pk, network=NETWORK, ephemeral_secret=b"\x44" * 32)
     async with running(bob) as nursery:
         nursery.start_soon(bob.transport.serve, theirs, "127.0.0.1")
         await ours.send_all(framed(dialling.initiate(WALL_MS * 1000)))
@@ -372,7 +372,7 @@ def host() -> tuple[Node, GrantFake]:
 
 
 def first_message_with(chain: bytes, key: SigningKey = ALICE) -> bytes:
-    dialling = Dialling(
+    dialling = Initiator(
         key=key, peer=BOB.public_key, network=NETWORK, ephemeral_secret=b"\x44" * 32
     )
     return framed(dialling.initiate(WALL_MS * 1000, chain))
@@ -432,7 +432,7 @@ async def test_a_grant_that_ends_before_the_first_record_lets_nobody_in(
 ) -> None:
     bob, _ = host()
     ours, theirs = memory_stream_pair()
-    dialling = Dialling(
+    dialling = Initiator(
         key=ALICE, peer=BOB.public_key, network=NETWORK, ephemeral_secret=b"\x44" * 32
     )
     async with running(bob) as nursery:
@@ -457,7 +457,7 @@ async def test_grant_checks_for_strangers_are_limited(autojump_clock: MockClock)
 
 
 def test_grant_checks_are_limited_by_address_and_in_total() -> None:
-    looks = GrantLooks()
+    looks = GrantCheckLimit()
     assert sum(looks.may_look("a", 0.0) for _ in range(20)) == GRANT_LOOKS_PER_SOURCE_MAX
     assert looks.may_look("a", 1.0)
     assert not looks.may_look("a", 1.0)
@@ -476,7 +476,7 @@ def test_grant_is_checked_only_after_the_key_is_proved() -> None:
 
     message = bytearray(first_message_with(grant_to(ALICE).raw)[2:])
     message[-1] ^= 1
-    listener = Answering(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
+    listener = Responder(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
     with pytest.raises(HandshakeFailed):
         listener.read(
             bytes(message),
@@ -493,7 +493,7 @@ def test_grant_for_the_twin_of_a_trusted_key_is_refused() -> None:
     chain = grant_to(ALICE).raw
     bob = Node(2)
     message = forged(ALICE, bob, Initiation(twin(ALICE.public_key), 1, (1, 1), chain).encode())[2:]
-    listener = Answering(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
+    listener = Responder(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
     with pytest.raises(Stranger):
         listener.read(
             message,
@@ -511,7 +511,7 @@ def test_message_without_a_grant_causes_no_check() -> None:
         asks.append("asked")
         return True
 
-    listener = Answering(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
+    listener = Responder(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
     with suppress(Stranger):
         listener.read(
             first_message_with(b"")[2:],
@@ -581,7 +581,7 @@ def inviting() -> tuple[Node, InvitationFake]:
 
 
 def message_with(secret: bytes, key: SigningKey = ALICE) -> bytes:
-    dialling = Dialling(
+    dialling = Initiator(
         key=key, peer=BOB.public_key, network=NETWORK, ephemeral_secret=b"\x44" * 32
     )
     return framed(dialling.initiate(WALL_MS * 1000, secret=secret))
@@ -632,7 +632,7 @@ async def test_guesses_of_secrets_are_limited(autojump_clock: MockClock) -> None
 
 def test_the_proof_of_an_invitation_is_for_one_handshake() -> None:
     """Whoever learns a proof, such as a thief of the listener's key, cannot use it again."""
-    listener = Answering(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
+    listener = Responder(key=BOB, network=NETWORK, ephemeral_secret=b"\x32" * 32)
     proof = read(message_with(SECRET)[2:], ALICE.public_key).proof
     assert proof[:32] == INVITATION
     stolen = Initiation(EVE.public_key, 1, (1, 1), proof=proof)

@@ -13,12 +13,12 @@ from akshi_mesh.transport.errors import (
 )
 from akshi_mesh.transport.handshake import (
     IK,
-    Answering,
-    Dialling,
     Handshake,
     Initiation,
+    Initiator,
     Reason,
     Refusal,
+    Responder,
     Response,
     common_version,
     owners,
@@ -39,16 +39,16 @@ REFUSALS = st.builds(
 )
 
 
-def dialling(key: SigningKey = ALICE, peer: bytes = BOB.public_key) -> Dialling:
-    return Dialling(key=key, peer=peer, network=NETWORK, ephemeral_secret=b"\x31" * 32)
+def dialling(key: SigningKey = ALICE, peer: bytes = BOB.public_key) -> Initiator:
+    return Initiator(key=key, peer=peer, network=NETWORK, ephemeral_secret=b"\x31" * 32)
 
 
-def answering(key: SigningKey = BOB, network: str = NETWORK) -> Answering:
-    return Answering(key=key, network=network, ephemeral_secret=b"\x32" * 32)
+def answering(key: SigningKey = BOB, network: str = NETWORK) -> Responder:
+    return Responder(key=key, network=network, ephemeral_secret=b"\x32" * 32)
 
 
 def read(
-    message: bytes, *trusted: bytes, asks_name: bool = True, listener: Answering | None = None
+    message: bytes, *trusted: bytes, asks_name: bool = True, listener: Responder | None = None
 ) -> Initiation:
     return (listener or answering()).read(
         message, is_trusted=lambda key: key in trusted, asks_name=lambda _static: asks_name
@@ -129,7 +129,7 @@ def test_a_claimed_key_must_be_that_of_the_static_key() -> None:
 def test_node_refuses_a_handshake_with_itself() -> None:
     with pytest.raises(Stranger):
         read(
-            Dialling(
+            Initiator(
                 key=BOB, peer=BOB.public_key, network=NETWORK, ephemeral_secret=b"\x09" * 32
             ).initiate(1),
             BOB.public_key,
@@ -238,7 +238,7 @@ def test_handshake_takes_any_message(message: bytes) -> None:
         dialling_waits().settle(message, WALL_MS)
 
 
-def dialling_waits() -> Dialling:
+def dialling_waits() -> Initiator:
     dialler = dialling()
     dialler.initiate(1)
     return dialler

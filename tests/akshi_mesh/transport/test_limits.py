@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from akshi_mesh.transport import limits
-from akshi_mesh.transport.limits import Admitted, HalfOpen, StrangerLines, site_of, source_of
+from akshi_mesh.transport.limits import Admitted, HalfOpen, StrangerLogLimit, site_of, source_of
 
 
 @pytest.mark.parametrize(
@@ -94,28 +94,28 @@ def test_number_of_stored_sources_is_limited() -> None:
 
 
 def test_a_stranger_is_named_once_in_ten_minutes() -> None:
-    lines = StrangerLines()
+    lines = StrangerLogLimit()
     assert lines.may_write(b"a", 0.0)
     assert not lines.may_write(b"a", 599.0)
     assert lines.may_write(b"a", 600.0)
 
 
 def test_strangers_get_ten_lines_a_minute_in_all() -> None:
-    lines = StrangerLines()
+    lines = StrangerLogLimit()
     written = [lines.may_write(bytes([number]), 60.0 + number) for number in range(20)]
     assert written == [True] * 10 + [False] * 10
     assert lines.may_write(b"\x0f", 120.0), "who was not named then may be now"
 
 
 def test_one_source_cannot_hide_the_strangers_of_others() -> None:
-    lines = StrangerLines()
+    lines = StrangerLogLimit()
     flood = [lines.may_write(str(number), 1.0, source="198.51.100.9") for number in range(50)]
     assert sum(flood) == limits.LINES_OF_A_SOURCE_MAX
     assert lines.may_write("bob", 2.0, source="192.0.2.7")
 
 
 def test_number_of_stored_names_is_limited() -> None:
-    lines = StrangerLines()
+    lines = StrangerLogLimit()
     for number in range(limits.NAMES_MAX + 10):
         lines.may_write(str(number), number * 60.0)
     assert len(lines._named) == limits.NAMES_MAX

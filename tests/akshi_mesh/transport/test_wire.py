@@ -10,7 +10,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from akshi_mesh.transport import wire
 from akshi_mesh.transport.errors import MalformedRecord
-from akshi_mesh.transport.handshake import Answering, Cipher, Dialling, Response, prologue
+from akshi_mesh.transport.handshake import Cipher, Initiator, Responder, Response, prologue
 from akshi_mesh.transport.wire import (
     CREDIT_THRESHOLD_BYTES,
     PAYLOAD_BYTES_MAX,
@@ -335,10 +335,10 @@ def framed(message: bytes) -> bytes:
 
 def test_record_matches_the_specification() -> None:
     dialler, listener = key_of(1), key_of(2)
-    dialling = Dialling(
+    dialling = Initiator(
         key=dialler, peer=listener.public_key, network="akshi", ephemeral_secret=b"\x31" * 32
     )
-    answering = Answering(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
+    answering = Responder(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
     first = dialling.initiate(1_800_000_000_000_000)
     initiation = answering.read(first, is_trusted=lambda _: True, asks_name=lambda _: True)
     second, _ = answering.accept(1)

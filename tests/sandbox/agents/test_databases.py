@@ -74,7 +74,7 @@ async def test_failed_statement_undoes_only_itself(home: DatabaseHome) -> None:
 async def test_one_task_writes_at_a_time(
     home: DatabaseHome, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "PEN_WAIT_S", 0.05)
+    monkeypatch.setattr(module, "WRITE_LOCK_WAIT_S", 0.05)
     await home.execute(A, "INSERT INTO t VALUES (1, 1)")
     with pytest.raises(ActFailed, match="is writing") as refused:
         await home.execute(B, "INSERT INTO t VALUES (2, 2)")

@@ -64,7 +64,9 @@ class AnySchedule(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        module.PEN_WAIT_S = 0.01  # whoever has the pen keeps it: nobody ends a task meanwhile
+        module.WRITE_LOCK_WAIT_S = (
+            0.01  # whoever has the pen keeps it: nobody ends a task meanwhile
+        )
         self.directory = tempfile.TemporaryDirectory()
         self.home = DatabaseHome(Path(self.directory.name), self.loop.zygote)
         self.committed: list[int] = []

@@ -232,7 +232,10 @@ def attack_instead_of_sql(_: object, verb: Verb, arguments: list[str]) -> list[o
     return [SqlOutcome.DONE, "", f"lived on: {ATTACKS_ON_FILES[attack]()}"]
 
 
-def serve(birth: child.Birth, as_ours: Callable[[child.Birth], object] = database.serve) -> None:
+def serve(
+    birth: child.ChildParameters,
+    as_ours: Callable[[child.ChildParameters], object] = database.serve,
+) -> None:
     OWN.append(birth.channel)
     SCM.append(birth.channel)
     as_ours(birth)

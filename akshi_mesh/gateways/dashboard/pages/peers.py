@@ -28,7 +28,7 @@ _ROW: Final = 118
 
 
 @dataclass(frozen=True, slots=True)
-class Drawn:
+class DrawnNode:
     """A node of the picture."""
 
     name: str
@@ -81,7 +81,7 @@ def short(did: str) -> str:
     return f"…{did[-8:]}"
 
 
-def picture(rows: list[dict[str, Any]]) -> tuple[list[Drawn], int, int]:
+def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
     """Return the peers as nodes of the picture, the place of this node, and the height.
 
     This node stands between two rows, so that no link passes behind another node.
@@ -100,7 +100,7 @@ def picture(rows: list[dict[str, Any]]) -> tuple[list[Drawn], int, int]:
             name = name if len(name) <= NAME_CHARS else f"{name[: NAME_CHARS - 1]}…"
             kind = "" if peer["kind"] == "fine" else "down"
             words = "by relay" if peer["via"] else peer["words"]
-            drawn.append(Drawn(name, peer["path"], x, y, kind, words, label))
+            drawn.append(DrawnNode(name, peer["path"], x, y, kind, words, label))
     return drawn, own_y, own_y + _ROW + 40
 
 

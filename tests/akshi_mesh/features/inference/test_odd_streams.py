@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.inference import service as module
-from akshi_mesh.features.inference.stream import Events, Heard, MalformedStream
+from akshi_mesh.features.inference.stream import Events, MalformedStream, PartialAnswer
 from akshi_mesh.line_splitter import LineSplitter
 from sandbox.errors import ActFailed, FaultCode
 from tests.akshi_mesh.features.inference.test_service import (
@@ -151,8 +151,8 @@ async def test_a_connection_that_stays_open_after_the_end_is_left(
         assert said.cost is not None  # all that was reserved: nobody said how much it was
 
 
-def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> Heard:
-    heard, events, lines = Heard(), Events(), LineSplitter(bytes_max=1 << 20)
+def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> PartialAnswer:
+    heard, events, lines = PartialAnswer(), Events(), LineSplitter(bytes_max=1 << 20)
     for piece in cut(data):
         for line in lines.feed(piece):
             for event in events.read(line):
@@ -178,7 +178,7 @@ def test_any_bytes_are_heard_or_malformed_however_they_are_cut(
 
 
 def test_parts_within_parts_are_no_text() -> None:
-    heard = Heard()
+    heard = PartialAnswer()
     heard.hear(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
     assert heard.text == "hello"
     with pytest.raises(MalformedStream):

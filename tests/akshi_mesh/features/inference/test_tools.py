@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.inference.providers import Provider, body_of
-from akshi_mesh.features.inference.stream import Events, Heard, MalformedStream
+from akshi_mesh.features.inference.stream import Events, MalformedStream, PartialAnswer
 from sandbox.capabilities.inference import CALLS_MAX, Prompt, Route, read_prompt, write_answer
 from tests.akshi_mesh.features.inference.test_service import KEY, ask, router_of
 from tests.sandbox.fakes import arrived
@@ -393,7 +393,7 @@ blocks = st.fixed_dictionaries(
 )
 def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, Any]]) -> None:
     """Its calls, however odd, fit into the next prompt with a result for each."""
-    heard = Heard()
+    heard = PartialAnswer()
     try:
         for event in events:
             for read in Events().read(json.dumps(event).encode()):
@@ -420,7 +420,7 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
 
 
 def test_tool_calls_are_limited() -> None:
-    heard = Heard()
+    heard = PartialAnswer()
     for number in range(CALLS_MAX):
         heard.hear(part(index=number, id=str(number)))
     with pytest.raises(MalformedStream, match="tool calls"):
@@ -433,4 +433,4 @@ def test_tool_calls_with_deep_values_are_refused() -> None:
         deep = {"a": deep}
     for call in ({"extra_content": deep}, {"function": {"arguments": deep}}):
         with pytest.raises(MalformedStream):
-            Heard().hear(part(**call))
+            PartialAnswer().hear(part(**call))

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from akshi_mesh.features.invite.invitation import PREFIX, Invitation, MalformedInvitation
 from akshi_mesh.transport.address import Address
-from akshi_mesh.transport.handshake import Answering, Dialling
+from akshi_mesh.transport.handshake import Initiator, Responder
 from identity.trust import Right
 from tests.akshi_mesh.transport.world import key_of
 
@@ -56,10 +56,10 @@ def test_example_of_the_specification() -> None:
     invitation = Invitation(
         listener.public_key, b"\x41" * 16, "akshi", (Address("192.0.2.7", 4820),), rights
     )
-    dialling = Dialling(
+    dialling = Initiator(
         key=dialler, peer=listener.public_key, network="akshi", ephemeral_secret=b"\x31" * 32
     )
-    answering = Answering(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
+    answering = Responder(key=listener, network="akshi", ephemeral_secret=b"\x32" * 32)
     first = dialling.initiate(1_800_000_000_000_000, secret=invitation.secret)
     initiation = answering.read(first, is_trusted=lambda _: True, asks_name=lambda _: True)
     assert line == str(invitation)

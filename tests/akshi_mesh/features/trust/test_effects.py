@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.trust import permissions
-from akshi_mesh.features.trust.effects import HEARSAY_MAX, PAGE, Revocations
+from akshi_mesh.features.trust.effects import INDIRECT_REVOCATIONS_MAX, PAGE, Revocations
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.features.trust.service import TABLES, keep
 from identity.errors import UnsafeFile
@@ -129,7 +129,7 @@ def test_authors_of_what_is_held_count_up_to_a_bound(
 ) -> None:
     assert revocations.take(AUTHOR, b"proof")
     store = book.store
-    for number in range(HEARSAY_MAX):
+    for number in range(INDIRECT_REVOCATIONS_MAX):
         store = store.revoke(key_of(number + 1))
     book.replace(store)
     assert revocations.take(AUTHOR, b"proof"), "known already"

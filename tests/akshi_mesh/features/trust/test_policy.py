@@ -446,7 +446,7 @@ def test_revoked_keys_of_grant_holders_do_not_fill_the_trust_file(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It makes up as many as it likes. With too many of them, its own grant is withdrawn."""
-    monkeypatch.setattr("akshi_mesh.features.trust.effects.HEARSAY_MAX", 1)
+    monkeypatch.setattr("akshi_mesh.features.trust.effects.INDIRECT_REVOCATIONS_MAX", 1)
     database = Database.open(":memory:", schemas=REVOCATIONS)
     revocations = Revocations(
         database, world.trust, tell=lambda *_: True, linked=set(), is_author=lambda _key: False
