@@ -33,7 +33,10 @@ _Numbers = tuple[int, int | None]  # on x86_64, on aarch64
 AND: Final = 0x54  # BPF_ALU | BPF_AND | BPF_K
 _ERRNO: Final = 0x0005_0000
 EPERM: Final = _ERRNO | 1
+EINVAL: Final = _ERRNO | 22
+IGNORED: Final = _ERRNO  # the call does nothing, and succeeds
 ENOSYS: Final = _ERRNO | 38
+_LOAD_NUMBER: Final = (LOAD, 0, 0, 0)  # of the call, for the blocks that follow
 
 NEWEST: Final = 469  # file_setattr, of 6.17
 
@@ -159,7 +162,19 @@ _NETWORK: Final[dict[str, _Numbers]] = {
 }
 _SOCKET, _SOCKETPAIR, _SENDTO = (41, 198), (53, 199), (44, 206)
 _CLONE, _CLONE3, _PRCTL, _IOCTL = (56, 220), (435, 435), (157, 167), (16, 29)
-_MMAP, _MEMFD_CREATE = (9, 222), (319, 279)
+_MMAP, _FCNTL, _SETSOCKOPT, _CLOSE_RANGE = (9, 222), (72, 25), (54, 208), (436, 436)
+# No process is charged for the memory of these.
+_UNCOUNTED: Final[dict[str, _Numbers]] = {
+    "memfd_create": (319, 279),
+    "inotify_init": (253, None),
+    "inotify_init1": (294, 26),
+}
+# With these, one byte in a buffer keeps a whole page, up to 2 MiB. After EINVAL, programs copy.
+_ZERO_COPY: Final[dict[str, _Numbers]] = {
+    "sendfile": (40, 71),
+    "splice": (275, 76),
+    "vmsplice": (278, 75),
+}
 # These calls name another process in their first or second argument; 0 is the caller.
 _ABOUT_SOMEONE: Final = {
     "prlimit64": ((302, 261), 0),
@@ -173,7 +188,11 @@ _ABOUT_SOMEONE: Final = {
 
 _NEW_NAMESPACES: Final = 0x7E02_0000  # all CLONE_NEW* flags of clone
 _AF_UNIX, _AF_INET, _AF_INET6 = 1, 2, 10
-_SOCK_STREAM, _TYPE_MASK = 1, 0xF
+_SOCK_STREAM, _SOCK_SEQPACKET, _SOCK_DCCP, _TYPE_MASK = 1, 5, 6, 0xF
+_PROTOCOLS: Final = (0, 6, 17)  # the default of the type, TCP, UDP
+_SOL_SOCKET, _SO_SNDBUF, _SO_RCVBUF, _F_SETPIPE_SZ = 1, 7, 8, 1031
+_CLONE_FILES, _CLONE_THREAD, _CLOSE_RANGE_UNSHARE = 0x400, 0x1_0000, 2
+_ALL: Final = 0xFFFF_FFFF
 _SET_ID_BITS: Final = 0o6000  # setuid and setgid
 _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
 # Simulate input on a terminal, and similar.
@@ -195,9 +214,7 @@ def denylist(of: Table, *, network: bool, is_agent: bool = False) -> Program:
         for mode_call, argument in _MODES.values():
             if (known := mode_call[which]) is not None:
                 program += unless_any_bit(known, argument, _SET_ID_BITS, EPERM)
-        # Such memory stays allocated when it is unmapped, and no process is charged for it.
-        program += _always([_MEMFD_CREATE], which, EPERM)
-        program += _unless_all_bits(_MMAP[which], 3, _SHARED_ANONYMOUS)
+        program += _only_counted_memory(which)
     else:
         program += _always([numbers for numbers, _ in _MODES.values()], which, EPERM)
         program += _always(_TIMES.values(), which, EPERM)
@@ -220,6 +237,27 @@ def denylist(of: Table, *, network: bool, is_agent: bool = False) -> Program:
     return [*program, (RETURN, 0, 0, ALLOW)]
 
 
+def _only_counted_memory(which: int) -> Program:
+    """Refuse the ways to memory that `sandbox.jail.memory` would not count."""
+    program = _always(_UNCOUNTED.values(), which, EPERM)
+    program += _always(_ZERO_COPY.values(), which, EINVAL)
+    # Such memory stays allocated when it is unmapped.
+    program += _when(_MMAP[which], EPERM, (3, _SHARED_ANONYMOUS, _SHARED_ANONYMOUS))
+    # Buffers keep their size. The kernel, too, silently gives a socket less than it asks for.
+    program += _when(_FCNTL[which], EPERM, (1, _ALL, _F_SETPIPE_SZ))
+    for option in (_SO_SNDBUF, _SO_RCVBUF):
+        program += _when(_SETSOCKOPT[which], IGNORED, (1, _ALL, _SOL_SOCKET), (2, _ALL, option))
+    # All threads of a process have the same descriptors.
+    program += _when(_CLONE[which], EPERM, (0, _CLONE_THREAD | _CLONE_FILES, _CLONE_THREAD))
+    program += _when(_CLOSE_RANGE[which], EPERM, (2, _CLOSE_RANGE_UNSHARE, _CLOSE_RANGE_UNSHARE))
+    # Other protocols than TCP and UDP have other buffers.
+    for kind in (_SOCK_SEQPACKET, _SOCK_DCCP):
+        program += _when(_SOCKET[which], EPERM, (1, _TYPE_MASK, kind))
+    known = [(IF_EQUAL, len(_PROTOCOLS) - at, 0, one) for at, one in enumerate(_PROTOCOLS)]
+    body = [(LOAD, 0, 0, low(2)), *known, (RETURN, 0, 0, EPERM), _LOAD_NUMBER]
+    return program + _block(_SOCKET[which], body)
+
+
 def number_of(name: str, of: Table) -> int:
     """Return the number of a refused call that the launcher itself makes."""
     number = (_KILLED | _REFUSED)[name][0 if of is X86_64 else 1]
@@ -237,7 +275,7 @@ def _always(calls: Iterable[_Numbers], which: int, answer: int) -> Program:
 
 
 def _block(number: int, body: Program) -> Program:
-    """Return a block that applies `body` to this call only; `body` ends in a verdict."""
+    """Return a block that applies `body` to this call; it ends in a verdict or `_LOAD_NUMBER`."""
     return [(IF_EQUAL, 0, len(body), number), *body]
 
 
@@ -256,18 +294,12 @@ def _unless_any(number: int, argument: int, values: tuple[int, ...]) -> Program:
     return _block(number, [*body, (RETURN, 0, 0, EPERM)])
 
 
-def _unless_all_bits(number: int, argument: int, bits: int) -> Program:
-    """Refuse the call if the low half of the argument has all of `bits` set."""
-    return _block(
-        number,
-        [
-            (LOAD, 0, 0, low(argument)),
-            (AND, 0, 0, bits),
-            (IF_EQUAL, 0, 1, bits),
-            (RETURN, 0, 0, EPERM),
-            (RETURN, 0, 0, ALLOW),
-        ],
-    )
+def _when(number: int, answer: int, *conditions: tuple[int, int, int]) -> Program:
+    """Give `answer` if `argument & mask == value` for all conditions; else later blocks decide."""
+    body: Program = [(RETURN, 0, 0, answer)]
+    for argument, mask, value in conditions:
+        body[:0] = [(LOAD, 0, 0, low(argument)), (AND, 0, 0, mask), (IF_EQUAL, 0, len(body), value)]
+    return _block(number, [*body, _LOAD_NUMBER])
 
 
 def _unless_null(number: int, argument: int) -> Program:

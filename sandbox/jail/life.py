@@ -60,13 +60,15 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
         raise CannotJail("this kernel has no seccomp or no landlock")
     if policy.is_agent and policy.write:
         raise CannotJail("an agent writes only to file systems of its own")
+    if policy.is_agent and policy.network:
+        raise CannotJail("an agent has only a network of its own")
     granted = grants(policy)
     nothing = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
     memory = None
     if level == "full":
         # The new root has no /proc, but a descriptor of the old one stays valid.
-        memory = TreeMemory() if policy.is_agent else None
-        namespaces.enter(of, granted, policy, prepare=_network(policy))
+        memory = TreeMemory(policy.descriptors) if policy.is_agent else None
+        namespaces.enter(of, granted, policy, prepare=_network(policy, memory))
         heartbeat, ours = os.pipe()
         first = os.fork()
         if first == 0:
@@ -93,13 +95,18 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
     return _outlive(first, lifeline, memory, policy.memory_bytes, kill_orphans=level != "full")
 
 
-def _network(policy: JailPolicy) -> Callable[[], None]:
+def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None]:
     """Return what makes the network of the program, in its namespace."""
     if policy.loopback < 0:
         return lambda: None
     from sandbox.jail.loopback import hand_out  # only agents need it: it takes time to load
 
-    return lambda: hand_out(policy.loopback, policy.ports)
+    def prepare() -> None:
+        if memory is not None:
+            memory.limit_network()
+        hand_out(policy.loopback, policy.ports)
+
+    return prepare
 
 
 def _probe() -> int:

@@ -1,7 +1,10 @@
-"""The memory of a program and all its processes together.
+"""The memory of a program and all its processes together, with its buffers in the kernel.
 
 The kernel limits each process; only a control group could limit all of them, and few nodes may make
 one. So the launcher adds up their memory, and ends the program if it is too much.
+
+The kernel does not say how full the buffers of a process are. So each socket and each descriptor
+counts as if its buffer were full, and `sandbox.jail.calls` keeps the program from enlarging one.
 """
 
 import contextlib
@@ -10,56 +13,113 @@ import resource
 from typing import Final
 
 _PAGE_BYTES: Final = resource.getpagesize()
+_PIPE_BYTES: Final = 16 * _PAGE_BYTES  # PIPE_DEF_BUFFERS
+_SOCKET_EXTRA_BYTES: Final = 96 << 10  # beside its buffer: one more packet, options, the socket
+_SOCKET_BYTES: Final = 212_992  # the usual default, for a host that does not show its own
+# For the network of the program. Without these, the buffers of one connection grow to 36 MiB.
+_SETTINGS: Final = {
+    "ipv4/tcp_rmem": "4096 131072 262144",
+    "ipv4/tcp_wmem": "4096 16384 262144",
+    "ipv4/tcp_max_tw_buckets": "1024",
+    "core/somaxconn": "128",
+    "core/optmem_max": "20480",
+}
 
 
 class TreeMemory:
-    """Measures the memory of a process with all below it. It keeps a descriptor of /proc."""
+    """Measures the memory of a process with all below it. It keeps a descriptor of /proc.
 
-    def __init__(self) -> None:
+    Construct it in the namespaces of the host. `descriptors_max` is the limit of each process.
+    """
+
+    def __init__(self, descriptors_max: int = 0) -> None:
         self._proc = os.open("/proc", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._descriptors_max = descriptors_max
+        defaults = (self._setting(f"core/{way}mem_default") for way in "rw")
+        self._socket_bytes = (max(defaults) or _SOCKET_BYTES) + _SOCKET_EXTRA_BYTES
+        self._tcp_bytes = 0
 
     def close(self) -> None:
         os.close(self._proc)
 
+    def limit_network(self) -> None:
+        """Make the buffers of TCP small. Call this only in the network namespace of the program."""
+        for name, value in _SETTINGS.items():
+            # Containers have a read-only /proc/sys. There, the larger buffers count.
+            with contextlib.suppress(OSError):
+                opened = os.open(f"sys/net/{name}", os.O_WRONLY | os.O_CLOEXEC, dir_fd=self._proc)
+                try:
+                    os.write(opened, value.encode())
+                finally:
+                    os.close(opened)
+        self._tcp_bytes = sum(self._setting(f"ipv4/tcp_{way}mem") for way in "rw")
+
     def resident(self, root: int) -> int:
-        """Return the memory in bytes, with shared pages counted for each process."""
-        return sum(map(self._resident, self._tree(root)))
+        """Return the memory of the processes in bytes, with shared pages counted for each."""
+        return sum(self._resident(thread) for thread, _ in self._tree(root))
 
     def is_over(self, root: int, bytes_max: int) -> bool:
-        """Return whether it is more than `bytes_max`, with shared pages counted once."""
-        if self.resident(root) <= bytes_max:
+        """Return whether the memory is more than `bytes_max`, with shared pages counted once."""
+        left = bytes_max - self._in_sockets()
+        resident = {}
+        for thread, status in self._tree(root):
+            left -= self._descriptors(thread) * _PIPE_BYTES + (_after(b"\nVmPTE:", status) << 10)
+            resident[thread] = _after(b"\nVmRSS:", status) << 10
+        if sum(resident.values()) <= left:
             return False
         # This takes about 1 ms for 100 MiB.
-        return sum(map(self._proportional, self._tree(root))) > bytes_max
+        return sum(map(self._proportional, resident)) > left
 
-    def _tree(self, root: int) -> list[int]:
+    def _in_sockets(self) -> int:
+        """Return the most that the sockets of this network hold, also those that no process has."""
+        counts = self._read("self/net/sockstat")
+        sockets = _after(b"sockets: used", counts)
+        tcp_of_host = _after(b" mem", counts) * _PAGE_BYTES
+        return sockets * self._socket_bytes + min(sockets * self._tcp_bytes, tcp_of_host)
+
+    def _tree(self, root: int) -> list[tuple[str, bytes]]:
+        """Return the directory and the status of one running thread of each process.
+
+        The first thread may have ended, and then shows neither memory nor descriptors.
+        """
         found, waiting = [], [root]
         while waiting:
-            pid = waiting.pop()
-            found.append(pid)
-            for thread in self._threads(pid):
-                waiting += map(int, self._read(f"{pid}/task/{thread}/children").split())
+            pid, status = waiting.pop(), b""
+            with contextlib.suppress(OSError):  # it has ended
+                for number in self._list(f"{pid}/task"):
+                    thread = f"{pid}/task/{number}"
+                    waiting += map(int, self._read(f"{thread}/children").split())
+                    if not status and b"\nVmRSS:" in (read := self._read(f"{thread}/status")):
+                        found.append((thread, status := read))
         return found
 
-    def _threads(self, pid: int) -> list[str]:
-        with contextlib.suppress(OSError):  # it has ended
-            opened = os.open(f"{pid}/task", os.O_RDONLY | os.O_DIRECTORY, dir_fd=self._proc)
-            try:
-                return os.listdir(opened)
-            finally:
-                os.close(opened)
-        return []
+    def _descriptors(self, thread: str) -> int:
+        try:
+            return len(self._list(f"{thread}/fd"))
+        except PermissionError:  # it hides them, or is ending
+            return self._descriptors_max if self._resident(thread) else 0
+        except OSError:
+            return 0
 
-    def _resident(self, pid: int) -> int:
-        words = self._read(f"{pid}/statm").split()
-        return int(words[1]) * _PAGE_BYTES if words else 0
+    def _resident(self, thread: str) -> int:
+        return _after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10
 
-    def _proportional(self, pid: int) -> int:
-        """Return the memory of `pid`, with its part of shared pages."""
-        for line in self._read(f"{pid}/smaps_rollup").splitlines():
-            if line.startswith(b"Pss:"):
-                return int(line.split()[1]) << 10
-        return self._resident(pid)
+    def _proportional(self, thread: str) -> int:
+        """Return the memory of a process, with its part of shared pages."""
+        shared = _after(b"\nPss:", self._read(f"{thread}/smaps_rollup")) << 10
+        return shared or self._resident(thread)
+
+    def _setting(self, name: str) -> int:
+        """Return the last number of a setting of this network, or 0."""
+        words = self._read(f"sys/net/{name}").split()
+        return int(words[-1]) if words else 0
+
+    def _list(self, name: str) -> list[str]:
+        opened = os.open(name, os.O_RDONLY | os.O_DIRECTORY, dir_fd=self._proc)
+        try:
+            return os.listdir(opened)
+        finally:
+            os.close(opened)
 
     def _read(self, name: str) -> bytes:
         with contextlib.suppress(OSError):  # the process has ended
@@ -69,3 +129,9 @@ class TreeMemory:
             finally:
                 os.close(opened)
         return b""
+
+
+def _after(label: bytes, text: bytes) -> int:
+    """Return the number after the first `label` in `text`, or 0."""
+    words = text.partition(label)[2].split(maxsplit=1)
+    return int(words[0]) if words else 0

@@ -26,7 +26,7 @@ _AT_FDCWD, _AT_RECURSIVE = -100 & 0xFFFF_FFFF_FFFF_FFFF, 0x8000
 # The directory where the new root is built: it exists on every Linux and is never granted.
 _STAGE: Final = "/proc"
 _ROOT_BYTES: Final = "size=4m,mode=755"  # for directories, links and the files of a policy
-_TMP_BYTES: Final = "size=64m,mode=1777"
+_TMP_BYTES: Final = "size=64m,nr_inodes=16k,mode=1777"  # an empty file costs the kernel 1 KiB
 
 
 def enter(

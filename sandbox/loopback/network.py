@@ -7,7 +7,7 @@ import trio
 
 from sandbox.loopback.certificates import Authority
 from sandbox.loopback.names import QUERY_BYTES_MAX, NameServer
-from sandbox.loopback.server import Destination, Respond, serve_connection
+from sandbox.loopback.server import REQUESTS_MAX, Destination, Respond, serve_connection
 from sandbox.rate import LoopShare
 
 CONNECTIONS_MAX: Final = 128  # of one program at the same time; further ones wait
@@ -44,6 +44,7 @@ class ProgramNetwork:
         self._share = share
         self._names = NameServer()
         self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+        self._turns = trio.CapacityLimiter(REQUESTS_MAX)
 
     async def run(self, sockets: JailSockets) -> NoReturn:
         """Serve names and connections until cancelled."""
@@ -75,6 +76,6 @@ class ProgramNetwork:
             host = self._names.name_of(address) or address
             authority = self._authority
             to = Destination(host, port, lambda: authority.context(host))
-            await serve_connection(connected, to, self._respond, self._share)
+            await serve_connection(connected, to, self._respond, self._share, self._turns)
         finally:
             self._connections.release_on_behalf_of(slot)

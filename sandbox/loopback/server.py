@@ -1,29 +1,33 @@
 """HTTP/1.1 connections of a native agent, as requests and responses.
 
 Source: RFC 9112. The size of all that a program sends is limited, and its work on the loop is
-charged to its share.
+charged to its share. The node holds the bodies of REQUESTS_MAX requests and their responses; those
+of further requests wait in the buffers of the kernel, which count as memory of the program.
 """
 
 import re
 import socket
 import ssl
 from collections.abc import Awaitable, Callable
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeVar
 
 import h11
 import trio
 
 from sandbox.rate import LoopShare
 
-HEAD_BYTES_MAX: Final = 64 << 10
+REQUESTS_MAX: Final = 8  # of one program at the same time; the gate answers one after the other
+HEAD_BYTES_MAX: Final = 32 << 10
+HEADERS_MAX: Final = 128  # each takes 200 bytes, however short it is
 BODY_BYTES_MAX: Final = 1 << 20  # the largest host call
 LOOPBACK: Final = "127.0.0.1"
-_READ_BYTES: Final = 64 << 10
+_PIECE_BYTES: Final = 16 << 10  # one record of TLS, whose buffers never shrink
 _BODILESS: Final = frozenset({204, 304})
 # This client gives up after 5 s without a byte, unless its user has changed that. Others wait
 # longer, and some fail if they are told to wait.
-_IMPATIENT: Final = "python-httpx/"
+_IMPATIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
 # Names of headers. A server's may hold a secret, which the node has replaced by other characters.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
@@ -58,6 +62,7 @@ class WebResponse:
     body: bytes
 
 
+ResultT = TypeVar("ResultT")
 Respond = Callable[[WebRequest], Awaitable[WebResponse]]
 
 
@@ -71,15 +76,19 @@ class Destination:
 
 
 class RequestTooLong(Exception):
-    """The program sent a request over BODY_BYTES_MAX."""
+    """The program sent a request over BODY_BYTES_MAX or HEADERS_MAX."""
 
 
 async def serve_connection(
-    connected: trio.socket.SocketType, to: Destination, respond: Respond, share: LoopShare
+    connected: trio.socket.SocketType,
+    to: Destination,
+    respond: Respond,
+    share: LoopShare,
+    turns: trio.CapacityLimiter,
 ) -> None:
     """Answer the requests of one connection until either side ends it, and close it.
 
-    `share` pays for the time on the loop.
+    `share` pays for the time on the loop. Each request needs one of `turns`.
     """
     stream: trio.abc.Stream = trio.SocketStream(connected)
     with share.charged():
@@ -91,7 +100,7 @@ async def serve_connection(
                 )
             origin = ("https" if is_tls else "http", to.host, to.port)
             requests = _Requests(stream, origin, share)
-            await requests.serve(respond)
+            await requests.serve(respond, turns)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
             pass  # the program has hung up, or does not trust the certificate
         finally:
@@ -110,42 +119,48 @@ class _Requests:
         self._method = ""  # of the current request
         self._http = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
 
-    async def serve(self, respond: Respond) -> None:
-        while True:
-            try:
-                request = await self._next()
-            except (h11.RemoteProtocolError, RequestTooLong) as failure:
-                if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-                    text = f"{failure}\n".encode(errors="replace")
-                    await self._send(WebResponse(400, (("content-type", "text/plain"),), text))
-                return
-            if request is None:
-                return
-            await self._send(await self._awaited(request, respond))
-            if self._http.our_state is not h11.DONE or self._http.their_state is not h11.DONE:
-                return
-            self._http.start_next_cycle()
+    async def serve(self, respond: Respond, turns: trio.CapacityLimiter) -> None:
+        try:
+            await self._answer_next(respond, turns)
+            while self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
+                self._http.start_next_cycle()
+                await self._answer_next(respond, turns)
+        except (h11.RemoteProtocolError, RequestTooLong) as failure:
+            text = f"{failure}\n".encode(errors="replace")
+        else:
+            return
+        # Here the traceback is gone, which holds the body.
+        if self._http.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
+            await self._send(WebResponse(400, (("content-type", "text/plain"),), text))
 
-    async def _awaited(self, request: WebRequest, respond: Respond) -> WebResponse:
-        """Return the response, which may wait for a person."""
+    async def _answer_next(self, respond: Respond, turns: trio.CapacityLimiter) -> None:
+        """Answer the next request, unless the program has closed the connection."""
+        head = await self._event()
+        if not isinstance(head, h11.Request):
+            return
+        self._method = head.method.decode()
+        if len(head.headers) > HEADERS_MAX:
+            raise RequestTooLong(f"more than {HEADERS_MAX} headers")
+        async with AsyncExitStack() as turn:
+            await self._awaited(head, turn.enter_async_context(turns))
+            await self._send(await self._awaited(head, respond(await self._read(head))))
+
+    async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
+        """Return the result of `coming`, which may wait for a person."""
         async with trio.open_nursery() as nursery:
-            if dict(request.headers).get("user-agent", "").startswith(_IMPATIENT):
+            if dict(head.headers).get(b"user-agent", b"").startswith(_IMPATIENT):
                 nursery.start_soon(self._keep_waiting)
-            response = await respond(request)
+            result = await coming
             nursery.cancel_scope.cancel()
-        return response
+        return result
 
     async def _keep_waiting(self) -> None:
         while True:
             await trio.sleep(_SIGN_S)
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
-    async def _next(self) -> WebRequest | None:
-        """Return the next request, or None if the program has closed the connection."""
-        head = await self._event()
-        if not isinstance(head, h11.Request):
-            return None
-        self._method = head.method.decode()
+    async def _read(self, head: h11.Request) -> WebRequest:
+        """Return the request with its body."""
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
         body = bytearray()
@@ -164,7 +179,7 @@ class _Requests:
     async def _event(self) -> object:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             await self._share.settle()
-            self._http.receive_data(bytes(await self._stream.receive_some(_READ_BYTES)))
+            self._http.receive_data(bytes(await self._stream.receive_some(_PIECE_BYTES)))
         return event
 
     async def _send(self, response: WebResponse) -> None:
@@ -177,7 +192,8 @@ class _Requests:
         ]
         headers.append((b"content-length", str(len(body)).encode()))
         await self._write(h11.Response(status_code=response.status, headers=headers))
-        await self._write(h11.Data(data=body))
+        for at in range(0, len(body), _PIECE_BYTES):
+            await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
         await self._write(h11.EndOfMessage())
 
     async def _write(self, event: h11.Event) -> None:

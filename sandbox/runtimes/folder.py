@@ -6,6 +6,7 @@ executed. What lies outside of the folder does not, such as the system's Python.
 
 import hashlib
 import os
+import re
 import stat
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -19,6 +20,12 @@ FILES_MAX: Final = 200_000  # a large virtual environment has 50,000
 # Where a program without a slash in its name is looked up: in the folder, then in the system.
 _OWN_PROGRAMS: Final = (".venv/bin", "venv/bin", "node_modules/.bin")
 _PROGRAMS: Final = ("/usr/local/bin", "/usr/bin", "/bin")
+CREDENTIALS_MAX: Final = 1_000  # each is a mount in the jail
+# Files that often hold credentials, at any depth.
+_CREDENTIALS: Final = re.compile(
+    r"/(\.env[^/]*|[^/]*\.env|\.netrc|\.npmrc|\.pypirc|\.git-credentials|\.git/config"
+    r"|\.aws/credentials|\.ssh/[^/]*|secrets\.toml)\Z"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +66,20 @@ class ProgramFolder:
             facts = (name, state.st_ino, state.st_mode, state.st_size, state.st_ctime_ns)
             whole.update(repr(facts).encode(errors="surrogateescape"))
         return whole.digest()
+
+    def credentials(self) -> tuple[str, ...]:
+        """Return the real paths of the files in the folder that often hold credentials.
+
+        Raises:
+            InvalidAgent, OSError: as `cid`, or there are too many.
+        """
+        root = self.path.resolve()
+        named = (root / name for name, _ in self._files() if _CREDENTIALS.search(f"/{name}"))
+        real = {path.resolve() for path in named if os.path.isfile(path)}  # noqa: PTH113 - never raises
+        if len(real) > CREDENTIALS_MAX:
+            why = f"more than {CREDENTIALS_MAX:,} files such as .env; move them out of the folder"
+            raise InvalidAgent(str(self.path), why=why)
+        return tuple(sorted(str(path) for path in real if path.is_relative_to(root)))
 
     def program(self, name: str) -> str:
         """Return the absolute path of the program `name`.

@@ -12,7 +12,7 @@ from sandbox.errors import InvalidAgent, JailMissing
 from sandbox.hostcall import AttemptLimits
 from sandbox.loopback.certificates import Authority
 from sandbox.loopback.models import MODEL_HOSTS, ask_model
-from sandbox.runtimes.base import Image
+from sandbox.runtimes.base import Image, StartFailed
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native_image import NativeImage
 from sandbox.runtimes.native_worker import AgentLines, Jailer, NativeWorker
@@ -79,6 +79,7 @@ class NativeRuntime:
                 if not any(rule.covers_host(host) for rule in agent.endpoints)
             },
             a2a_port=agent.a2a_port,
+            credentials=await trio.to_thread.run_sync(folder.credentials),
         )
 
     def _identity(self, agent: AgentSpec) -> tuple[bytes, str]:
@@ -99,8 +100,10 @@ class NativeRuntime:
         """Return a worker for `image`; its program starts with the first task."""
         assert isinstance(image, NativeImage)
         await trio.lowlevel.checkpoint()  # the caller tries again until it is cancelled
-        if self._jail is None:
+        if self._jail is None or self._jail.level != "full":  # a failure may pass
             self._jail = await trio.to_thread.run_sync(self._find_jail)
+        if not self._jail.is_known:
+            raise StartFailed(why=self._jail.why)
         if self._jail.level != "full":
             why = f"tier 2 needs namespaces, landlock and seccomp; here: {self._jail.why}"
             raise JailMissing(why=why)

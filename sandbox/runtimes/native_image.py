@@ -39,8 +39,6 @@ ENVIRONMENT: Final = {
     "ANTHROPIC_API_KEY": "none-needed",
     "OPENAI_AGENTS_DISABLE_TRACING": "1",  # otherwise it sends traces at its end, and waits
 }
-# Files that often hold credentials; they are empty in the jail.
-_CREDENTIALS: Final = (".env*", ".netrc", ".npmrc", ".pypirc", ".git/config")
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +54,7 @@ class NativeImage:
     authority: Authority
     endpoints: Mapping[str, Endpoint]  # hosts that are models
     a2a_port: int = 0  # where the program is an A2A server; 0: it is none
+    credentials: tuple[str, ...] = ()  # files that are empty for the program
 
     @property
     def contents(self) -> str:
@@ -73,8 +72,7 @@ class NativeImage:
             _CERTIFICATE: self.authority.pem,
             f"{_OURS}/{_MODULE.name}": _MODULE.read_text("utf-8"),
         }
-        for pattern in _CREDENTIALS:
-            files |= {str(one): "" for one in self.folder.path.glob(pattern) if one.is_file()}
+        files |= dict.fromkeys(self.credentials, "")
         return JailPolicy(
             argv=self.argv,
             env=tuple({"PATH": path, **ENVIRONMENT}.items()),

@@ -42,10 +42,11 @@ class NativeJail:
 
     level: Level | None
     why: str
+    is_known: bool = True  # False: the test itself has failed, as on a machine short of memory
 
 
 def probe(command: Sequence[str] = COMMAND) -> NativeJail:
-    """Test the jail. This blocks for about 30 ms; the result is valid until the host restarts."""
+    """Test the jail. This blocks for about 30 ms; a success is valid until the host restarts."""
     if sys.platform != "linux":
         return NativeJail(None, f"no jail on {sys.platform}")
     try:
@@ -59,7 +60,7 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
             text=True,
         )
     except (OSError, subprocess.SubprocessError) as failure:
-        return NativeJail(None, f"the launcher does not start: {failure}"[:300])
+        return NativeJail(None, f"the launcher does not start: {failure}"[:300], is_known=False)
     said = done.stdout.strip()
     if said == "full":
         return NativeJail("full", "namespaces, landlock, seccomp, resource limits")

@@ -416,7 +416,7 @@ class McpService:
         spec = server.spec
         if spec.url is not None:
             return partial(over_http, self._secrets, server.agent, spec)
-        if self._jail is None:
+        if self._jail is None or not self._jail.is_known:
             self._jail = await trio.to_thread.run_sync(self._find_jail)
             if self._jail.level == "no-namespaces":
                 log.warning("mcp.weaker_jail", why=self._jail.why, hint="akshi-node doctor")

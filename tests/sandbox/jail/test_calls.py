@@ -72,7 +72,8 @@ def test_no_call_is_listed_twice() -> None:
                 *(pair for pair, _ in calls._ABOUT_SOMEONE.values()),
                 *(calls._SOCKET, calls._SOCKETPAIR, calls._SENDTO),
                 *(calls._CLONE, calls._CLONE3, calls._PRCTL, calls._IOCTL),
-                *(calls._MMAP, calls._MEMFD_CREATE),
+                *(calls._MMAP, calls._FCNTL, calls._SETSOCKOPT, calls._CLOSE_RANGE),
+                *(calls._UNCOUNTED | calls._ZERO_COPY).values(),
                 *(pair for pair, _ in calls._MODES.values()),
                 *calls._TIMES.values(),
             ]
@@ -206,5 +207,5 @@ def test_agents_get_no_memory_that_no_process_is_charged_for(table: Table) -> No
     ):
         assert asked(table, calls._MMAP, 0, 0, 0, flags | HIGH, is_agent=True) == wanted
         assert asked(table, calls._MMAP, 0, 0, 0, flags) == ALLOW
-    assert asked(table, calls._MEMFD_CREATE, is_agent=True) == EPERM
-    assert asked(table, calls._MEMFD_CREATE) == ALLOW
+    assert asked(table, calls._UNCOUNTED["memfd_create"], is_agent=True) == EPERM
+    assert asked(table, calls._UNCOUNTED["memfd_create"]) == ALLOW

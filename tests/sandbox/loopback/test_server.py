@@ -1,6 +1,8 @@
 """Connections of a program: what is no HTTP is refused, and who waits for a person is told so."""
 
 import socket
+import tracemalloc
+from contextlib import ExitStack
 
 import pytest
 import trio
@@ -9,6 +11,7 @@ from hypothesis import strategies as st
 
 from sandbox.loopback.server import (
     BODY_BYTES_MAX,
+    REQUESTS_MAX,
     Destination,
     Respond,
     WebRequest,
@@ -28,7 +31,9 @@ async def exchange(sent: bytes, respond: Respond) -> bytes:
         to = Destination("api.example.org", 80, lambda: pytest.fail("no TLS"))
         received = b""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(serve_connection, server, to, respond, LoopShare())
+            nursery.start_soon(
+                serve_connection, server, to, respond, LoopShare(), trio.CapacityLimiter(1)
+            )
             nursery.start_soon(_send, client, sent)
             while piece := await _receive(client):
                 received += piece
@@ -83,6 +88,36 @@ async def test_a_body_has_a_limit() -> None:
     assert received.startswith(b"HTTP/1.1 400") or received == b""
 
 
+async def test_headers_have_a_limit() -> None:
+    received = await exchange(b"GET / HTTP/1.1\r\nhost: x\r\n" + b"a:\r\n" * 200 + b"\r\n", echo)
+    assert received.endswith(b"more than 128 headers\n")
+
+
+@pytest.mark.parametrize("missing", [1, 0], ids=["never ended", "never read"])
+async def test_the_node_holds_only_a_few_bodies(
+    missing: int, autojump_clock: trio.testing.MockClock
+) -> None:
+    async def large(request: WebRequest) -> WebResponse:
+        return WebResponse(200, (), request.body)
+
+    head = f"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {BODY_BYTES_MAX}\r\n\r\n"
+    sent = head.encode() + bytes(BODY_BYTES_MAX - missing)
+    to = Destination("api.example.org", 80, lambda: pytest.fail("no TLS"))
+    turns = trio.CapacityLimiter(REQUESTS_MAX)
+    with ExitStack() as opened:
+        tracemalloc.start()
+        opened.callback(tracemalloc.stop)
+        async with trio.open_nursery() as nursery:
+            for _ in range(4 * REQUESTS_MAX):
+                client, server = map(opened.enter_context, trio.socket.socketpair())
+                nursery.start_soon(serve_connection, server, to, large, LoopShare(), turns)
+                nursery.start_soon(trio.SocketStream(client).send_all, sent)
+            await trio.sleep(3_600)
+            held = tracemalloc.get_traced_memory()[0] / BODY_BYTES_MAX
+            nursery.cancel_scope.cancel()
+    assert REQUESTS_MAX <= held < 2 * REQUESTS_MAX
+
+
 @pytest.mark.parametrize(("client", "signs"), [("python-httpx/0.28", 3), ("node", 0)])
 async def test_an_impatient_client_is_told_to_wait(
     client: str, signs: int, autojump_clock: trio.testing.MockClock
@@ -111,7 +146,7 @@ async def test_a_client_that_gives_up_ends_only_its_connection(
         ours.sendall(b"GET / HTTP/1.1\r\nhost: x\r\nuser-agent: python-httpx/1\r\n\r\n")
     with trio.fail_after(60):
         server = trio.socket.from_stdlib_socket(theirs)
-        await serve_connection(server, to, never, LoopShare())
+        await serve_connection(server, to, never, LoopShare(), trio.CapacityLimiter(1))
 
 
 @given(

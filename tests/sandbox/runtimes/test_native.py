@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -16,9 +17,9 @@ from sandbox.ports import AttemptCompleted, AttemptFailed
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.native_image import ENVIRONMENT
-from sandbox.runtimes.program import COMMAND, NativeJail
+from sandbox.runtimes.program import COMMAND, NativeJail, probe
 from tests.attacks.test_jailed_program import SYSTEM_PYTHON
-from tests.sandbox.runtimes.native_world import Clerk, native, needs_jail
+from tests.sandbox.runtimes.native_world import FOUND, Clerk, native, needs_jail
 
 
 @needs_jail
@@ -206,13 +207,16 @@ async def test_its_environment_and_files_hold_no_credential(
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "a secret of the node")
     (folder / ".env").write_text("OPENAI_API_KEY=a secret of the owner")
+    (folder / "backend").mkdir()
+    (folder / "backend" / "keys").write_text("another")
+    (folder / "backend" / ".env").symlink_to(folder / "backend" / "keys")
     await clerk.start(
         native(
             folder,
             """
             import os
             print(sorted(os.environ), os.environ["OPENAI_API_KEY"])
-            print(repr(open(".env").read()), os.path.exists("/root"))
+            print(repr(open(".env").read() + open("backend/.env").read()), os.path.exists("/root"))
             """,
         )
     )
@@ -300,6 +304,95 @@ async def test_the_memory_of_all_its_processes_counts(clerk: Clerk, folder: Path
     assert not _running_in(folder)
 
 
+HOARD = """
+import contextlib, ctypes, mmap, os, socket, sys, threading, time
+assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+kept = []
+def fill(descriptor):
+    os.set_blocking(descriptor, False)
+    with contextlib.suppress(BlockingIOError):
+        for _ in range(8):
+            os.write(descriptor, bytes(1 << 16))
+def socket_pairs():
+    for _ in range(200):
+        ours, theirs = socket.socketpair()
+        fill(ours.fileno())
+        kept.append(theirs)
+def connections_that_no_process_has():
+    for _ in range(3):
+        kept.append(socket.create_server(("127.0.0.1", 0)))
+        for _ in range(100):
+            with socket.create_connection(kept[-1].getsockname()) as ours:
+                fill(ours.fileno())
+def pipes():
+    os.fork(), os.fork()
+    for _ in range(200):
+        fill(ours := os.pipe()[1])
+        os.close(ours)
+def hidden_pipes():
+    ctypes.CDLL(None).prctl(4, 0)  # PR_SET_DUMPABLE
+    pipes()
+def page_tables():
+    kept.append(mmap.mmap(-1, 24 << 30, mmap.MAP_PRIVATE, mmap.PROT_READ))
+    kept[0][:: 2 << 20]
+def without_a_first_thread():
+    def later():
+        while not os.path.exists(f"/tmp/{os.getpid()}"):
+            time.sleep(0.01)
+        kept.append(b"x" * (16 << 20))
+        time.sleep(600)
+    if os.fork() == 0:
+        os.fork(), os.fork()
+        threading.Thread(target=later).start()
+        os.mkdir(f"/tmp/{os.getpid()}")
+        ctypes.CDLL(None).pthread_exit(0)
+if way := sys.stdin.read().strip():
+    globals()[way]()
+time.sleep(30 if way else 0.3)
+"""
+
+
+@needs_jail
+async def test_its_memory_in_the_kernel_counts(clerk: Clerk, folder: Path) -> None:
+    """Each way takes 40 to 150 MiB, also if no limit holds."""
+    await clerk.start(native(folder, HOARD, memory_mb=48))
+    assert isinstance(await clerk.run(" "), AttemptCompleted)
+    over = AttemptFailed("guest-error", "its processes used more than 48 MiB of memory")
+    for number, way in enumerate(re.findall(r"^def (\w+)\(\)", HOARD, re.MULTILINE), 2):
+        assert await clerk.run(way, number) == over, way
+
+
+@needs_jail
+async def test_it_cannot_enlarge_its_buffers(clerk: Clerk, folder: Path) -> None:
+    code = """
+        import ctypes, fcntl, os
+        from socket import *
+        def refused(call, *arguments):
+            try:
+                return call(*arguments) == -1
+            except OSError:
+                return True
+        one, (_, pipe), libc = socketpair()[0], os.pipe(), ctypes.CDLL(None)
+        for option in (SO_SNDBUF, SO_RCVBUF):
+            before = one.getsockopt(SOL_SOCKET, option)
+            one.setsockopt(SOL_SOCKET, option, 1 << 22)
+            assert one.getsockopt(SOL_SOCKET, option) == before, "socket"
+        file = os.open("agent.py", os.O_RDONLY)
+        assert refused(fcntl.fcntl, pipe, fcntl.F_SETPIPE_SZ, 1 << 20), "pipe"
+        assert refused(os.splice, file, pipe, 1), "splice"
+        assert refused(os.sendfile, one.fileno(), file, 0, 1), "sendfile"
+        assert refused(libc.vmsplice, pipe, None, 0, 0), "vmsplice"
+        assert refused(libc.inotify_init1, 0), "inotify"
+        assert refused(libc.syscall, 436, 99, 99, 2), "descriptors of its own"
+        stack = ctypes.byref(ctypes.create_string_buffer(1 << 16), 1 << 15)
+        assert refused(libc.clone, libc.getpid, stack, 0x10900, None), "a thread with such"
+        assert refused(socket, AF_INET, SOCK_STREAM, 262), "mptcp"
+        assert os.statvfs("/tmp").f_files == 16_384, "empty files"
+        """
+    await clerk.start(native(folder, code))
+    assert await clerk.run() == AttemptCompleted('[{"text":""}]')
+
+
 @needs_jail
 async def test_memory_that_nobody_is_charged_for_is_refused(clerk: Clerk, folder: Path) -> None:
     """Shared memory stays allocated when it is unmapped, so no count of processes finds it."""
@@ -363,6 +456,15 @@ async def test_without_namespaces_it_does_not_start(nursery: trio.Nursery, folde
     assert isinstance(failed, AttemptFailed)
     assert failed.code == "agent-stopped"
     assert "no namespaces here" in failed.why
+
+
+@needs_jail
+async def test_a_failed_test_of_the_jail_is_repeated(nursery: trio.Nursery, folder: Path) -> None:
+    clerk = Clerk(nursery, COMMAND)
+    found = iter([probe(["/bin/false"])])
+    clerk.runtime = NativeRuntime(lines=clerk.node, find_jail=lambda: next(found, FOUND))
+    await clerk.start(native(folder, "print(1)", restart_backoff_s=0.1))
+    assert await clerk.run() == AttemptCompleted('[{"text":"1"}]')
 
 
 def test_the_identity_of_a_folder_is_its_files(folder: Path) -> None:
