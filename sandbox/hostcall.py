@@ -13,7 +13,7 @@ to.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from enum import IntEnum, StrEnum
 from typing import Final, Self
@@ -137,6 +137,8 @@ class Call:
     number: int
     function: str
     arguments: tuple[Argument, ...]
+    # Gets the text of a model while it arrives. Only a worker within the node can set it.
+    on_text: Callable[[str], None] | None = None
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:

@@ -33,6 +33,7 @@ from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.host_call import Effect
+from sandbox.capabilities.inference import on_text
 from sandbox.errors import (
     ActFailed,
     AgentFault,
@@ -588,7 +589,7 @@ class WorkerSession(Generic[CallerT]):
             frame = await self.worker.receive()
             match frame:
                 case Call():
-                    answer = await self.attempt.answer(frame)
+                    answer = await self._answer(frame)
                     await self.worker.send(AnswerFrame(frame.number, answer))
                 case GuestReturned(ok=True, text=text, fuel_used=fuel_used):
                     self.fuel_used = fuel_used
@@ -605,6 +606,13 @@ class WorkerSession(Generic[CallerT]):
                     return AttemptFailed(_CODES[kind], why[:WHY_CHARS_MAX])
                 case _:
                     raise ProtocolBroken(why=f"{type(frame).__name__} in the middle of a task")
+
+    async def _answer(self, call: Call) -> Answer:
+        listening = on_text.set(call.on_text)
+        try:
+            return await self.attempt.answer(call)
+        finally:
+            on_text.reset(listening)
 
     def _explained(self) -> Outcome | None:
         match self.ending:

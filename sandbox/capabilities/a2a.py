@@ -194,10 +194,11 @@ class TaskPort(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SendTask(HostCall):
-    """Store an outgoing task; return its id."""
+    """Send a task to another agent; return its id."""
 
     name = "a2a.send"
     past_tense = "gave a task to"
+    example = ("bob/reader", [{"text": "What is new?"}])
     capability = Capability.A2A
     effect = Effect.LOCAL
     is_at_once = True
@@ -260,6 +261,7 @@ class WaitForTasks(CallWithoutTarget):
 
     name = "a2a.wait"
     past_tense = "waited for answers"
+    example = (["0" * 64], 30_000)
     capability = Capability.A2A
     effect = Effect.READ
 
@@ -296,10 +298,11 @@ class WaitForTasks(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class CancelTask(CallWithoutTarget):
-    """Cancel a task. Its result, if any, is returned by `WaitForTasks`."""
+    """Cancel a task. Its result, if any, is returned by `a2a.wait`."""
 
     name = "a2a.cancel"
     past_tense = "cancelled a task"
+    example = ("0" * 64,)
     capability = Capability.A2A
     effect = Effect.LOCAL
     is_at_once = True

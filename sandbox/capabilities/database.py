@@ -51,6 +51,7 @@ class QueryDatabase(_RunSql):
 
     name = "database.query"
     past_tense = "read its database"
+    example = ("SELECT text FROM notes WHERE id = ?", [1])
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         query = _databases(context).query
@@ -63,6 +64,7 @@ class ChangeDatabase(_RunSql):
 
     name = "database.execute"
     past_tense = "changed its database"
+    example = ("INSERT INTO notes (text) VALUES (?)", ["buy milk"])
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         execute = _databases(context).execute

@@ -301,6 +301,7 @@ class Fetch(HostCall):
 
     name = "http-fetch.fetch"
     past_tense = "sent a request:"
+    example = ({"url": "https://example.org/", "method": "GET"},)
     capability = Capability.HTTP_FETCH
     effect = Effect.OUTSIDE
     json_bytes_max = ARGUMENTS_BYTES_MAX

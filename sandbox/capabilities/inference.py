@@ -18,7 +18,8 @@ model that wants to use a tool says so in its answer. The guest calls the tool, 
 import binascii
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Self, cast
 
@@ -550,6 +551,10 @@ def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:
         if call.extra is not None:
             written[id]["extra_content"] = call.extra
     return list(written.values())
+
+
+# Gets the text of the answer to a prompt of this task while it arrives, if anybody wants to.
+on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
 
 
 class ModelPort(Protocol):

@@ -95,6 +95,7 @@ class AppendEntry(CallWithoutTarget):
 
     name = "journal.append"
     past_tense = "wrote into its journal"
+    example = ("note", "buy milk")
     capability = Capability.JOURNAL
     effect = Effect.LOCAL
     is_at_once = True
@@ -124,6 +125,7 @@ class ReadEntries(CallWithoutTarget):
 
     name = "journal.read"
     past_tense = "read its journal"
+    example = ("", 20)
     capability = Capability.JOURNAL
     effect = Effect.READ
 
@@ -151,6 +153,7 @@ class SearchEntries(CallWithoutTarget):
 
     name = "journal.search"
     past_tense = "searched its journal"
+    example = ("milk", 10)
     capability = Capability.JOURNAL
     effect = Effect.READ
 
@@ -179,6 +182,7 @@ class SearchByMeaning(CallWithoutTarget):
 
     name = "journal.find"
     past_tense = "searched its journal by meaning"
+    example = ({"query": "milk", "mode": "hybrid", "limit": 10},)
     capability = Capability.JOURNAL
     effect = Effect.READ
 

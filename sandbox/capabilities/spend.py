@@ -155,6 +155,7 @@ class AskBalance(CallWithoutTarget):
 
     name = "spend.balance"
     past_tense = "asked for its balance"
+    example = ()
     capability = Capability.SPEND
     effect = Effect.READ
 
@@ -171,6 +172,7 @@ class AskPrice(CallWithoutTarget):
 
     name = "spend.quote"
     past_tense = "asked for a price"
+    example = ({"amount_micros": 500_000, "currency": "EUR", "rail": "ledger", "payee": "shop"},)
     capability = Capability.SPEND
     effect = Effect.READ
 
@@ -199,6 +201,7 @@ class Pay(CallWithoutTarget):
 
     name = "spend.charge"
     past_tense = "paid"
+    example = ({"amount_micros": 500_000, "currency": "EUR", "rail": "ledger", "payee": "shop"},)
     capability = Capability.SPEND
     effect = Effect.OUTSIDE
     is_payment = True

@@ -27,6 +27,7 @@ class ReportProgress(CallWithoutTarget):
 
     name = "task.progress"
     past_tense = "reported its progress"
+    example = ("half done",)
     capability = None
     effect = Effect.LOCAL
     is_at_once = True

@@ -3,5 +3,6 @@
 names.py         every name has an address of its own, so the node knows which host is meant
 certificates.py  an authority for each agent, so that the node can read https
 server.py        HTTP connections, as requests and responses
+endpoints.py     which capability answers a request: models.py, tools.py (MCP), peers.py (A2A)
 calls.py         requests as host calls, and their answers as responses
 """

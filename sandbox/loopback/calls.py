@@ -5,43 +5,103 @@ its rules, approvals, budgets and records, and credentials never reach the progr
 """
 
 import base64
+import io
 import json
-from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final
+
+import trio
 
 from sandbox import guest_json, json_cbor
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
-from sandbox.errors import STATUS_OF, Fault
-from sandbox.hostcall import Argument
+from sandbox.errors import STATUS_OF, ActFailed, Fault
+from sandbox.hostcall import Answer, Argument, Call, Frame
 from sandbox.loopback.server import WebRequest, WebResponse
 
-JSON: Final = (("content-type", "application/json"),)
+_JSON: Final = (("content-type", "application/json"),)
 
 
-@dataclass(frozen=True, slots=True)
-class HostRequest:
-    """A request as a host call.
+class OpenCall:
+    """A host call that was made. The text of a model arrives here before the answer."""
 
-    Attributes:
-        function: the name of the host call.
-        arguments: its arguments.
-        answered: returns the response from the answer.
-        refused: returns the response from a fault.
+    def __init__(self) -> None:
+        self.ended = trio.Event()
+        self._result: str | Fault = ""
+        self._text = io.StringIO()  # not read yet; an answer has at most ANSWER_CHARS_MAX
+        self._changed = trio.Event()
+
+    def add_text(self, text: str) -> None:
+        self._text.write(text)
+        self._changed.set()
+
+    def end(self, result: str | Fault) -> None:
+        self._result = result
+        self.ended.set()
+        self._changed.set()
+
+    async def text(self) -> str:
+        """Return the text that has arrived since the last time; nothing after the end."""
+        while not self._text.tell() and not self.ended.is_set():
+            self._changed = trio.Event()
+            await self._changed.wait()
+        text, self._text = self._text.getvalue(), io.StringIO()
+        return text
+
+    async def answer(self) -> str:
+        """Return the answer, or raise ActFailed with the fault."""
+        await self.ended.wait()
+        if isinstance(self._result, Fault):
+            raise ActFailed(self._result.code, self._result.why)
+        return self._result
+
+
+class HostCalls:
+    """The host calls of a program, which go to `frames` one after the other.
+
+    The gate answers calls in order, each once, so a program that asks in parallel waits for itself.
+    Between two tasks, calls wait for the next one.
     """
 
-    function: str
-    arguments: tuple[Argument, ...]
-    answered: Callable[[str], WebResponse]
-    refused: Callable[[Fault], WebResponse]
+    def __init__(self, frames: trio.MemorySendChannel[Frame]) -> None:
+        self._frames = frames
+        self._turn = trio.Lock()
+        self._number = 0
+        self._in_task = trio.Event()
+        self._open: OpenCall | None = None
+
+    def begin(self) -> None:
+        """Make calls for a new task."""
+        self._number = 0
+        self._in_task.set()
+
+    def end(self) -> None:
+        self._in_task = trio.Event()
+
+    async def call(self, function: str, *arguments: Argument) -> str:
+        """Return the answer to a call, or raise ActFailed with its fault."""
+        return await (await self.start(function, *arguments)).answer()
+
+    async def start(self, function: str, *arguments: Argument, streams: bool = False) -> OpenCall:
+        """Make a call when the earlier ones have their answers."""
+        async with self._turn:
+            if self._open is not None:
+                await self._open.ended.wait()
+            while not self._in_task.is_set():
+                await self._in_task.wait()
+            call = self._open = OpenCall()
+            on_text = call.add_text if streams else None
+            self._frames.send_nowait(Call(self._number, function, arguments, on_text))
+            self._number += 1
+            return call
+
+    def answered(self, frame: Answer) -> None:
+        """Take the answer to the last call; the program may have ended in the meantime."""
+        assert self._open is not None, "each call has one answer"
+        self._open.end(frame.result)
+        self._open = None
 
 
-# Translates a request. Raises MalformedInput if that is impossible; the program gets the reason.
-Endpoint = Callable[[WebRequest], HostRequest]
-
-
-def web(request: WebRequest) -> HostRequest:
-    """Translate a request to any host into `http_fetch`."""
+async def web(request: WebRequest, calls: HostCalls) -> WebResponse:
+    """Answer a request to any host through `http_fetch`."""
     fetch: dict[str, object] = {
         "url": request.url,
         "method": request.method,
@@ -50,11 +110,7 @@ def web(request: WebRequest) -> HostRequest:
     }
     if request.body:
         fetch["body_base64"] = base64.b64encode(request.body).decode()
-    return HostRequest("http-fetch.fetch", (json_cbor.dumps(fetch),), _response, refusal)
-
-
-def _response(answer: str) -> WebResponse:
-    got = json.loads(answer)
+    got = json.loads(await calls.call("http-fetch.fetch", json_cbor.dumps(fetch)))
     body = base64.b64decode(got["body_base64"]) if "body_base64" in got else got["body"].encode()
     return WebResponse(got["status"], tuple(got["headers"].items()), body)
 
@@ -71,4 +127,8 @@ def _headers(request: WebRequest) -> dict[str, str]:
 def refusal(fault: Fault) -> WebResponse:
     """Return a response that says why there is none, in the form that clients of models show."""
     error = {"message": f"akshi: {fault.why}", "type": "akshi", "code": fault.code.value}
-    return WebResponse(STATUS_OF[fault.code], JSON, guest_json.write({"error": error}).encode())
+    return json_response({"error": error}, STATUS_OF[fault.code])
+
+
+def json_response(body: object, status: int = 200) -> WebResponse:
+    return WebResponse(status, _JSON, guest_json.write(body).encode())

@@ -47,6 +47,11 @@ class WebRequest:
     body: bytes = b""
 
     @property
+    def path(self) -> str:
+        """The target without its query, and without a slash at its end."""
+        return self.target.partition("?")[0].removesuffix("/")
+
+    @property
     def url(self) -> str:
         """The URL, without the port if it is the default one."""
         is_default = self.port == (443 if self.scheme == "https" else 80)
@@ -55,11 +60,15 @@ class WebRequest:
 
 @dataclass(frozen=True, slots=True)
 class WebResponse:
-    """The response to one request. Its length is added when it is sent."""
+    """The response to one request. Its length is added when it is sent.
+
+    A stream has `more`, which returns the next piece after `body`, and nothing at the end.
+    """
 
     status: int
     headers: tuple[tuple[str, str], ...]
     body: bytes
+    more: Callable[[], Awaitable[bytes]] | None = None
 
 
 ResultT = TypeVar("ResultT")
@@ -190,10 +199,14 @@ class _Requests:
             for name, value in response.headers
             if _TOKEN.fullmatch(name)
         ]
-        headers.append((b"content-length", str(len(body)).encode()))
+        if response.more is None:
+            headers.append((b"content-length", str(len(body)).encode()))
         await self._write(h11.Response(status_code=response.status, headers=headers))
-        for at in range(0, len(body), _PIECE_BYTES):
-            await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
+        while body:
+            for at in range(0, len(body), _PIECE_BYTES):
+                await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
+            await self._share.settle()
+            body = await response.more() if response.more else b""
         await self._write(h11.EndOfMessage())
 
     async def _write(self, event: h11.Event) -> None:

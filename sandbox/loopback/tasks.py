@@ -14,10 +14,11 @@ import trio
 from sandbox import guest_json
 from sandbox.errors import MalformedInput
 from sandbox.hostcall import GuestReturned
+from sandbox.loopback.calls import json_response
 from sandbox.loopback.server import WebRequest, WebResponse
 
 HOST: Final = "akshi.internal"
-_JSON: Final = (("content-type", "application/json"),)
+PATHS: Final = ("/task", "/answer")
 Message = dict[str, Any]  # of A2A 1.0
 
 
@@ -65,19 +66,15 @@ class TaskQueue:
                 task = await self.next()
                 parts = task["message"]["parts"]
                 told = {"id": task["id"], "sender": task["from"], "parts": parts}
-                return _answer(200, told | {"text": text_of(parts)})
+                return json_response(told | {"text": text_of(parts)})
             case "POST", "/answer":
                 try:
                     self._end(_read_answer(request.body))
                 except MalformedInput as malformed:
-                    return _answer(400, {"error": malformed.why})
-                return _answer(200, {})
+                    return json_response({"error": malformed.why}, 400)
+                return json_response({})
             case _:
-                return _answer(404, {"error": "want GET /task or POST /answer"})
-
-
-def _answer(status: int, body: Message) -> WebResponse:
-    return WebResponse(status, _JSON, guest_json.write(body).encode())
+                return json_response({"error": "want GET /task or POST /answer"}, 404)
 
 
 def _read_answer(body: bytes) -> GuestReturned:

@@ -1,9 +1,8 @@
 """The runtime for native programs (tier 2): any program in a jail of its own, unchanged."""
 
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import NoReturn
 
 import trio
 
@@ -11,14 +10,12 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 from sandbox.hostcall import AttemptLimits
 from sandbox.loopback.certificates import Authority
-from sandbox.loopback.models import MODEL_HOSTS, ask_model
+from sandbox.loopback.endpoints import Endpoints
 from sandbox.runtimes.base import Image, StartFailed
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native_image import NativeImage
 from sandbox.runtimes.native_worker import AgentLines, Jailer, NativeWorker
 from sandbox.runtimes.program import COMMAND, NativeJail, probe
-
-_PORTS: Final = frozenset({80, 443})  # and those of the agent's endpoints
 
 
 class NativeRuntime:
@@ -71,13 +68,8 @@ class NativeRuntime:
             folder,
             stamp,
             argv=(program, *agent.command[1:]),
-            ports=tuple(sorted(_PORTS | {rule.port for rule in agent.endpoints})),
             authority=Authority(agent.name),
-            endpoints={
-                host: partial(ask_model, routes=self._routes)
-                for host in MODEL_HOSTS
-                if not any(rule.covers_host(host) for rule in agent.endpoints)
-            },
+            endpoints=Endpoints(agent, self._routes),
             a2a_port=agent.a2a_port,
             credentials=await trio.to_thread.run_sync(folder.credentials),
         )

@@ -1,6 +1,5 @@
 """A native program as the owner has approved it, and what it sees in its jail."""
 
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -8,8 +7,8 @@ from typing import Final
 from sandbox import loopback as _loopback
 from sandbox.jail.loopback import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
-from sandbox.loopback.calls import Endpoint
 from sandbox.loopback.certificates import Authority
+from sandbox.loopback.endpoints import Endpoints
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.program import files_of
 
@@ -50,9 +49,8 @@ class NativeImage:
     folder: ProgramFolder
     stamp: bytes
     argv: tuple[str, ...]
-    ports: tuple[int, ...]
     authority: Authority
-    endpoints: Mapping[str, Endpoint]  # hosts that are models
+    endpoints: Endpoints
     a2a_port: int = 0  # where the program is an A2A server; 0: it is none
     credentials: tuple[str, ...] = ()  # files that are empty for the program
 
@@ -75,13 +73,13 @@ class NativeImage:
         files |= dict.fromkeys(self.credentials, "")
         return JailPolicy(
             argv=self.argv,
-            env=tuple({"PATH": path, **ENVIRONMENT}.items()),
+            env=tuple({"PATH": path, **ENVIRONMENT, **self.endpoints.environment}.items()),
             cwd=folder,
             run=(*files_of(self.argv[0]), folder),
             hidden=hidden,
             memory_bytes=memory_bytes,
             files=tuple(files.items()),
             loopback=loopback,
-            ports=self.ports,
+            ports=self.endpoints.ports,
             is_agent=True,
         )

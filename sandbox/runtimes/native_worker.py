@@ -14,7 +14,7 @@ ones of the same originator. Then its standard output is a part of the log.
 
 import signal
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -24,10 +24,7 @@ import trio
 
 from sandbox import guest_json
 from sandbox.errors import (
-    Fault,
-    FaultCode,
     InvalidAgent,
-    MalformedInput,
     ProgramNotStarted,
     WorkerLost,
     first_of,
@@ -36,7 +33,6 @@ from sandbox.errors import (
 from sandbox.hostcall import (
     TEXT_BYTES_MAX,
     Answer,
-    Call,
     Faulted,
     FaultKind,
     Frame,
@@ -46,7 +42,7 @@ from sandbox.hostcall import (
 from sandbox.jail.life import EXIT_MEMORY, SIGNALLED
 from sandbox.loopback import tasks
 from sandbox.loopback.a2a import A2AClient
-from sandbox.loopback.calls import Endpoint, refusal, web
+from sandbox.loopback.calls import HostCalls
 from sandbox.loopback.network import JailSockets, ProgramNetwork
 from sandbox.loopback.server import WebRequest, WebResponse
 from sandbox.loopback.tasks import Message, TaskQueue, text_of
@@ -115,7 +111,7 @@ class NativeWorker:
         self._is_closed = False
         self._how = Exit(signal=signal.SIGKILL)
         self._frames, self._received = trio.open_memory_channel[Frame](2)  # a call and the end
-        self._calls = HostCalls(self._frames, image.endpoints)
+        self._calls = HostCalls(self._frames)
         self._queue = TaskQueue(self._finish)
         self._log = ProgramLog(jailer.lines, image.agent)
         self._task: Message | None = None  # the current one
@@ -244,59 +240,9 @@ class NativeWorker:
             self._finish(await client.ask(task["message"]))
 
     async def _respond(self, request: WebRequest) -> WebResponse:
-        if request.host == tasks.HOST:
+        if request.host == tasks.HOST and request.path in tasks.PATHS:
             return await self._queue.respond(request)
-        return await self._calls.respond(request)
-
-
-class HostCalls:
-    """The host calls of a program: its requests, one after the other.
-
-    The gate answers calls in order, each once, so a program that asks in parallel waits for itself.
-    Between two tasks, requests wait for the next one. `endpoints` are the hosts whose requests are
-    another capability than `http_fetch`.
-    """
-
-    def __init__(
-        self, frames: trio.MemorySendChannel[Frame], endpoints: Mapping[str, Endpoint]
-    ) -> None:
-        self._frames = frames
-        self._endpoints = endpoints
-        self._turn = trio.Lock()
-        self._number = 0
-        self._in_task = trio.Event()
-        self._answer: str | Fault = ""
-        self._answered = trio.Event()  # set while no call waits for its answer
-
-    def begin(self) -> None:
-        """Make calls for a new task."""
-        self._number = 0
-        self._answered.set()
-        self._in_task.set()
-
-    def end(self) -> None:
-        self._in_task = trio.Event()
-
-    async def respond(self, request: WebRequest) -> WebResponse:
-        """Return the response to a request of the program."""
-        try:
-            call = self._endpoints.get(request.host, web)(request)
-        except MalformedInput as malformed:
-            return refusal(Fault(FaultCode.INVALID, malformed.why))
-        async with self._turn:
-            await self._answered.wait()  # to a call whose client has gone
-            await self._in_task.wait()
-            self._answered = trio.Event()
-            self._frames.send_nowait(Call(self._number, call.function, call.arguments))
-            self._number += 1
-            await self._answered.wait()
-            answer = self._answer
-        return call.refused(answer) if isinstance(answer, Fault) else call.answered(answer)
-
-    def answered(self, frame: Answer) -> None:
-        """Take the answer to the last call; the program may have ended in the meantime."""
-        self._answer = frame.result
-        self._answered.set()
+        return await self._image.endpoints.respond(request, self._calls)
 
 
 class ProgramLog:

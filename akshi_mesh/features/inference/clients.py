@@ -24,13 +24,12 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
-from akshi_mesh.features.inference.stream import on_text
 from identity.trust import Capability, Scope
 from sandbox import json_cbor
 from sandbox.agent_spec import CLIENT, AgentSpec
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.task_context import AgentContext, Boundary
-from sandbox.capabilities.inference import AskModel
+from sandbox.capabilities.inference import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import Answer
 from sandbox.hostcall import Call

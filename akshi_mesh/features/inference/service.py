@@ -32,7 +32,6 @@ from akshi_mesh.features.inference.stream import (
     MalformedStream,
     PartialAnswer,
     TextStream,
-    on_text,
 )
 from akshi_mesh.line_splitter import LineSplitter, LineTooLong
 from akshi_mesh.node_context import NodeContext
@@ -43,6 +42,7 @@ from sandbox.capabilities.inference import (
     ModelAnswer,
     Prompt,
     Route,
+    on_text,
     write_answer,
     write_vectors,
 )

@@ -19,7 +19,6 @@ import codecs
 import json
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -293,10 +292,6 @@ class PartialAnswer:
         self.tokens_in, self.tokens_out = _credible(tokens_in), _credible(tokens_out)
         if self.chars and not self.tokens_out:
             self.tokens_out = None
-
-
-# Gets the text of the answer to a prompt of this task while it arrives, if anybody wants to.
-on_text: ContextVar[Callable[[str], None] | None] = ContextVar("on_text", default=None)
 
 
 class TextStream:

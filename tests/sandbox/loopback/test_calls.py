@@ -1,6 +1,7 @@
 """Requests of a program become host calls that the gate accepts, and answers responses."""
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,7 +12,7 @@ from sandbox.loopback.calls import STATUS_OF, refusal, web
 from sandbox.loopback.server import WebRequest
 
 
-def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> None:
+async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> None:
     headers = {
         "host": "api.example.org",
         "authorization": "Bearer none-needed",
@@ -25,9 +26,10 @@ def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> None:
     asked = WebRequest(
         "https", "api.example.org", 443, "POST", "/v1?a=b", (*headers.items(),), b"a\xff"
     )
-    call = web(asked)
-    (argument,) = call.arguments
-    assert call.function == "http-fetch.fetch"
+    calls = AsyncMock(call=AsyncMock(return_value=write_answer(200, {}, b"", asked.url)))
+    await web(asked, calls)
+    function, argument = calls.call.call_args.args
+    assert function == "http-fetch.fetch"
     assert isinstance(argument, bytes)
     request = read_fetch(json_cbor.loads(argument))
     assert str(request.url) == "https://api.example.org/v1?a=b"
@@ -36,10 +38,10 @@ def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> None:
 
 
 @pytest.mark.parametrize("body", [b"sunny", b"\xff\0"])
-def test_an_answer_is_the_response_of_the_server(body: bytes) -> None:
+async def test_an_answer_is_the_response_of_the_server(body: bytes) -> None:
     asked = WebRequest("http", "example.org", 8080, "GET", "/")
     answer = write_answer(418, {"content-type": "text/plain"}, body, asked.url)
-    response = web(asked).answered(answer)
+    response = await web(asked, AsyncMock(call=AsyncMock(return_value=answer)))
     assert (response.status, response.body) == (418, body)
     assert response.headers == (("content-type", "text/plain"),)
 

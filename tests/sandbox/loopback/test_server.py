@@ -81,6 +81,19 @@ async def test_no_header_of_a_server_breaks_the_connection() -> None:
     assert b"removed" not in received
 
 
+async def test_a_stream_is_sent_in_chunks() -> None:
+    pieces = [b"", b"two"]
+
+    async def more() -> bytes:
+        return pieces.pop()
+
+    async def stream(request: WebRequest) -> WebResponse:
+        return WebResponse(200, (), b"one", more)
+
+    received = await exchange(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n", stream)
+    assert received.endswith(b"\r\n3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n")
+
+
 async def test_a_body_has_a_limit() -> None:
     size = BODY_BYTES_MAX + 1
     head = f"POST / HTTP/1.1\r\nhost: x\r\ncontent-length: {size}\r\n\r\n"

@@ -13,12 +13,14 @@ import trio
 from sandbox.agents.agent import Condition
 from sandbox.endpoint import EndpointRule
 from sandbox.errors import InvalidAgent
+from sandbox.loopback.endpoints import Endpoints
 from sandbox.ports import AttemptCompleted, AttemptFailed
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.native_image import ENVIRONMENT
 from sandbox.runtimes.program import COMMAND, NativeJail, probe
 from tests.attacks.test_jailed_program import SYSTEM_PYTHON
+from tests.sandbox.fakes import spec
 from tests.sandbox.runtimes.native_world import FOUND, Clerk, native, needs_jail
 
 
@@ -179,14 +181,14 @@ async def test_unchanged_clients_of_models_ask_the_node(
     """The official client, its usual address, a model that the node does not have, and no key."""
     code = """
     import openai, sys
-    client = openai.OpenAI()
+    client = openai.OpenAI(base_url="https://api.openai.com/v1")
     said = [{"role": "user", "content": sys.stdin.read()}]
     print(client.chat.completions.create(model="gpt-9", messages=said).choices[0].message.content)
     print(client.responses.create(model="gpt-9", input=said).output_text)
     for chunk in client.chat.completions.create(model="gpt-9", messages=said, stream=True):
         print(end=chunk.choices[0].delta.content or "")
     try:
-        client.models.list()
+        client.files.list()
     except openai.BadRequestError as refused:
         print("", refused.message, sep="\\n")
     """
@@ -220,7 +222,7 @@ async def test_its_environment_and_files_hold_no_credential(
             """,
         )
     )
-    names = sorted(["PATH", *ENVIRONMENT])
+    names = sorted(["PATH", *ENVIRONMENT, *Endpoints(spec(), tuple).environment])
     assert await clerk.run() == AttemptCompleted(f'[{{"text":"{names} none-needed\\n\'\' False"}}]')
 
 

@@ -1,0 +1,163 @@
+"""The server's side of MCP over HTTP, for any set of tools: one JSON-RPC message, one answer.
+
+The server keeps no sessions, so it speaks the revisions with and without `initialize` alike.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from functools import cache
+from importlib import metadata
+from typing import Any, Final
+
+Json = dict[str, Any]
+
+WITH_HELLO: Final = ("2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05")
+WITHOUT_HELLO: Final = "2026-07-28"
+WITH_HELLO_ONLY: Final = {"initialize", "ping"}
+VERSION_HEADER: Final = "mcp-protocol-version"
+META: Final = "io.modelcontextprotocol/"
+FRESH_MS: Final = 60_000  # that a list of tools is believed
+# The codes of JSON-RPC and MCP, and the HTTP statuses that the newest revision wants for them.
+NOT_JSON, BAD_REQUEST, NO_METHOD, BAD_PARAMS = -32700, -32600, -32601, -32602
+REFUSED: Final = -32090  # ours: the gate has said no
+HEADER_MISMATCH, WRONG_VERSION = -32020, -32022
+STATUSES: Final = {
+    NOT_JSON: 400,
+    BAD_REQUEST: 400,
+    NO_METHOD: 404,
+    BAD_PARAMS: 400,
+    HEADER_MISMATCH: 400,
+    WRONG_VERSION: 400,
+}
+
+
+class RpcError(Exception):
+    """A request is answered with an error."""
+
+    def __init__(self, code: int, why: str, data: Json | None = None) -> None:
+        super().__init__(why)
+        self.code = code
+        self.data = data
+
+    def answer(self, request_id: object) -> Json:
+        """Return the JSON-RPC message with this error."""
+        error: Json = {"code": self.code, "message": str(self)}
+        if self.data is not None:
+            error["data"] = self.data
+        return {"jsonrpc": "2.0", "id": request_id, "error": error}
+
+
+@dataclass(frozen=True, slots=True)
+class ToolServer:
+    """Answers the messages of one client. Both functions may raise RpcError.
+
+    Attributes:
+        instructions: for the client's model.
+        list_tools: returns the tools.
+        call_tool: returns the result for the `params` of a call.
+    """
+
+    instructions: str
+    list_tools: Callable[[], Awaitable[list[Json]]]
+    call_tool: Callable[[Json], Awaitable[Json]]
+
+    async def answer(self, message: object, headers: Mapping[str, str]) -> tuple[int, Json | None]:
+        """Return the HTTP status and the body, if any, that answer `message`."""
+        request_id = None
+        try:
+            if type(message) is not dict or message.get("jsonrpc") != "2.0":
+                raise RpcError(BAD_REQUEST, "want one json-rpc 2.0 message")
+            if "method" not in message or "id" not in message:
+                return 202, None  # a notification, or an answer that nobody awaits
+            if type(message["id"]) not in {str, int} or type(message["method"]) is not str:
+                raise RpcError(BAD_REQUEST, "want an id and a method")
+            request_id, method = message["id"], message["method"]
+            is_newest = _check_version(message, headers)
+            if is_newest and method in WITH_HELLO_ONLY:
+                raise _no_method(method)
+            result = await self._perform(method, message.get("params") or {})
+            if is_newest:
+                about = {f"{META}serverInfo": server_info()}
+                result |= {"resultType": "complete", "_meta": about}
+            return 200, {"jsonrpc": "2.0", "id": request_id, "result": result}
+        except RpcError as error:
+            is_newest = headers.get(VERSION_HEADER, "") >= WITHOUT_HELLO
+            status = STATUSES.get(error.code, 200) if is_newest or request_id is None else 200
+            return status, error.answer(request_id)
+
+    async def _perform(self, method: str, params: Any) -> Json:
+        if type(params) is not dict:
+            raise RpcError(BAD_PARAMS, "params: want an object")
+        about = {"capabilities": {"tools": {}}, "instructions": self.instructions}
+        match method:
+            case "initialize":
+                wanted = params.get("protocolVersion")
+                version = wanted if wanted in WITH_HELLO else WITH_HELLO[0]
+                return {"protocolVersion": version, "serverInfo": server_info(), **about}
+            case "server/discover":
+                versions = [WITHOUT_HELLO, *WITH_HELLO]
+                return {"supportedVersions": versions, **about, **_fresh("public")}
+            case "ping":
+                return {}
+            case "tools/list":
+                return {"tools": await self.list_tools(), **_fresh("private")}
+            case "tools/call":
+                return await self.call_tool(params)
+        raise _no_method(method)
+
+
+def tool_result(text: str, *, is_error: bool = False) -> Json:
+    """Return the result of a tool that is one text."""
+    return {"content": [{"type": "text", "text": text}], "isError": is_error}
+
+
+def _check_version(message: Json, headers: Mapping[str, str]) -> bool:
+    """Return whether the client speaks the newest revision.
+
+    Raises:
+        RpcError: no common revision, or the headers say something else than the message.
+    """
+    said = headers.get(VERSION_HEADER)
+    params = message.get("params")
+    meta = params.get("_meta") if isinstance(params, dict) else None
+    wanted = meta.get(f"{META}protocolVersion") if isinstance(meta, dict) else None
+    if wanted is None:
+        if said == WITHOUT_HELLO:
+            raise RpcError(BAD_PARAMS, f"_meta: want {META}protocolVersion")
+        if said not in (None, *WITH_HELLO):
+            raise _no_version(said)
+        return False
+    assert isinstance(params, dict), "it has the revision"
+    assert isinstance(meta, dict), "it has the revision"
+    name = params.get("name") if message["method"] == "tools/call" else None
+    for header, value in (
+        (VERSION_HEADER, wanted),
+        ("mcp-method", message["method"]),
+        ("mcp-name", name),
+    ):
+        if value is not None and headers.get(header) != value:
+            raise RpcError(HEADER_MISMATCH, f"the header {header} is not {str(value)[:80]!r}")
+    if wanted != WITHOUT_HELLO:
+        raise _no_version(str(wanted))
+    if type(meta.get(f"{META}clientCapabilities")) is not dict:
+        raise RpcError(BAD_PARAMS, f"_meta: want {META}clientCapabilities")
+    return True
+
+
+def _no_method(method: str) -> RpcError:
+    return RpcError(NO_METHOD, f"no method {method[:80]!r}")
+
+
+def _no_version(wanted: str) -> RpcError:
+    data = {"supported": [WITHOUT_HELLO, *WITH_HELLO], "requested": wanted[:40]}
+    return RpcError(WRONG_VERSION, f"no revision {wanted[:40]!r}", data)
+
+
+@cache
+def server_info() -> Json:
+    """Return the name and the version of this program."""
+    return {"name": "akshi-node", "version": metadata.version("akshi-mesh")}
+
+
+def _fresh(scope: str) -> Json:
+    return {"ttlMs": FRESH_MS, "cacheScope": scope}
