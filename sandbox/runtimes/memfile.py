@@ -7,6 +7,8 @@ import tempfile
 from types import TracebackType
 from typing import Self
 
+import trio
+
 
 class Memfile:
     """A sealed anonymous file. Close it, or use it in a `with` block."""
@@ -28,6 +30,11 @@ class Memfile:
         except BaseException:
             os.close(self.descriptor)
             raise
+
+    @classmethod
+    async def written(cls, data: bytes) -> Self:
+        """Return a file that a thread has written: 50 MB can take more than 0.1 s."""
+        return await trio.to_thread.run_sync(cls, data)
 
     def __enter__(self) -> Self:
         return self

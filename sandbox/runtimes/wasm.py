@@ -7,6 +7,7 @@ have compiled is never accepted.
 """
 
 import contextlib
+import fcntl
 import hashlib
 import hmac
 import os
@@ -14,7 +15,7 @@ import platform
 import secrets
 import signal
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
@@ -56,6 +57,9 @@ log = structlog.get_logger()
 
 CODE_BYTES_MAX: Final = 256 << 20  # of which wasmtime makes 39 MiB of machine code
 COMPILE_S_MAX: Final = 3_600.0  # total time limit; a compile process also has a limit for CPU time
+# Another node compiles the Python runtime in half a minute, or in several on a busy machine.
+LOCK_WAIT_S_MAX: Final = 300.0
+LOCK_POLL_S: Final = 0.2
 COMPILE_MEMORY_BYTES: Final = 2 << 30
 KEY_BYTES: Final = 32
 UNUSED_S_MAX: Final = 30 * 24 * 3600.0  # compiled code is kept so long after its last use
@@ -246,6 +250,28 @@ class CodeCache:
             with contextlib.suppress(OSError):
                 beside.unlink()
 
+    @contextlib.asynccontextmanager
+    async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:
+        """Wait while another process compiles `digest`; in the block, others wait for this one.
+
+        The lock only saves work. If it cannot be had in LOCK_WAIT_S_MAX, the block runs without it.
+        """
+        with contextlib.ExitStack() as held:
+            try:
+                self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+                directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
+                held.callback(os.close, directory)
+                with trio.move_on_after(LOCK_WAIT_S_MAX):
+                    while not self._file(digest).exists():
+                        try:
+                            fcntl.flock(directory, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                            break
+                        except BlockingIOError:
+                            await trio.sleep(LOCK_POLL_S)
+            except OSError as unusable:
+                log.warning("aot.unwritable", file=self._directory.name, why=str(unusable))
+            yield
+
     def _remove_old(self) -> None:
         """Remove the code of earlier versions: each change of an agent leaves a file."""
         before_s = time.time() - UNUSED_S_MAX
@@ -279,9 +305,8 @@ class Compiler:
             InvalidAgent: not a component, or too large.
             OSError: the file cannot be read.
         """
-        wasm = await trio.to_thread.run_sync(_read_wasm, wasm_path)
-        _check_form(wasm, wasm_path)
-        return await trio.to_thread.run_sync(lambda: hashlib.sha256(wasm).digest())
+        _, digest = await trio.to_thread.run_sync(_read_wasm, wasm_path)
+        return digest
 
     async def compiled(self, wasm_path: Path) -> WasmImage:
         """Return the compiled component of `wasm_path`, from the cache if possible.
@@ -291,12 +316,9 @@ class Compiler:
             StartFailed, ZygoteLost: no process could be started; try again later.
             OSError: the file or the cache directory cannot be read.
         """
-        wasm = await trio.to_thread.run_sync(_read_wasm, wasm_path)
-        _check_form(wasm, wasm_path)
-        digest = hashlib.sha256(wasm).digest()
-        return WasmImage(
-            digest, Memfile(await self._cached(digest, lambda: self._compile(wasm, path=wasm_path)))
-        )
+        wasm, digest = await trio.to_thread.run_sync(_read_wasm, wasm_path)
+        code = await self._cached(digest, lambda: self._compile(wasm, path=wasm_path))
+        return WasmImage(digest, await Memfile.written(code))
 
     async def python(self, agent: AgentSpec) -> PythonImage:
         """Return the compiled modules of a Python agent, from the cache if possible.
@@ -308,7 +330,7 @@ class Compiler:
         code = await self._python_runtime()
         path = Path(agent.source)
         bundles = [await self._bundle(one, code, path) for one in (sdk_source(), source)]
-        return PythonImage(source.digest, code, Memfile(b"\n".join(bundles)))
+        return PythonImage(source.digest, code, await Memfile.written(b"\n".join(bundles)))
 
     async def _bundle(self, source: Source, code: Memfile, path: Path) -> bytes:
         return await self._cached(
@@ -329,7 +351,9 @@ class Compiler:
         async with self._python_lock:
             if self._python is None:
                 digest = await trio.to_thread.run_sync(runtime_digest)
-                self._python = Memfile(await self._cached(digest, compile_, cache=self._shared))
+                async with self._shared.lock_if_missing(digest):
+                    code = await self._cached(digest, compile_, cache=self._shared)
+                self._python = await Memfile.written(code)
             return self._python
 
     async def _cached(
@@ -350,7 +374,7 @@ class Compiler:
     async def _compile(
         self, data: bytes, *before: Memfile, path: Path, purpose: Purpose = Purpose.COMPILE
     ) -> bytes:
-        with Memfile(data) as payload:
+        with await Memfile.written(data) as payload:
             child = await self._zygote.fork(
                 purpose,
                 [file.descriptor for file in (*before, payload)],
@@ -398,27 +422,26 @@ def _processor_features() -> str:
     return next((line for line in lines if line.lower().startswith(("flags", "features"))), "")
 
 
-def _read_wasm(path: Path) -> bytes:
-    return read_file(path, bytes_max=WASM_BYTES_MAX)
-
-
-def _check_form(wasm: bytes, path: Path) -> None:
-    """Refuse a file that does not begin like a component or a program."""
+def _read_wasm(path: Path) -> tuple[bytes, bytes]:
+    """Return the file and its SHA-256, if the file begins like a component or a program."""
+    wasm = read_file(path, bytes_max=WASM_BYTES_MAX)
     problem = form_problem(wasm)
     if problem is not None:
         raise InvalidAgent(str(path), why=problem)
+    return wasm, hashlib.sha256(wasm).digest()
 
 
 async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
-    code = bytearray()
+    chunks, size = list[bytes](), 0
     while True:
         match await child.receive():
             case Chunk(data):
-                code += data
-                if len(code) > CODE_BYTES_MAX:
+                chunks.append(data)
+                size += len(data)
+                if size > CODE_BYTES_MAX:
                     raise InvalidAgent(str(path), why="more than 256 MiB of machine code")
             case GuestReturned():
-                return bytes(code)
+                return await trio.to_thread.run_sync(b"".join, chunks)
             case Faulted(_, why):
                 raise InvalidAgent(str(path), why=why)
             case _:
