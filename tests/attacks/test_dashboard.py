@@ -7,7 +7,7 @@ import pytest
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 from tests.akshi_mesh.gateways.dashboard.test_approvals import api_with, question
 
-MANY_PARTS = json.dumps({f"{number:x}": 0 for number in range(3_000)})  # 32 KB
+MANY_PARTS = json.dumps({"values": [0] * 10_000})  # 32 KB
 
 
 @pytest.mark.parametrize("path", ["/", "/approvals", "/approvals/self/apr-0123456789abcdef"])

@@ -1,8 +1,10 @@
 """Approvals: what agents ask for, one whole request, and the answer of a person."""
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
+import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
@@ -108,12 +110,12 @@ async def approval(view: View) -> Response:
     title, outside = await _context(view, info)
     is_open = _waits(info)
     rule, no_rule = await _rule(view) if is_open else (None, "")
-    return view.page(
+    page = partial(
+        view.page,
         "approval.j2",
         title=title,
         outside=outside,
         asks=asks,
-        r=asked(info, in_words(info), view),
         is_open=is_open,
         rule=rule,
         no_rule=no_rule,
@@ -123,6 +125,8 @@ async def approval(view: View) -> Response:
         denied=states.count("denied"),
         word_chars_max=WORD_CHARS_MAX,
     )
+    # An agent can put thousands of values into one request, and the page has a row for each.
+    return await trio.to_thread.run_sync(lambda: page(r=asked(info, in_words(info), view)))
 
 
 async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]:
