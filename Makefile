@@ -101,7 +101,7 @@ rust:
 
 # Without it, the tests of the dashboard's pages are skipped.
 browser:
-	@command -v chromium >/dev/null || $(call from_debian,chromium fonts-liberation,tests of the dashboard)
+	@command -v chromium-headless-shell >/dev/null || $(call from_debian,chromium-headless-shell fonts-liberation,tests of the dashboard)
 
 # Without it, MCP's conformance suite and the tests with A2A's SDK for JavaScript are left out.
 clients: $(CLIENTS)

@@ -3,6 +3,7 @@
 HYPOTHESIS_PROFILE is dev (50 examples), ci or night.
 """
 
+import fcntl
 import gc
 import os
 import signal
@@ -33,6 +34,9 @@ for _number in (signal.SIGHUP, signal.SIGQUIT):
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# Between two searches for garbage. With Python's 700, they take a tenth of all time (measured).
+NEW_OBJECTS_MAX = 5_000
+
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
@@ -42,7 +46,18 @@ def pytest_collection() -> Generator[None, object, object]:
         return (yield)
     finally:
         gc.freeze()
+        gc.set_threshold(NEW_OBJECTS_MAX)
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, object, object]:
+    """Let one process compile a file of tests; the others wait, and then read its bytecode."""
+    if not isinstance(collector, pytest.Module):
+        return (yield)
+    with collector.path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        return (yield)
 
 
 # Files with a test of 20 s and more.

@@ -1,9 +1,11 @@
 """Nodes that start at an eighth of the cost: forks of one process that has loaded their modules.
 
-Each process that runs tests has one server, which forks nodes and reaps them. It ends with the
-tests, and the nodes end with it. A fork has the environment, the directory, the session and the
-standard streams that a new process would have, and no other open file. Its /proc/PID/cmdline and
-/proc/PID/environ are the server's, so tests of the start itself use a plain `NodeProcess`.
+Each process that runs tests has a server that forks and reaps nodes, and one for zygotes. They end
+with the tests, and their forks end with them.
+
+A fork has the environment, the directory, the session and the standard streams that a new process
+would have, and no other open file. Its /proc/PID/cmdline and /proc/PID/environ are the server's, so
+tests of the start itself use a plain `NodeProcess`.
 
 `Fork` and `run` take the place of `Popen` and `run` of `subprocess`, for commands that begin with
 this Python.
@@ -12,6 +14,7 @@ this Python.
 import atexit
 import contextlib
 import functools
+import gc
 import json
 import os
 import runpy
@@ -26,6 +29,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
+import trio
+
+from sandbox.runtimes.zygote import COMMAND, Zygote
 from sandbox.worker import libc
 from testnet.processes import NodeProcess
 
@@ -43,6 +49,15 @@ class ForkedNode(NodeProcess):
             return super()._spawn(arguments)
         pipe = subprocess.PIPE
         return Fork([*self.command, *arguments], stdout=pipe, stderr=pipe)
+
+
+class ForkedZygote(Zygote):
+    """A zygote that is forked, for tests of what agents do. Tests of the jail use `Zygote`."""
+
+    def _execute(self) -> tuple["subprocess.Popen[bytes]", trio.socket.SocketType]:
+        ours, theirs = socket.socketpair()
+        with theirs:
+            return Fork(COMMAND, stdout=theirs.fileno()), trio.socket.from_stdlib_socket(ours)
 
 
 def run(
@@ -73,6 +88,7 @@ class Fork(subprocess.Popen[bytes]):
         assert command[0] == sys.executable, command
         self.args, self.returncode, self.stdin = command, None, None
         self._turn = threading.Lock()
+        self._server = _server("zygote" if command == COMMAND else "node")
         order = {
             "words": command[1:],
             "directory": str(cwd or Path.cwd()),
@@ -81,12 +97,12 @@ class Fork(subprocess.Popen[bytes]):
         with contextlib.ExitStack() as theirs:
             self.stdout, its_out = _stream(stdout, theirs)
             self.stderr, its_err = _stream(stderr, theirs)
-            self.pid = _server().ask(order, its_out, its_err)
+            self.pid = self._server.ask(order, its_out, its_err)
 
     def poll(self) -> int | None:
         with self._turn:
             if self.returncode is None:
-                self.returncode = _server().ask({"reap": self.pid})
+                self.returncode = self._server.ask({"reap": self.pid})
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
@@ -110,12 +126,12 @@ def _stream(given: int, theirs: contextlib.ExitStack) -> tuple[IO[bytes] | None,
 class _Server:
     """The process that forks, as the tests see it."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: str) -> None:
         self._turn = threading.Lock()
         self._orders, its_orders = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with its_orders:
             self._process = subprocess.Popen(
-                [sys.executable, "-I", "-m", "tests.forks", str(its_orders.fileno())],
+                [sys.executable, "-I", "-m", "tests.forks", str(its_orders.fileno()), kind],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
@@ -140,13 +156,14 @@ class _Server:
 
 
 @functools.cache
-def _server() -> _Server:
-    return _Server()
+def _server(kind: str) -> _Server:
+    return _Server(kind)
 
 
 def serve(orders: socket.socket) -> list[str]:
     """Fork and reap on order. Return, in each fork, the words after `python` in its command."""
     server = os.getpid()
+    gc.freeze()  # else each fork copies all objects when it looks for garbage
     while True:
         data, streams, _, _ = socket.recv_fds(orders, ORDER_BYTES_MAX, 2)
         if not data:
@@ -193,11 +210,18 @@ def load_node() -> None:
 
 
 def main() -> int:
-    """Load a node, and serve the tests."""
+    """Load a zygote or a node, and serve the tests."""
+    orders = socket.socket(fileno=int(sys.argv[1]))
+    if sys.argv[2] == "zygote":
+        from sandbox.worker import guest, python, zygote  # noqa: F401 - loaded for the forks
+
+        serve(orders)
+        os.dup2(1, 0)  # its control socket
+        return zygote.main()
     from akshi_mesh.cli.main import main as akshi_node
 
     load_node()
-    match serve(socket.socket(fileno=int(sys.argv[1]))):
+    match serve(orders):
         case ["-I", "-m", "akshi_mesh", *arguments]:
             return akshi_node(arguments)
         case ["-c", text, *arguments]:

@@ -23,6 +23,7 @@ SOURCES = [
 ]
 USES: dict[str, Use] = {"fullmatch": "whole", "match": "start"}
 USES |= dict.fromkeys(("search", "sub", "subn", "split", "findall", "finditer"), "anywhere")
+MAY_MATCH = re.compile(rf"\bre\.\w|\.({'|'.join(USES)})\b")  # other files need not be parsed
 
 
 def _uses(tree: ast.AST) -> defaultdict[str, set[Use]]:
@@ -36,7 +37,8 @@ def _uses(tree: ast.AST) -> defaultdict[str, set[Use]]:
 
 def _patterns() -> Iterator[tuple[str, str, int, set[Use]]]:
     """Every pattern: where it stands, its text, its flags, and how it is used."""
-    trees = {path: ast.parse(path.read_text()) for path in SOURCES}
+    texts = {path: path.read_text() for path in SOURCES}
+    trees = {path: ast.parse(text) for path, text in texts.items() if MAY_MATCH.search(text)}
     uses = {path: _uses(tree) for path, tree in trees.items()}
     for path, tree in trees.items():
         names: dict[ast.AST | None, str] = {}
@@ -44,14 +46,11 @@ def _patterns() -> Iterator[tuple[str, str, int, set[Use]]]:
             if isinstance(node, ast.Assign | ast.AnnAssign):
                 target = node.target if isinstance(node, ast.AnnAssign) else node.targets[0]
                 names[node.value] = ast.unparse(target)
-            if not isinstance(node, ast.Call) or not re.fullmatch(
-                r"re\.\w+", ast.unparse(node.func)
-            ):
-                continue
-            function = ast.unparse(node.func).removeprefix("re.")
-            if function == "escape":
-                continue
-            where = f"{path.relative_to(ROOT)}:{node.lineno}"
+            match node:
+                case ast.Call(ast.Attribute(ast.Name("re"), function)) if function != "escape":
+                    where = f"{path.relative_to(ROOT)}:{node.lineno}"
+                case _:
+                    continue
             assert isinstance(node.args[0], ast.Constant), f"{where}: made while the node runs"
             flags = [ast.unparse(one) for one in (*node.args[1:], *node.keywords)]
             bits = sum(int(getattr(re, one[3:])) for one in flags if one.startswith("re."))

@@ -237,7 +237,8 @@ def children(pid: int) -> list[int]:
     """The processes that `pid` has begotten and that live."""
     found: list[int] = []
     for thread in Path(f"/proc/{pid}/task").iterdir():
-        found += map(int, (thread / "children").read_text().split())
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # an idle thread ends
+            found += map(int, (thread / "children").read_text().split())
     return found
 
 

@@ -13,6 +13,7 @@ import trio
 from sandbox.agents.databases import Databases
 from sandbox.runtimes.zygote import COMMAND, Zygote
 from sandbox.sql import SqlLimits, read_statement
+from tests.forks import ForkedZygote
 
 
 class DatabaseHome:
@@ -63,7 +64,7 @@ async def database_home(
     directory: Path, *, command: Sequence[str] = COMMAND, **limits: Any
 ) -> AsyncIterator[DatabaseHome]:
     async with trio.open_nursery() as nursery:
-        zygote = Zygote(command=command)
+        zygote = ForkedZygote() if command == COMMAND else Zygote(command=command)
         await nursery.start(zygote.run)
         home = DatabaseHome(directory, zygote, **limits)
         yield home

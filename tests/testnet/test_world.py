@@ -9,8 +9,8 @@ from testnet.world.faults import Plan
 from testnet.world.oracle import Oracle
 from testnet.world.world import RunReport, World
 
-NODES = 5
-# One for each kind of faults; `make sim` runs more, also where everything passes.
+NODES = 3
+# One for each kind of faults; `make sim` runs more of them, with five nodes.
 SEEDS = range(12, 18)
 FORKED_SEEDS = (21, 23)
 SHARED_SEEDS = (12, 13, 15)

@@ -11,7 +11,7 @@ import trio
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Supervisor
 from sandbox.runtimes.wasm import Compiler, WasmRuntime
-from sandbox.runtimes.zygote import Zygote
+from tests.forks import ForkedZygote
 from tests.sandbox.agents.world import World, echo, hostile
 from tests.sandbox.fakes import FakeNode
 
@@ -25,7 +25,7 @@ def cache(tmp_path_factory: pytest.TempPathFactory) -> Path:
 async def start(nursery: trio.Nursery, cache: Path) -> AsyncIterator[Callable[..., object]]:
     node = FakeNode()
     node.now_ms = time.time_ns() // 1_000_000
-    zygote = Zygote()
+    zygote = ForkedZygote()
 
     async def start(
         *specs: AgentSpec, approved: dict[str, str] | None = None, **options: object

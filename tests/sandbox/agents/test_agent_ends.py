@@ -246,7 +246,7 @@ async def test_waiting_agents_do_not_use_up_their_time(start: ...) -> None:
 
 
 async def test_combined_refusals_are_written_within_two_seconds(start: ...) -> None:
-    world = await start(hostile(capabilities=frozenset(), wall_clock_s=5.0))
+    world = await start(hostile(capabilities=frozenset(), wall_clock_s=WAIT_S))
     assert await world.run("deny 500") == AttemptCompleted('[{"text":"500"}]')
     world.node.now_ms += 1_000
     await world.wait_until(
@@ -255,7 +255,7 @@ async def test_combined_refusals_are_written_within_two_seconds(start: ...) -> N
 
 
 async def test_full_disk_of_the_audit_log_ends_no_agent(start: ...) -> None:
-    world = await start(hostile(capabilities=frozenset(), wall_clock_s=5.0))
+    world = await start(hostile(capabilities=frozenset(), wall_clock_s=WAIT_S))
     assert await world.run("deny 500") == AttemptCompleted('[{"text":"500"}]')
     world.node.audit_full = True
     world.node.now_ms += 1_000

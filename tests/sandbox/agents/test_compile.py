@@ -14,6 +14,7 @@ from sandbox.hostcall import AttemptLimits, GuestReturned, Run
 from sandbox.runtimes import wasm as compiling
 from sandbox.runtimes.wasm import KEY_BYTES, CodeCache, Compiler, WasmImage, start_worker
 from sandbox.runtimes.zygote import Zygote
+from tests.forks import ForkedZygote
 from tests.sandbox.worker import components
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the jail is Linux only")
@@ -23,7 +24,7 @@ KEY = bytes(range(32))
 
 @pytest.fixture
 async def zygote(nursery: trio.Nursery) -> AsyncIterator[Zygote]:
-    zygote = Zygote()
+    zygote = ForkedZygote()
     await nursery.start(zygote.run)
     yield zygote
     nursery.cancel_scope.cancel()
@@ -66,6 +67,25 @@ async def test_compiled_once_then_remembered(zygote: Zygote, tmp_path: Path, was
     assert again.sha256 == fresh.sha256
     assert content(again) == content(fresh)
     assert await answer(zygote, await compiler(zygote, tmp_path).compiled(wasm)) == "hello"
+
+
+@pytest.mark.parametrize(("takes_s", "compilations"), [(30, 1), (compiling.LOCK_WAIT_S_MAX + 1, 3)])
+async def test_nodes_that_start_together_compile_once_unless_the_first_hangs(
+    autojump_clock: object, tmp_path: Path, takes_s: float, compilations: int
+) -> None:
+    digest, compiled = bytes(32), list[CodeCache]()
+
+    async def start(cache: CodeCache) -> None:
+        async with cache.lock_if_missing(digest):
+            if cache.recall(digest) is None:
+                compiled.append(cache)
+                await trio.sleep(takes_s)
+                cache.remember(digest, b"code")
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(start, CodeCache(tmp_path / "shared", KEY))
+    assert len(compiled) == compilations
 
 
 def test_code_that_nobody_has_used_for_a_month_is_removed(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from sandbox.agents import databases as module
 from sandbox.errors import ActFailed, ChangesLost
-from sandbox.runtimes.zygote import Zygote
+from tests.forks import ForkedZygote
 from tests.sandbox.database_home import DatabaseHome
 
 TASKS = [bytes([65 + n]) * 32 for n in range(3)]
@@ -29,7 +29,7 @@ class Loop(threading.Thread):
         super().__init__(daemon=True)
         self._up = threading.Event()
         self._over = trio.Event()
-        self.zygote = Zygote()
+        self.zygote = ForkedZygote()
 
     def run(self) -> None:
         trio.run(self._main)

@@ -56,7 +56,7 @@ async def test_worker_is_reused_for_the_next_task(start: ...) -> None:
     ],
 )
 async def test_guest_error_fails_its_task_only(start: ..., attack: str, code: str) -> None:
-    world = await start()
+    world = await start(hostile(wall_clock_s=0.5 if code == "timeout" else WAIT_S), echo())
     outcome = await world.run(attack)
     assert isinstance(outcome, AttemptFailed)
     assert outcome.code == code, outcome
@@ -68,19 +68,19 @@ async def test_guest_error_fails_its_task_only(start: ..., attack: str, code: st
 
 
 async def test_endless_loop_runs_out_of_fuel(start: ...) -> None:
-    world = await start(hostile(fuel=1_000_000))
+    world = await start(hostile(fuel=1_000_000, wall_clock_s=WAIT_S))
     outcome = await world.run("spin")
     assert isinstance(outcome, AttemptFailed)
     assert outcome.code == "out-of-fuel"
 
 
 async def test_guest_continues_at_its_memory_limit(start: ...) -> None:
-    world = await start(hostile(memory_mb=2))
+    world = await start(hostile(memory_mb=2, wall_clock_s=WAIT_S))
     assert await world.run("grow") == AttemptCompleted('[{"text":"32"}]')
 
 
 async def test_refusals_do_not_end_an_agent_and_are_counted(start: ...) -> None:
-    world = await start(hostile(capabilities=frozenset(), wall_clock_s=5.0))
+    world = await start(hostile(capabilities=frozenset(), wall_clock_s=WAIT_S))
     assert await world.run("deny 500") == AttemptCompleted('[{"text":"500"}]')
     with trio.fail_after(WAIT_S):
         world.supervisor.stop_now()
@@ -212,7 +212,7 @@ async def test_repeated_calls_are_recorded_while_the_task_runs(
 ) -> None:
     """A node that dies under a task of hours has the counts of all but the last second."""
     monkeypatch.setattr(module, "FLUSH_S", 0.01)
-    world = await start(hostile(wall_clock_s=5.0))
+    world = await start(hostile(wall_clock_s=WAIT_S))
     agent, agent_context = world.supervisor.agent("hostile"), world.supervisor._contexts[0]
     agent.hold("its owner said stop")
     async with trio.open_nursery() as nursery:

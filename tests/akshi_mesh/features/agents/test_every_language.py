@@ -10,10 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
-import tempfile
-import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -21,7 +18,10 @@ from typing import Any
 import pytest
 
 from akshi_mesh.features.agents import build
+from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.build import LANGUAGES, ToolMissing
+from tests.promises import world
+from tests.testnet.pair import wait_until
 
 ROOT = Path(__file__).parents[4]
 AGENTS = ROOT / ".venv-agents"
@@ -58,15 +58,15 @@ class Built:
         return self.directory / f"{NAME}.wasm"
 
 
-def environment(**more: str) -> dict[str, str]:
+def environment() -> dict[str, str]:
     path = os.pathsep.join((*map(str, TOOLS), os.environ.get("PATH", "")))
-    return {**os.environ, "PATH": path, **more}
+    return {**os.environ, "PATH": path}
 
 
-def akshi(*typed: object, **more: str) -> str:
+def akshi(*typed: object) -> str:
     command = (*AKSHI, *map(str, typed))
     done = subprocess.run(
-        command, env=environment(**more), capture_output=True, text=True, check=False, timeout=120
+        command, env=environment(), capture_output=True, text=True, check=False, timeout=120
     )
     assert done.returncode == 0, f"{typed}\n{done.stdout}{done.stderr}"
     return done.stdout
@@ -163,57 +163,20 @@ def test_build_is_repeatable_where_the_tools_are(built: Built, tmp_path: Path) -
     assert again["sha256"] == built.said["sha256"]
 
 
-@contextmanager
-def node(config: Path) -> Iterator[str]:
-    """A real node with this configuration; yields its home."""
-    # Not tmp_path: pytest's names are too long for a socket.
-    with tempfile.TemporaryDirectory(prefix="akshi") as short:
-        home = str(Path(short, "home"))
-        akshi("init", AKSHI_HOME_DIR=home)
-        log = Path(short, "log")
-        with log.open("wb") as out:
-            running = subprocess.Popen(
-                (*AKSHI, "run", "-c", str(config), "--listen", "127.0.0.1:0"),
-                env=environment(AKSHI_HOME_DIR=home),
-                stdout=out,
-                stderr=out,
-            )
-        try:
-            wait_for_agents(home, log)
-            yield home
-        finally:
-            running.terminate()
-            running.wait(20)
-
-
-def wait_for_agents(home: str, log: Path) -> None:
-    end = time.monotonic() + WAIT_S
-    while time.monotonic() < end:
-        asked = subprocess.run(
-            (*AKSHI, "agents", "list", "--json"),
-            env=environment(AKSHI_HOME_DIR=home),
-            capture_output=True,
-            text=True,
-            check=False,
-        )
-        states = [json.loads(line)["state"] for line in asked.stdout.splitlines()]
-        if asked.returncode == 0 and set(states) == {"ready"}:
-            return
-        time.sleep(0.2)
-    pytest.fail(f"the agents are not ready\n{asked.stdout}{asked.stderr}\n{log.read_text()}")
-
-
 def test_a_real_node_runs_it_and_it_answers(built: Built) -> None:
-    config = built.directory.parent / "both.toml"
     begun = (built.directory / "runtime.toml").read_text()
     begun = begun.replace(f'"{NAME}.wasm"', f'"{built.component}"')
     mute = begun.replace(f'name = "{NAME}"', 'name = "mute"').replace("= true", "= false")
-    config.write_text(begun + mute)
-    config.chmod(0o600)
-    with node(config) as home:
-        said = akshi("task", "send", f"self/{NAME}", 'to be or "not" ü', AKSHI_HOME_DIR=home)
-        assert said.startswith("5 words, noted as ")
-        entries = akshi("journal", "read", NAME, AKSHI_HOME_DIR=home)
-        assert 'to be or "not" ü' in entries
-        said = akshi("task", "send", "self/mute", "to be", AKSHI_HOME_DIR=home)
-        assert said.strip() == "2 words, not noted: capability-denied"
+    with world.directory() as directory:
+        node = world.node(directory, "host", begun + mute)
+        with world.running(node):
+            wait_until(lambda: are_ready(node), WAIT_S, "agents that are ready")
+            said = node.must("task", "send", f"self/{NAME}", 'to be or "not" ü').out
+            assert said.startswith("5 words, noted as ")
+            assert 'to be or "not" ü' in node.must("journal", "read", NAME).out
+            said = node.must("task", "send", "self/mute", "to be").out
+            assert said.strip() == "2 words, not noted: capability-denied"
+
+
+def are_ready(node: world.Node) -> bool:
+    return {one["state"] for one in node.process.client.call(agents.list_)} == {"ready"}

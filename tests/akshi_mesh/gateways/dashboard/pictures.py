@@ -17,6 +17,7 @@ from akshi_mesh.process.home import Home
 from sandbox.rules.budget import DAY_MS, LEDGER, Cost
 from tests.akshi_mesh.features.spend.spend_node import SpendNode, euro_cents
 from tests.akshi_mesh.gateways.dashboard.test_browser import (
+    CHROMIUM,
     SPEND,
     home_of,
     log_in,
@@ -87,7 +88,7 @@ def main() -> None:
                 laptop.trust(other, "a2a:*", "journal:*")
                 other.trust(laptop, "a2a:*", "journal:*")
             fill(laptop)
-            page = log_in(playwright.chromium.launch(executable_path="/usr/bin/chromium"), laptop)
+            page = log_in(playwright.chromium.launch(executable_path=CHROMIUM), laptop)
             shoot(page, "home", height=620)
             page.get_by_role("link", name="to map store").click()
             shoot(page, "approval")

@@ -24,6 +24,8 @@ from akshi_mesh.gateways.dashboard.view import static_file
 from tests.promises import world
 from tests.promises.world import EXAMPLES, HOSTILE, Node, agent, wait_until
 
+# The same engine; the first draws no window around the pages.
+CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}
 # The other rules know neither colours nor sizes, so one look is enough.
 LOOKS = {"runOnly": ["color-contrast", "target-size"]}
@@ -34,13 +36,12 @@ SPEND = '[agents.spend]\ndaily = "5.00EUR"\nallowed_rails = ["ledger"]\n'
 @pytest.fixture(scope="module")
 def chromium() -> Iterator[Browser]:
     """Return the one browser of these tests."""
-    path = shutil.which("chromium")
-    if path is None:
+    if CHROMIUM is None:
         assert not os.environ.get("AKSHI_TOOLCHAINS"), "no chromium: make browser"
         pytest.skip("no chromium: make browser")
     expect.set_options(timeout=world.WAIT_S * 1_000)
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=path, args=["--disable-gpu"])
+        browser = playwright.chromium.launch(executable_path=CHROMIUM, args=["--disable-gpu"])
         yield browser
         browser.close()
 
