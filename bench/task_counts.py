@@ -2,17 +2,18 @@
 
 Both nodes run in this process, with 16 tasks at a time; their workers are processes. The counts are
 the sum of both nodes. They depend on how many tasks meet in one commit, so on a busy machine they
-are higher. `tests/bench/test_task_counts.py` holds what does not depend on that.
+are higher. `tests/bench/test_task_counts.py` holds them exactly, on virtual time.
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
 import apsw
 import trio
 
+from akshi_mesh.node_services import NodeServices
 from bench.figure import Promise, Sample
 from bench.local_node import add_trust, local_node, temporary_directory, wait_linked
 from bench.tasks import IN_FLIGHT, WARM_UP_TASKS, Driver
@@ -55,18 +56,26 @@ def _count_log(database: Database, counts: Counter[str]) -> None:
     database._connection.set_wal_hook(committed)
 
 
-async def _count() -> Counter[str]:
-    async def run_some(driver: Driver) -> None:
-        for _ in range(TASKS // IN_FLIGHT):
-            await driver.run_one()
-
-    with temporary_directory() as path, counted() as counts:
+@asynccontextmanager
+async def linked_nodes() -> AsyncIterator[tuple[NodeServices, NodeServices]]:
+    """Run two nodes in this process; the first one may ask the agent `echo` of the second."""
+    with temporary_directory() as path:
         here = NodeProcess.create("a", path / "a", "")
         there = NodeProcess.create("b", path / "b", agent("echo"))
         async with local_node(here) as a, local_node(there) as b:
             await add_trust(b, str(a.did), None, allow=("a2a:echo",))
             await add_trust(a, str(b.did), str(b.node.bound), allow=())
             await wait_linked(a, str(b.did))
+            yield a, b
+
+
+async def _count() -> Counter[str]:
+    async def run_some(driver: Driver) -> None:
+        for _ in range(TASKS // IN_FLIGHT):
+            await driver.run_one()
+
+    with counted() as counts:
+        async with linked_nodes() as (a, b):
             driver = Driver(a, b.me)
             for _ in range(WARM_UP_TASKS):
                 await driver.run_one()

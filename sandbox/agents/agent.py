@@ -60,7 +60,9 @@ ATTEMPTS_MAX = 3  # attempts of one task if its workers are lost
 # last one is stored.
 AHEAD_MAX = 8  # tasks for each worker, with the running one
 AHEAD_S = 0.05  # the time that they take together, which others may have to wait
-_CALMS = 0.8  # after a long task, each further one shortens the expected time to this share
+# Of each task in the moving average of their times. One that only waited for a commit of others
+# changes little; one of an eighth of a second leaves no room for tasks ahead.
+_WEIGHT = 0.2
 
 FLUSH_S = 1.1  # pause between two writes of merged audit records, which collect for a second
 
@@ -472,7 +474,7 @@ class Agent:
             finally:
                 self.sessions.pop(task.id, None)
                 took_s = trio.current_time() - began_s
-                self._expected_s = max(took_s, _CALMS * self._expected_s)
+                self._expected_s += _WEIGHT * (took_s - self._expected_s)
                 self._usage.run_s += took_s
                 self._usage.burnt(session.fuel_used)
                 is_whole = session.is_whole and session.ending is None
@@ -533,10 +535,7 @@ class Agent:
 
     async def _take_slot(self, task_id: bytes) -> bool:
         """Wait for a free slot; return False if the task is cancelled before that."""
-        # trio's `acquire` yields to other tasks even if a slot is free.
-        with contextlib.suppress(trio.WouldBlock):
-            self._slots.acquire_on_behalf_of_nowait(task_id)
-            return True
+        # This yields even if a slot is free, so tasks that start together share `_note_begun`.
         with trio.CancelScope() as scope:
             self._waits[task_id] = scope
             try:

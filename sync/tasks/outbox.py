@@ -380,12 +380,14 @@ class Delivery:
 
 
 _PATIENT = {Disposition.ACCEPTED, Disposition.DUPLICATE, Disposition.DONE}
+_DELAYS_MAX = 8  # of an ACCEPTED: 240 ms, well before its sender tries again
 
 
 @dataclass(slots=True)
 class _Noted:
     due_at: float
     lines: dict[bytes, Receipt] = field(default_factory=dict)
+    latest_at: dict[bytes, float] = field(default_factory=dict)  # for each line to leave
 
 
 class PendingReceipts:
@@ -396,6 +398,9 @@ class PendingReceipts:
 
     A lost receipt costs one retry of the sender. A receipt is noted only in the transaction that
     stores the acknowledged envelope. Each envelope has one line; the latest wins.
+
+    While results overtake their receipts, more of them are likely to. So each one lets the other
+    ACCEPTED lines wait for another delay.
     """
 
     def __init__(self, delay_s: float) -> None:
@@ -415,11 +420,20 @@ class PendingReceipts:
         noted.lines[id_] = Receipt(id_, disposition, reason[:REASON_CHARACTERS_MAX])
         # Refusals are sent immediately, because a person may wait for them; so is a full envelope.
         if disposition not in _PATIENT or len(noted.lines) >= RECEIPTS_MAX:
-            noted.due_at = now
+            noted.due_at = noted.latest_at[id_] = now
+        else:
+            delays = _DELAYS_MAX if disposition is Disposition.ACCEPTED else 1
+            noted.latest_at.setdefault(id_, now + delays * self._delay_s)
 
-    def forget(self, peer: bytes, id_: bytes) -> None:
+    def forget(self, peer: bytes, id_: bytes, now: float) -> None:
+        """Drop the line about a task whose result is sent now."""
         noted = self._noted.get(peer)
-        if noted is not None and noted.lines.pop(id_, None) is not None and not noted.lines:
+        if noted is None or id_ not in noted.lines:
+            return
+        del noted.lines[id_], noted.latest_at[id_]
+        if noted.lines:
+            noted.due_at = min(now + self._delay_s, *noted.latest_at.values())
+        else:
             del self._noted[peer]
 
     def forget_all(self) -> None:

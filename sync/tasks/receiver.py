@@ -428,7 +428,8 @@ class TaskReceiver:
         effects: list[Effect] = []
         while agent in self._ready_agents:
             running = sum(1 for name, _ in self._running.values() if name == agent)
-            row = self._next_task(agent) if running < self._policy.slots(agent) else None
+            most = min(self._policy.slots(agent), self._store.received.unfinished(agent))
+            row = self._next_task(agent) if running < most else None
             if row is None:
                 break
             effects += self._start(row, now)
@@ -544,7 +545,7 @@ class TaskReceiver:
         )
         self._outbox.observer.result_offered(task, row, body, messages.state_of(result))
         if self._outbox.delivery.number(task.peer, row.id) is not None:
-            self._outbox.receipts.forget(task.peer, task.id)  # the result implies the receipt
+            self._outbox.receipts.forget(task.peer, task.id, now.mono_s)  # the result implies it
         return row, effects
 
 

@@ -1,70 +1,75 @@
-"""What a task costs the engines of both nodes, to the last statement. No time is measured.
+"""What a task costs two whole nodes, to the last statement: with receipts, recording and audit.
 
-`python -m bench` counts whole nodes, with receipts, recordings and the audit log; that depends on
-how many tasks meet in one commit.
+Time passes only while nodes, link and worker all rest. So the same tasks meet in each commit on
+every machine. `python -m bench --only task_commits` counts in real time.
 """
 
+import math
+import time
+from functools import partial
+
 import pytest
+import trio
+import trio.testing
 
-from akshi_mesh.commit_window import Change, commit_together
-from bench.task_counts import COMMITS, STATEMENTS, counted
-from sync.messages import ENVELOPE
-from sync.tasks.events import AgentReady, AttemptEnded
-from sync.tasks.messages import Completed, text_parts
-from tests.sync.test_engine import ALICE, BOB, NOW, Everything, Node
+from akshi_mesh.api.operation import OWNER
+from akshi_mesh.features.task.operations import send
+from akshi_mesh.node_services import NodeServices
+from bench.task_counts import COMMITS, STATEMENTS, counted, linked_nodes
+from sandbox.agents.attempt import WorkerSession
+from sandbox.rate import LoopShare
+from sync.tasks import outbox
 
-TOGETHER = 16
-
-
-def commit(node: Node, changes: list[Change]) -> None:
-    """Make the changes in one window, then send what is due."""
-    assert commit_together(node.mesh, changes, is_late=bool) == len(changes)
-    assert not any(change.failure for change in changes)
-    node.mesh.flush()
+STEP_S = 0.0011  # no timer is a multiple of it, so rounding decides nothing
+ROUNDS = 5  # the timers of other services add to some of them
 
 
-def carry(sender: Node, receiver: Node) -> None:
-    """Deliver what the sender has sent; each message is a change of its own."""
-    peer, sent = sender.mesh.me, list(sender.heard.sent)
-    sender.heard.sent.clear()
-    read = [receiver.mesh.read(peer, [(kind, body)], is_late=bool) for _, kind, body in sent]
-    commit(
-        receiver,
-        [Change(lambda one=one: receiver.mesh.take(one, is_late=bool)) for one in read],
-    )
+async def ask(a: NodeServices, b: NodeServices, message_id: str) -> None:
+    """Run one task, as `akshi_mesh.client` does."""
+    passed = send.bind(f"{b.did}/echo", "hello", message_id=message_id, wait_s=600)
+    assert (await send.run(a.task, OWNER, passed))["text"] == "hello"
 
 
-def cost_of(tasks: int, monkeypatch: pytest.MonkeyPatch) -> tuple[int, int]:
-    """The statements and commits on both nodes for so many tasks in common windows."""
-    monkeypatch.setattr(Everything, "slots", lambda *_: tasks)
-    alice, bob = Node(ALICE), Node(BOB)
-    alice.mesh.link_up(BOB.public_key)
-    bob.mesh.link_up(ALICE.public_key)
-    bob.mesh.tell_tasks(AgentReady("echo"))
-    for _ in range(2):  # the first round begins accounts and fills caches
-        for node in (alice, bob):
-            node.heard.sent[:] = [one for one in node.heard.sent if one[1] == ENVELOPE]
-            node.heard.started.clear()
-        with counted() as counts:
-            commit(alice, [Change(lambda: alice.submit_now(BOB)) for _ in range(tasks)])
-            carry(alice, bob)
-            assert len(bob.heard.started) == tasks
-            ends = [AttemptEnded(one, Completed(text_parts("hi"))) for one in bob.heard.started]
-            commit(
-                bob,
-                [
-                    Change(lambda end=end: bob.mesh.say(bob.mesh.tasks.handle(end, NOW)))
-                    for end in ends
-                ],
-            )
-            carry(bob, alice)
-    assert alice.mesh.tasks.views.ledger(BOB.public_key).acknowledged == 2 * tasks
+def bytes_under_way(*nodes: NodeServices) -> int:
+    """Return a number that grows while bytes are sent and not yet received."""
+    links = [link for node in nodes for link in node.links.links()]
+    return sum(link.bytes_sent - link.bytes_received for link in links)
+
+
+async def cost_of(
+    tasks: int, a: NodeServices, b: NodeServices, clock: trio.testing.MockClock
+) -> tuple[int, int]:
+    """Return the statements and commits of so many tasks at a time, until the last receipt."""
+    at_rest = bytes_under_way(a, b)  # those that came with the handshake are not counted
+    with counted() as counts:
+        async with trio.open_nursery() as nursery:
+            for number in range(tasks):
+                nursery.start_soon(ask, a, b, f"{trio.current_time()} {number}")
+            while nursery.child_tasks or b.tables.peer(a.me).owed:
+                await trio.testing.wait_all_tasks_blocked(0.001)
+                if bytes_under_way(a, b) <= at_rest and not b.supervisor.agent("echo").is_busy:
+                    clock.jump(STEP_S)
     return counts[STATEMENTS], counts[COMMITS]
 
 
-def test_a_task_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert cost_of(1, monkeypatch) == (16, 4)
-
-
-def test_tasks_that_share_their_commits(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert cost_of(TOGETHER, monkeypatch) == (226, 4)
+async def test_statements_and_commits_of_a_task(
+    mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LoopShare, "charge", lambda *_: None)
+    monkeypatch.setattr(outbox, "_CLOCK_STEP_MS", math.inf)
+    monkeypatch.setattr(WorkerSession, "deadline_s", 1e9)  # a thread keeps it, in real time
+    mock_clock.rate = 1.0
+    async with linked_nodes() as (a, b):
+        await ask(a, b, "starts the worker")
+        mock_clock.rate = 0.0
+        with monkeypatch.context() as patch:
+            for name in ("perf_counter", "thread_time"):  # no turn of the loop is cut
+                patch.setattr(time, name, partial(float, getattr(time, name)()))
+            b.supervisor.agent("echo")._expected_s = 0.0
+            alone = min([await cost_of(1, a, b, mock_clock) for _ in range(ROUNDS)])
+            for node in (a, b):  # as between earlier and later tasks
+                patch.setattr(node.router.window, "_is_busy", lambda: True)
+            together = min([await cost_of(16, a, b, mock_clock) for _ in range(ROUNDS)])
+        mock_clock.rate = 1.0
+    assert alone == (29, 7)
+    assert together == (377, 10)  # 23.6 and 0.6 for each task

@@ -3,8 +3,11 @@
 import math
 import random
 
+import pytest
+
 from sync.tasks.events import TaskLimits
-from sync.tasks.outbox import Delivery
+from sync.tasks.messages import Disposition
+from sync.tasks.outbox import Delivery, PendingReceipts
 
 PEER = b"p" * 32
 
@@ -62,3 +65,18 @@ def test_a_link_that_is_down_is_forgotten_whole() -> None:
     delivery.rest(PEER, b"one", 0.0)
     delivery.answered(PEER, b"one")
     assert not delivery.is_up(PEER)
+
+
+@pytest.mark.parametrize(
+    ("disposition", "due_s"),
+    [(Disposition.ACCEPTED, 8), (Disposition.DONE, 1), (Disposition.REFUSED, 0)],
+)
+def test_results_of_others_delay_only_an_accepted_and_not_for_ever(
+    disposition: Disposition, due_s: float
+) -> None:
+    receipts = PendingReceipts(delay_s=1)
+    receipts.note(PEER, b"slow", disposition, 0)
+    for now_s in range(20):
+        receipts.note(PEER, b"quick", Disposition.ACCEPTED, now_s)
+        receipts.forget(PEER, b"quick", now_s)
+        assert receipts.deadline == min(now_s + 1, due_s)
