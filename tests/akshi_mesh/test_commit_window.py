@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.commit_window import TURN_S, WINDOW_S, CommitWindow
+from akshi_mesh.router import TURN_S, WINDOW_S, CommitWindow
 from sync.errors import DatabaseDamaged, StoreFull
 from sync.messages import ENVELOPE
 from sync.tasks.messages import text_parts

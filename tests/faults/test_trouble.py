@@ -6,9 +6,9 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.commit_window import CommitWindow
 from akshi_mesh.features.agents.attempts import Attempts
 from akshi_mesh.features.trust.permissions import TrustManager
+from akshi_mesh.router import CommitWindow
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.errors import DialFailed
 from identity.files import create_node_key

@@ -32,7 +32,7 @@ import structlog
 import trio
 
 from akshi_mesh.audit_log import refuse_without_storage
-from akshi_mesh.commit_window import SharedCommit
+from akshi_mesh.router import SharedCommit
 from identity.keys import Did, SigningKey
 from identity.trust import Scope
 from sandbox import ports

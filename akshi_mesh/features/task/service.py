@@ -28,7 +28,6 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.cli import output
-from akshi_mesh.commit_window import SharedCommit
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.task.operations import (
     AgentDay,
@@ -40,6 +39,7 @@ from akshi_mesh.features.task.operations import (
     TaskStep,
     Why,
 )
+from akshi_mesh.router import SharedCommit
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.envelope import Kind

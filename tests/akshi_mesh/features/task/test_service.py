@@ -8,9 +8,9 @@ import pytest
 import trio
 
 from akshi_mesh.api.operation import OWNER, Caller
-from akshi_mesh.commit_window import CommitWindow
 from akshi_mesh.features.agents.attempts import task_run
 from akshi_mesh.features.task.service import ROWS_A_TURN, TaskService
+from akshi_mesh.router import CommitWindow
 from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.spans import Span, Tracer
