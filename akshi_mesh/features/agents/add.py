@@ -4,10 +4,11 @@ import ast
 import json
 import os
 import re
+import shlex
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, get_args, get_type_hints
 
 import click
 
@@ -19,6 +20,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.inspect import inspect
 from akshi_mesh.features.agents.libraries import read_text
+from akshi_mesh.features.agents.project import Project
 from akshi_mesh.features.agents.rights import (
     COMPILED,
     Allowed,
@@ -28,9 +30,10 @@ from akshi_mesh.features.agents.rights import (
     spec_of,
 )
 from identity.trust import Capability
-from sandbox.agent_spec import MEMORY_MB_MAX
+from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import InvalidAgent
+from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
 
 PRIVATE: Final = 0o600
@@ -71,12 +74,42 @@ def write_agent(session: Session, source: Path, name: str, allow: Iterable[str])
     else:
         code = read_source(source)
         cid, uses = code.cid, _uses(source, code)
-    allowed = _asked(source, uses, read_allowed(from_here(allow)))
+    _write(session, name, source, _asked(source, uses, read_allowed(from_here(allow))))
+    return cid
+
+
+def write_program(
+    session: Session, project: Project, name: str, allow: Iterable[str], tier: int | None
+) -> str:
+    """Write a native program as `write_agent` does. Without `tier`, a person must agree to tier 2.
+
+    Raises:
+        UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
+    """
+    folder, tiers = project.folder, get_args(get_type_hints(AgentSpec)["tier"])[1:]
+    if tier not in (None, *tiers):
+        raise UsageError(f"--tier: a native program wants {' or '.join(map(str, tiers))}")
+    for home in (session.home.path.resolve(), Path.home().resolve()):
+        if home.is_relative_to(folder.resolve()):
+            raise UsageError(f"the program could read {home}; give it a folder of its own")
+    if folder.resolve().is_relative_to(session.home.path.resolve()):
+        raise UsageError(f"no program may see the home of the node; move {folder} out of it")
+    cid = ProgramFolder(folder).cid(project.command)
+    output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
+    question = "Run it in tier 2, as a jailed process that may read this folder?"
+    if tier is None and not (sys.stdin.isatty() and click.confirm(question, err=True)):
+        raise UsageError("it needs a jailed process instead of WebAssembly; to agree, add --tier 2")
+    allowed = _asked(folder, project.uses(), read_allowed(from_here(allow)))
+    command = ", ".join(map(_quoted, project.command))
+    _write(session, name, folder, allowed, f"tier = {tier or 2}", f"command = [{command}]")
+    return cid
+
+
+def _write(session: Session, name: str, source: Path, allowed: Allowed, *native: str) -> None:
     spec_of(name, str(source), allowed)  # raises if the name or an allowlist is wrong
     refuse_journal_of_others(session, name, allowed)
-    path = _append(session, name, source, allowed)
+    path = _append(session, name, source, allowed, *native)
     output.note(f"{name} is in {path}, and may use {', '.join(allowed) or 'no capability'}")
-    return cid
 
 
 def _uses(source: Path, code: Source) -> Uses:
@@ -194,7 +227,7 @@ def _hosts(tree: ast.Module) -> Iterator[str]:
 # --- runtime.toml ---------------------------------------------------------------------------------
 
 
-def _append(session: Session, name: str, source: Path, allowed: Allowed) -> Path:
+def _append(session: Session, name: str, source: Path, allowed: Allowed, *native: str) -> Path:
     """Append the agent to the configuration, and return the path of the file.
 
     Nothing that stands in the file is changed.
@@ -211,7 +244,7 @@ def _append(session: Session, name: str, source: Path, allowed: Allowed) -> Path
         if spec.name.lower() == name.lower():
             raise UsageError(f"there is an agent {spec.name} already; choose another --name")
     before = path.read_bytes() if path.exists() else b""
-    added = entry(name, _written(source, path.parent), allowed)
+    added = entry(name, _written(source, path.parent), allowed, *native)
     if b"\r\n" in before:
         added = added.replace("\n", "\r\n")
     gap = "" if not before else "\n" if before.endswith(b"\n") else "\n\n"
@@ -230,8 +263,8 @@ def _written(source: Path, folder: Path) -> str:
     return str(source.relative_to(folder) if source.is_relative_to(folder) else source)
 
 
-def entry(name: str, source: str, allowed: Allowed) -> str:
-    r"""Return the [[agents]] section of an agent.
+def entry(name: str, source: str, allowed: Allowed, *native: str) -> str:
+    r"""Return the [[agents]] section of an agent; `native` are the lines of a native program.
 
     >>> print(entry("clerk", "clerk.py", {Capability.JOURNAL: ()}))
     [[agents]]
@@ -242,9 +275,9 @@ def entry(name: str, source: str, allowed: Allowed) -> str:
     journal = true
     <BLANKLINE>
     """
-    is_compiled = source.endswith(COMPILED)
+    is_compiled = source.endswith(COMPILED) and not native
     key = "wasm_path" if is_compiled else "source"
-    lines = ["[[agents]]", f"name = {_quoted(name)}", f"{key} = {_quoted(source)}"]
+    lines = ["[[agents]]", f"name = {_quoted(name)}", f"{key} = {_quoted(source)}", *native]
     if is_compiled:  # the default for `source`, which many compilers need, too
         lines += ["", "[agents.limits]", f"memory_mb = {MEMORY_MB_MAX}"]
     if allowed:

@@ -155,30 +155,43 @@ def reload(
 
 def add(
     session: Session,
-    source: Annotated[Path, Argument("FILE", help="Python file, a folder, or a .wasm file.")],
+    source: Annotated[Path, Argument("FILE", help="Python file, .wasm file, project or binary.")],
     *,
     name: NameOption = None,
     allow: AllowOption = None,
+    tier: Annotated[
+        int | None,
+        Option("--tier", metavar="N", help="Its isolation; by default, one is proposed."),
+    ] = None,
+    command: Annotated[
+        str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
+    ] = None,
 ) -> None:
     """Add an agent to runtime.toml, and start it if the node runs.
 
     For each capability that it uses and --allow does not name, you are asked. Without a
     terminal, the answer is no. If it has a requirements.txt, its libraries are installed beside it.
+    For a Python project, a Node project or a binary, tier 2 is proposed.
 
     Example: akshi-node agents add clerk.py --allow journal
     """
     from akshi_mesh.config.load import placed
     from akshi_mesh.errors import UsageError
-    from akshi_mesh.features.agents.add import write_agent
+    from akshi_mesh.features.agents.add import write_agent, write_program
     from akshi_mesh.features.agents.libraries import install_libraries
+    from akshi_mesh.features.agents.project import needs_process, recognise
 
     session.require_home()
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
-    install_libraries(source)
     name = name or source.stem
-    reload(session, name, cid=write_agent(session, source, name, allow or ()))
+    if command is not None or (needs_process(source) if tier is None else tier != 1):
+        cid = write_program(session, recognise(source, command), name, allow or (), tier)
+    else:
+        install_libraries(source)
+        cid = write_agent(session, source, name, allow or ())
+    reload(session, name, cid=cid)
 
 
 def run_pytest(

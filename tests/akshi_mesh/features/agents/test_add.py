@@ -18,6 +18,7 @@ from identity.trust import Capability
 from sandbox.runtimes.python.source import read_source
 from tests.promises import world
 from tests.promises.world import Node
+from tests.sandbox.runtimes.native_world import needs_jail
 
 CLERK = """\
 from akshi import journal
@@ -53,6 +54,21 @@ def test_an_agent_joins_a_running_node_with_what_was_allowed(node: Node) -> None
     assert (again.code, config.read_bytes()) == (2, written)
     node.start()
     assert node.ask("self/clerk", "more")["text"] == "MORE"
+
+
+@needs_jail
+def test_a_binary_joins_a_running_node_after_a_yes_to_its_tier(node: Node) -> None:
+    folder = node.home.parent / "parrot"
+    folder.mkdir()
+    shutil.copy("/bin/cat", folder)
+    proposed = node.type("agents", "add", str(folder))
+    assert "is a binary: ./cat" in proposed.err
+    assert "add --tier 2" in proposed.err
+    for place in (node.home.parent, node.home / "security"):
+        assert node.type("agents", "add", str(place), "--tier", "2", "--command", "cat").code == 2
+    assert "tier" not in (node.home / "runtime.toml").read_text()
+    node.must("agents", "add", str(folder), "--tier", "2")
+    assert node.ask("self/parrot", "hello")["text"] == "hello"
 
 
 def test_a_compiled_program_joins_a_running_node(node: Node) -> None:

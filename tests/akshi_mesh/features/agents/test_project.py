@@ -1,0 +1,80 @@
+"""`agents add` recognises programs by their files, and runs none of them."""
+
+from pathlib import Path
+
+import pytest
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.project import needs_process, recognise
+
+VENV = {".venv/bin/python3": "#!"}
+NODE = {"node_modules/.bin/node": "#!"}
+
+
+def write(folder: Path, files: dict[str, str]) -> Path:
+    for name, text in files.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+        (folder / name).chmod(0o755 if text.startswith(("#!", "\x7fELF")) else 0o644)
+    return folder
+
+
+@pytest.mark.parametrize(
+    ("files", "given", "kind", "command"),
+    [
+        (VENV | {"main.py": "import langgraph"}, "", "Python", "python3 main.py"),
+        (VENV | {"a.py": "import akshi_agent\ndef answer(t): 1"}, "a.py", "Python", "python3 a.py"),
+        (
+            {"pyproject.toml": "project.scripts.go = 'a:b'", ".venv/bin/go": "#!"},
+            "",
+            "Python",
+            "go",
+        ),
+        (
+            NODE | {"package.json": '{"scripts":{"start":"node a.js -q"}}'},
+            "",
+            "Node",
+            "node a.js -q",
+        ),
+        (NODE | {"package.json": '{"bin":{"a":"b.js"}}', "b.js": ""}, "", "Node", "node b.js"),
+        (NODE | {"package.json": "[]", "a.mjs": ""}, "a.mjs", "Node", "node a.mjs"),
+        ({"clerk": "\x7fELF"}, "clerk", "binary", "./clerk"),
+        ({"clerk": "\x7fELF", "README": ""}, "", "binary", "./clerk"),
+    ],
+)
+def test_a_program_is_recognised(
+    tmp_path: Path, files: dict[str, str], given: str, kind: str, command: str
+) -> None:
+    source = write(tmp_path, files) / given
+    assert needs_process(source)
+    project = recognise(source)
+    assert kind in project.kind
+    assert (project.folder, " ".join(project.command)) == (tmp_path, command)
+
+
+@pytest.mark.parametrize("text", ["def answer(task): 1", "import akshi", "from a import answer"])
+def test_an_agent_for_webassembly_stays_in_tier_1(tmp_path: Path, text: str) -> None:
+    assert not needs_process(write(tmp_path, VENV | {"agent.py": text}))
+
+
+@pytest.mark.parametrize(
+    ("files", "given", "why"),
+    [
+        ({"clerk": "\x7fELF", "taxes.pdf": ""}, "clerk", "a folder of its own"),
+        ({"a": "#!", "b": "#!"}, "", "--command"),
+        ({"package.json": '{"scripts":{"start":"node a; b"},"main":"\\u0000"}'}, "", "--command"),
+        ({"package.json": '{"dependencies":{"a":"1"}}'}, "", "not installed"),
+        ({"main.py": "", "requirements.txt": "a"}, "", "not installed"),
+        ({"package.json": "[" * 99_999}, "", "package.json: "),
+        ({"pyproject.toml": "["}, "", "pyproject.toml: "),
+    ],
+)
+def test_a_refusal_says_why(tmp_path: Path, files: dict[str, str], given: str, why: str) -> None:
+    with pytest.raises(UsageError, match=why):
+        recognise(write(tmp_path, files) / given)
+
+
+def test_only_its_own_sources_say_what_it_uses(tmp_path: Path) -> None:
+    own = {"main.py": "get('https://shop.example/a', 'https://api.openai.com/v1')"}
+    project = recognise(write(tmp_path, VENV | own | {".venv/a.py": "'https://other.example'"}))
+    assert project.uses() == {"inference": (), "http_fetch": ("shop.example",)}
