@@ -9,9 +9,10 @@ JS_TEMPLATE := sandbox/sdk/templates/js
 CLIENTS_JS := tests/akshi_mesh/gateways/js
 CLIENTS := .venv-agents/clients/.installed
 PROMTOOL := .venv-agents/promtool
+FRAMEWORKS := .venv-frameworks/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: install setup dev demo test check types suite fix picture sim night bench coverage mutation lock agents rust browser clients promtool model clean
+.PHONY: install setup dev demo test check types suite fix picture sim night bench frameworks coverage mutation lock agents rust browser clients promtool model clean
 
 # What a node needs. `dev` also installs the tools to change and test this repository.
 setup install: $(RUNTIME)
@@ -56,6 +57,15 @@ night: $(DEV)
 bench: $(DEV)
 	$(BIN)/python -m bench --json
 
+# Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2.
+frameworks: $(DEV) $(FRAMEWORKS)
+	$(BIN)/python -m pytest tests/frameworks/unchanged.py
+
+$(FRAMEWORKS): requirements-frameworks.lock | $(DEV)
+	$(PYTHON) -m venv --clear --without-pip $(@D)
+	$(BIN)/uv pip sync -q --python $(@D) --link-mode copy --require-hashes $<
+	touch $@
+
 coverage: $(DEV)
 	$(BIN)/python -m tests.deciding
 
@@ -70,9 +80,10 @@ lock: $(DEV)
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build pyproject.toml -o requirements.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra keyring pyproject.toml -o requirements-dev.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o requirements-agents.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o requirements-frameworks.lock
 
 clean:
-	rm -rf $(VENV) .venv-agents
+	rm -rf $(VENV) .venv-agents .venv-frameworks
 
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
