@@ -5,6 +5,7 @@ one. So the launcher adds up their memory, and ends the program if it is too muc
 
 The kernel does not say how full the buffers of a process are. So each socket and each descriptor
 counts as if its buffer were full, and `sandbox.jail.calls` keeps the program from enlarging one.
+`PinnedPages` covers what TCP holds beyond the size of its buffers. Reasons: ADR 0030.
 """
 
 import contextlib
@@ -24,6 +25,32 @@ _SETTINGS: Final = {
     "core/somaxconn": "128",
     "core/optmem_max": "20480",
 }
+_PACKET_PINS_BYTES: Final = 256 << 10  # one reset throws away a whole send buffer
+_PINNED_BYTES_MIN: Final = 256 << 20  # less may be the work of other programs
+# The memory whose use /proc/meminfo explains.
+_EXPLAINED: Final = b"MemFree Active Inactive Unevictable Slab PageTables VmallocUsed Hugetlb"
+
+
+class PinnedPages:
+    """Estimates the pages that the sockets of a program keep without being charged.
+
+    One byte in a buffer of TCP keeps a page of 32 KiB: 166 MiB for one socket (measured). These
+    pages show only as memory of the machine that has no explanation, `unexplained` bytes at first.
+    """
+
+    def __init__(self, unexplained: int) -> None:
+        self._lowest = self._last = unexplained
+        self._packets = 0
+        self._suspected = 0  # the growth while the program sent packets
+
+    def is_over(self, bytes_max: int, *, unexplained: int, packets: int, available: int) -> bool:
+        """Return whether the program seems to keep over `bytes_max`, or the machine runs short."""
+        possible = (packets - self._packets) * _PACKET_PINS_BYTES
+        self._suspected += min(max(unexplained - self._last, 0), possible)
+        self._last, self._packets = unexplained, packets
+        self._lowest = min(self._lowest, unexplained)
+        growth, limit = unexplained - self._lowest, max(bytes_max, _PINNED_BYTES_MIN)
+        return growth > limit and (self._suspected > limit or growth > available)
 
 
 class TreeMemory:
@@ -38,6 +65,7 @@ class TreeMemory:
         defaults = (self._setting(f"core/{way}mem_default") for way in "rw")
         self._socket_bytes = (max(defaults) or _SOCKET_BYTES) + _SOCKET_EXTRA_BYTES
         self._tcp_bytes = 0
+        self._pinned: PinnedPages | None = None
 
     def close(self) -> None:
         os.close(self._proc)
@@ -53,6 +81,7 @@ class TreeMemory:
                 finally:
                     os.close(opened)
         self._tcp_bytes = sum(self._setting(f"ipv4/tcp_{way}mem") for way in "rw")
+        self._pinned = PinnedPages(self._unexplained(self._read("meminfo")))
 
     def resident(self, root: int) -> int:
         """Return the memory of the processes in bytes, with shared pages counted for each."""
@@ -60,6 +89,8 @@ class TreeMemory:
 
     def is_over(self, root: int, bytes_max: int) -> bool:
         """Return whether the memory is more than `bytes_max`, with shared pages counted once."""
+        if self._pins_over(bytes_max):
+            return True
         left = bytes_max - self._in_sockets()
         resident = {}
         for thread, status in self._tree(root):
@@ -69,6 +100,25 @@ class TreeMemory:
             return False
         # This takes about 1 ms for 100 MiB.
         return sum(map(self._proportional, resident)) > left
+
+    def _pins_over(self, bytes_max: int) -> bool:
+        counts = self._read("self/net/dev").partition(b" lo:")[2].split()
+        if self._pinned is None or not counts or not (packets := int(counts[1])):
+            return False
+        machine = self._read("meminfo")
+        return self._pinned.is_over(
+            bytes_max,
+            unexplained=self._unexplained(machine),
+            packets=packets,
+            available=_after(b"MemAvailable:", machine) << 10,
+        )
+
+    def _unexplained(self, machine: bytes) -> int:
+        explained = sum(_after(b"\n%s:" % name, machine) for name in _EXPLAINED.split())
+        # Each processor keeps free pages of its own.
+        lists = self._read("zoneinfo").split(b" count:")[1:]
+        free = sum(int(one.split(maxsplit=1)[0]) for one in lists) * _PAGE_BYTES
+        return ((_after(b"MemTotal:", machine) - explained) << 10) - free
 
     def _in_sockets(self) -> int:
         """Return the most that the sockets of this network hold, also those that no process has."""
@@ -125,7 +175,7 @@ class TreeMemory:
         with contextlib.suppress(OSError):  # the process has ended
             opened = os.open(name, os.O_RDONLY | os.O_CLOEXEC, dir_fd=self._proc)
             try:
-                return os.read(opened, 1 << 16)
+                return b"".join(iter(lambda: os.read(opened, 1 << 16), b""))
             finally:
                 os.close(opened)
         return b""

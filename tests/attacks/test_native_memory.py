@@ -1,0 +1,38 @@
+"""A native agent keeps whole pages with single bytes in buffers of TCP."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from sandbox.ports import AttemptFailed
+from sandbox.runtimes.program import COMMAND
+from tests.sandbox.runtimes.native_world import Clerk, native, needs_jail
+
+PIN = """
+import os, socket, time
+assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+server, kept = socket.create_server(("127.0.0.1", 0)), []
+def connection():
+    kept.append((socket.create_connection(server.getsockname()), server.accept()[0]))
+    kept[-1][0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    return kept[-1]
+filler, drain = connection()
+for _ in range(50):  # 600 MiB at most
+    sender, receiver = connection()
+    receiver.setsockopt(socket.IPPROTO_IP, 21, 255)  # IP_MINTTL: it acknowledges nothing
+    for _ in range(3_000):
+        sender.send(b"x")
+        filler.sendall(bytes(4_095))
+        drain.recv(4_095, socket.MSG_WAITALL)
+time.sleep(20)
+"""
+
+
+@needs_jail
+@pytest.mark.usefixtures("one_at_a_time")
+async def test_pages_that_its_sockets_keep_count(nursery: trio.Nursery, folder: Path) -> None:
+    clerk = Clerk(nursery, COMMAND)
+    await clerk.start(native(folder, PIN))
+    why = "its processes used more than 256 MiB of memory"
+    assert await clerk.run() == AttemptFailed("guest-error", why)
