@@ -68,7 +68,9 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
     if level == "full":
         # The new root has no /proc, but a descriptor of the old one stays valid.
         memory = TreeMemory(policy.descriptors) if policy.is_agent else None
-        namespaces.enter(of, granted, policy, prepare=_network(policy, memory))
+        others = 0 if policy.is_agent or os.geteuid() else _threads_of(jail.UNPRIVILEGED_ID)
+        if not namespaces.enter(of, granted, policy, prepare=_network(policy, memory)):
+            policy = policy._replace(processes=policy.processes + others)
         heartbeat, ours = os.pipe()
         first = os.fork()
         if first == 0:
@@ -178,6 +180,8 @@ def _be_program(
         libc.prctl(libc.PR_CAP_AMBIENT, libc.PR_CAP_AMBIENT_CLEAR_ALL)
         jail.drop_capabilities()
         libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)
+        if not os.access(policy.cwd, os.X_OK) and os.path.isdir(policy.cwd):
+            raise PermissionError(f"its user may not read its folder; chmod -R o+rX {policy.cwd}")
         os.chdir(policy.cwd)
         rules = [(grant.path, grant.rights) for grant in granted]
         if level == "full":

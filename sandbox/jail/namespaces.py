@@ -35,11 +35,14 @@ def enter(
     policy: JailPolicy,
     *,
     prepare: Callable[[], None] = lambda: None,
-) -> None:
+) -> bool:
     """Move this process into new namespaces, and give up root.
 
     Its next child is the first process of the new process namespace. `prepare` is called in the new
-    namespaces, still with all rights there.
+    namespaces, still with all rights there. Root needs no user namespace; all other users do.
+
+    Returns:
+        Whether the kernel counts the processes of this program apart from those of others.
 
     Raises:
         OSError: this host does not allow it. The process must end.
@@ -49,9 +52,15 @@ def enter(
     own = os.open("/proc/self", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         if os.geteuid() == 0:
+            has_users = _has_user_namespaces(of)
             _unshare(of, flags)
             _make_root(of, granted, policy)
             prepare()
+            if not has_users:
+                # Other programs write to directories of the host, so they keep the usual user.
+                jail.leave_privileges(_own_uid() if policy.is_agent else jail.UNPRIVILEGED_ID)
+                libc.prctl(libc.PR_SET_DUMPABLE, int(policy.is_agent))  # to count its memory
+                return policy.is_agent
             jail.leave_privileges()
             # The kernel counts the processes of each user namespace separately.
             _enter_users(of, own)
@@ -61,6 +70,25 @@ def enter(
             prepare()
     finally:
         os.close(own)
+    return True
+
+
+def _has_user_namespaces(of: Table) -> bool:
+    """Return whether root may make a user namespace after it has given up its rights."""
+    child = os.fork()
+    if child == 0:
+        try:
+            jail.leave_privileges()
+            _unshare(of, _NEWUSER)
+            os._exit(0)
+        finally:
+            os._exit(1)
+    return os.waitpid(child, 0)[1] == 0
+
+
+def _own_uid() -> int:
+    """Return a user id for this launcher alone, from a range that systemd leaves unused."""
+    return 0x7000_0000 + os.getpid()
 
 
 def _unshare(of: Table, flags: int) -> None:
@@ -127,7 +155,7 @@ def own_files(policy: JailPolicy) -> dict[str, str]:
         return dict(policy.files)
     uid, gid = os.getuid() or jail.UNPRIVILEGED_ID, os.getgid() or jail.UNPRIVILEGED_ID
     accounts = {
-        "/etc/passwd": f"agent:x:{uid}:{gid}::/tmp:/bin/sh\n",
+        "/etc/passwd": "".join(f"agent:x:{one}:{gid}::/tmp:/bin/sh\n" for one in (uid, _own_uid())),
         "/etc/group": f"agent:x:{gid}:\n",
     }
     return accounts | dict(policy.files)

@@ -42,12 +42,12 @@ def find() -> seccomp.Table | None:
     return seccomp.table() if seccomp.available() else None
 
 
-def leave_privileges() -> None:
+def leave_privileges(uid: int = UNPRIVILEGED_ID) -> None:
     """Give up root, if this process has it: uid 0 ignores RLIMIT_NPROC and owns the machine."""
     if os.geteuid() == 0 or os.getuid() == 0:
         os.setgroups([])
         os.setgid(UNPRIVILEGED_ID)
-        os.setuid(UNPRIVILEGED_ID)
+        os.setuid(uid)
 
 
 def die_with(parent_pid: int) -> None:

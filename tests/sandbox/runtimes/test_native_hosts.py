@@ -1,0 +1,74 @@
+"""Tier 2 as root and as nobody, on hosts with and without user namespaces."""
+
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from sandbox.ports import AttemptCompleted, AttemptFailed, Outcome
+from sandbox.runtimes.native import NativeRuntime
+from sandbox.runtimes.program import COMMAND, LAUNCHER, probe
+from tests.attacks.test_jailed_program import IS_ROOT, NOBODY, launcher_as
+from tests.sandbox.runtimes.native_world import Clerk, native, needs_jail
+
+pytestmark = [needs_jail, pytest.mark.skipif(not IS_ROOT, reason="only root can be other users")]
+
+# The launcher, for which the kernel refuses CLONE_NEWUSER.
+NO_USERS = f"""
+import sys
+sys.path.append({str(LAUNCHER.parents[2])!r})
+from sandbox.jail import calls, life
+from sandbox.worker import jail, libc, seccomp as s
+of = jail.find()
+refusal = s.unless_any_bit(calls.number_of("unshare", of), 0, 0x1000_0000, calls.EPERM)
+libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)
+s.install(of, [*s.preamble(of), *refusal, (s.RETURN, 0, 0, s.ALLOW)])
+sys.exit(life.main(sys.argv[1:]))
+"""
+LIMITS = """
+import os, pwd, socket, threading
+assert os.getppid() == 1 and not os.path.exists("/proc/self"), "no jail"
+assert 0 not in (*os.getresuid(), *os.getresgid(), *os.getgroups()), "root"
+assert socket.gethostbyname("example.org").startswith("127."), "another network"
+threading.stack_size(1 << 18)
+try:
+    for count in range(100):
+        threading.Thread(target=threading.Event().wait, daemon=True).start()
+except RuntimeError:
+    print(pwd.getpwuid(os.getuid()).pw_name, count, os.getuid() == 65_534)
+"""
+
+
+async def run(nursery: trio.Nursery, folder: Path, command: tuple[str, ...]) -> Outcome:
+    clerk = Clerk(nursery, command)
+    find_jail = partial(probe, command)
+    clerk.runtime = NativeRuntime(lines=clerk.node, command=command, find_jail=find_jail)
+    await clerk.start(native(folder, LIMITS))
+    return await clerk.run()
+
+
+async def test_nobody_has_the_whole_jail(nursery: trio.Nursery, folder: Path) -> None:
+    done = await run(nursery, folder, launcher_as(NOBODY))
+    assert done == AttemptCompleted('[{"text":"agent 61 True"}]')  # and three processes
+
+
+async def test_root_needs_no_user_namespace(nursery: trio.Nursery, folder: Path) -> None:
+    done = await run(nursery, folder, (*COMMAND[:-1], "-c", NO_USERS))
+    assert done == AttemptCompleted('[{"text":"agent 61 False"}]')
+
+
+async def test_nobody_is_told_that_namespaces_are_missing(
+    nursery: trio.Nursery, folder: Path
+) -> None:
+    failed = await run(nursery, folder, (*launcher_as(NOBODY)[:-1], "-c", NO_USERS))
+    assert isinstance(failed, AttemptFailed)
+    assert failed.code == "agent-stopped"
+    assert "namespaces here" in failed.why
+
+
+async def test_root_is_told_to_open_a_private_folder(nursery: trio.Nursery, folder: Path) -> None:
+    folder.chmod(0o700)
+    failed = await run(nursery, folder, COMMAND)
+    assert isinstance(failed, AttemptFailed)
+    assert f"chmod -R o+rX {folder}" in failed.why
