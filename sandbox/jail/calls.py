@@ -191,6 +191,7 @@ _AF_UNIX, _AF_INET, _AF_INET6 = 1, 2, 10
 _SOCK_STREAM, _SOCK_SEQPACKET, _SOCK_DCCP, _TYPE_MASK = 1, 5, 6, 0xF
 _PROTOCOLS: Final = (0, 6, 17)  # the default of the type, TCP, UDP
 _SOL_SOCKET, _SO_SNDBUF, _SO_RCVBUF, _F_SETPIPE_SZ = 1, 7, 8, 1031
+_SOL_TCP, _TCP_USER_TIMEOUT, _TCP_RTO_MAX_MS = 6, 18, 44
 _CLONE_FILES, _CLONE_THREAD, _CLOSE_RANGE_UNSHARE = 0x400, 0x1_0000, 2
 _ALL: Final = 0xFFFF_FFFF
 _SET_ID_BITS: Final = 0o6000  # setuid and setgid
@@ -247,6 +248,9 @@ def _only_counted_memory(which: int) -> Program:
     program += _when(_FCNTL[which], EPERM, (1, _ALL, _F_SETPIPE_SZ))
     for option in (_SO_SNDBUF, _SO_RCVBUF):
         program += _when(_SETSOCKOPT[which], IGNORED, (1, _ALL, _SOL_SOCKET), (2, _ALL, option))
+    # Buffers end soon after their program.
+    for option in (_TCP_USER_TIMEOUT, _TCP_RTO_MAX_MS):
+        program += _when(_SETSOCKOPT[which], IGNORED, (1, _ALL, _SOL_TCP), (2, _ALL, option))
     # All threads of a process have the same descriptors.
     program += _when(_CLONE[which], EPERM, (0, _CLONE_THREAD | _CLONE_FILES, _CLONE_THREAD))
     program += _when(_CLOSE_RANGE[which], EPERM, (2, _CLOSE_RANGE_UNSHARE, _CLOSE_RANGE_UNSHARE))

@@ -22,6 +22,9 @@ _SETTINGS: Final = {
     "ipv4/tcp_rmem": "4096 131072 262144",
     "ipv4/tcp_wmem": "4096 16384 262144",
     "ipv4/tcp_max_tw_buckets": "1024",
+    # Data that nobody acknowledges would outlive the program by minutes.
+    "ipv4/tcp_orphan_retries": "1",
+    "ipv4/tcp_rto_max_ms": "2000",
     "core/somaxconn": "128",
     "core/optmem_max": "20480",
 }

@@ -19,7 +19,7 @@ from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.native_image import ENVIRONMENT
 from sandbox.runtimes.program import COMMAND, NativeJail, probe
-from tests.attacks.test_jailed_program import SYSTEM_PYTHON
+from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
 from tests.sandbox.fakes import spec
 from tests.sandbox.runtimes.native_world import FOUND, Clerk, native, needs_jail
 
@@ -355,8 +355,9 @@ time.sleep(30 if way else 0.3)
 
 
 @needs_jail
-async def test_its_memory_in_the_kernel_counts(clerk: Clerk, folder: Path) -> None:
+async def test_its_memory_in_the_kernel_counts(nursery: trio.Nursery, folder: Path) -> None:
     """Each way takes 40 to 150 MiB, also if no limit holds."""
+    clerk = Clerk(nursery, AS_USER if IS_ROOT else COMMAND)
     await clerk.start(native(folder, HOARD, memory_mb=48))
     assert isinstance(await clerk.run(" "), AttemptCompleted)
     over = AttemptFailed("guest-error", "its processes used more than 48 MiB of memory")
@@ -379,6 +380,8 @@ async def test_it_cannot_enlarge_its_buffers(clerk: Clerk, folder: Path) -> None
             before = one.getsockopt(SOL_SOCKET, option)
             one.setsockopt(SOL_SOCKET, option, 1 << 22)
             assert one.getsockopt(SOL_SOCKET, option) == before, "socket"
+        (tcp := socket()).setsockopt(SOL_TCP, TCP_USER_TIMEOUT, 1 << 30)
+        assert tcp.getsockopt(SOL_TCP, TCP_USER_TIMEOUT) == 0, "outlives"
         file = os.open("agent.py", os.O_RDONLY)
         assert refused(fcntl.fcntl, pipe, fcntl.F_SETPIPE_SZ, 1 << 20), "pipe"
         assert refused(os.splice, file, pipe, 1), "splice"
