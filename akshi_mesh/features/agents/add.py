@@ -20,7 +20,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.inspect import inspect
 from akshi_mesh.features.agents.libraries import read_text
-from akshi_mesh.features.agents.project import Project
+from akshi_mesh.features.agents.project import NativeProject
 from akshi_mesh.features.agents.rights import (
     COMPILED,
     Allowed,
@@ -79,7 +79,7 @@ def write_agent(session: Session, source: Path, name: str, allow: Iterable[str])
 
 
 def write_program(
-    session: Session, project: Project, name: str, allow: Iterable[str], tier: int | None
+    session: Session, project: NativeProject, name: str, allow: Iterable[str], tier: int | None
 ) -> str:
     """Write a native program as `write_agent` does. Without `tier`, a person must agree to tier 2.
 

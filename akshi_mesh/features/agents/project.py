@@ -44,7 +44,7 @@ _OF_THE_NODE: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.inte
 
 
 @dataclass(frozen=True, slots=True)
-class Project:
+class NativeProject:
     """A program with the folder that it may read; `kind` is for people."""
 
     kind: str
@@ -85,7 +85,7 @@ def needs_process(source: Path) -> bool:
     return bool(is_program) and not _OF_TIER_1.search(text)
 
 
-def recognise(source: Path, command: str | None = None) -> Project:
+def recognise(source: Path, command: str | None = None) -> NativeProject:
     """Return the project in a folder, or that of one of its files; `command` starts it.
 
     Raises:
@@ -95,14 +95,16 @@ def recognise(source: Path, command: str | None = None) -> Project:
     if source != folder and not _first(folder, *_PROJECT_FILES) and [*folder.iterdir()] != [source]:
         raise UsageError(f"{source.name} could read all of {folder}; give it a folder of its own")
     if command is not None:
-        project = Project("a program", folder, _words(command))
+        project = NativeProject("a program", folder, _words(command))
     elif source.suffix in _NODE_SUFFIXES or (source / "package.json").exists():
-        project = Project("a Node project", folder, _node(source, folder))
+        project = NativeProject("a Node project", folder, _node(source, folder))
     elif source.suffix == ".py" or _first(source, "pyproject.toml", *_PYTHON_MAINS):
-        project = Project("a Python project", folder, _python(source, folder))
+        project = NativeProject("a Python project", folder, _python(source, folder))
     else:
         found = _executables(source)
-        project = Project("a binary", folder, (f"./{found[0].name}",) if len(found) == 1 else ())
+        project = NativeProject(
+            "a binary", folder, (f"./{found[0].name}",) if len(found) == 1 else ()
+        )
     if not project.command:
         raise UsageError(f'cannot tell how {source} is started; add --command "PROGRAM ARGUMENTS"')
     ProgramFolder(folder).program(project.command[0])
