@@ -5,7 +5,7 @@ one. So the launcher adds up their memory, and ends the program if it is too muc
 
 The kernel does not say how full the buffers of a process are. So each socket and each descriptor
 counts as if its buffer were full, and `sandbox.jail.calls` keeps the program from enlarging one.
-`PinnedPages` covers what TCP holds beyond the size of its buffers. Reasons: ADR 0030.
+`PinnedPages` covers what TCP holds beyond the size of its buffers.
 """
 
 import contextlib
