@@ -53,6 +53,7 @@ sim: $(RUNTIME)
 # Attackers at full effort, a minute each: 90 minutes in all.
 night: $(DEV)
 	$(BIN)/python -u -m tests.attacks.pressure --seconds 60
+	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
 
 bench: $(DEV)
 	$(BIN)/python -m bench --json

@@ -26,6 +26,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
@@ -50,6 +51,7 @@ from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.process.home import Home
+from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
 
 __all__ = (
     "AsyncClient",
@@ -60,6 +62,7 @@ __all__ = (
     "NodeBug",
     "NotCompleted",
     "connect",
+    "parts_of",
 )
 
 P = ParamSpec("P")
@@ -161,6 +164,18 @@ class Client:
         """Give an agent a task, and return the text of its answer; as `AsyncClient.ask`."""
         return _run(self._requests.ask(agent, text, message_id, wait_s))
 
+    def upload(self, content: bytes | str) -> dict[str, Any]:
+        """Return a file or a text as a part; as `AsyncClient.upload`."""
+        return _run(self._requests.upload(content))
+
+    def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        """Return the content of a part of an answer; as `AsyncClient.download`."""
+        return _run(self._requests.download(task_id, part))
+
+    def text_of(self, task: Mapping[str, Any]) -> str:
+        """Return the text of the answer to a task, also if it is too long for `task["text"]`."""
+        return _run(self._requests.text_of(task))
+
     def close(self) -> None:
         """Close the kept connections."""
         self._requests.close()
@@ -212,6 +227,22 @@ class AsyncClient:
             ControlError: the node refused the task.
         """
         return await self._requests.ask(agent, text, message_id, wait_s)
+
+    async def upload(self, content: bytes | str) -> dict[str, Any]:
+        """Return a file or a text of up to 32 MiB as one of the `parts` of `task.send`.
+
+        The node keeps a long one for 10 minutes, and then as long as a task has it.
+        """
+        return await self._requests.upload(content)
+
+    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        """Return the content of one of `parts_of(task)`; data as JSON.
+
+        Raises:
+            BadNews: the bytes are not those that the agent's node has signed for.
+            ControlError: the node does not have them.
+        """
+        return await self._requests.download(task_id, part)
 
     def close(self) -> None:
         """Close the kept connections."""
@@ -332,17 +363,61 @@ class _Requests:
         send = load("task", "operations").send
         message_id = message_id or os.urandom(16).hex()
         end_s, most_s = time.monotonic() + wait_s, BRIEF_WAIT_S
+        said: dict[str, Any] = {"text": text}
+        if not fits_inline(text):
+            said = {"parts": [await self.patiently(partial(self.upload, text))]}
         while True:
             left_s = max(0.0, end_s - time.monotonic())
-            passed = send.bind(agent, text, message_id=message_id, wait_s=min(left_s, most_s))
+            passed = send.bind(agent, **said, message_id=message_id, wait_s=min(left_s, most_s))
             task = await self.patiently(partial(self.call, send, passed))
             if task["final"]:
                 if task["state"] != "TASK_STATE_COMPLETED":
                     raise NotCompleted(task)
-                return str(task["text"])
+                return await self.text_of(task)
             if not left_s:
                 raise TimeoutError(f"no answer within {wait_s:g} s; task {task['id']} goes on")
             most_s = BRIEF_WAIT_S if self._waits.is_crowded else WAIT_S
+
+    async def upload(self, content: bytes | str) -> dict[str, Any]:
+        if isinstance(content, str) and fits_inline(content):
+            return {"text": content}
+        kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
+        put, upload, url = load("blob", "operations").put, int.from_bytes(os.urandom(6)), ""
+        for at in range(0, len(data), PIECE_BYTES):
+            passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
+            url = await self.call(put, passed)
+        blob = blob_at(url)
+        return {"url": str(replace(blob, kind=kind))} if blob else {"raw": ""}
+
+    async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
+        import base64
+        import hashlib
+
+        from identity.cid import wasm_cid
+
+        blob = blob_at(part.get("url"))
+        if blob is None:
+            if "url" in part:
+                raise UsageError("this part only names a URL; the node does not fetch it")
+            if "raw" in part:
+                return base64.b64decode(part["raw"])
+            return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
+        get, data = load("blob", "operations").get, bytearray()
+        for at in range(0, blob.size, PIECE_BYTES):
+            data += await self.patiently(
+                partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
+            )
+        if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
+            raise BadNews(f"the bytes are not those of {blob.cid}")
+        return bytes(data)
+
+    async def text_of(self, task: Mapping[str, Any]) -> str:
+        parts = [part for part in parts_of(task) if kind_of(part) == "text"]
+        if all("text" in part for part in parts):
+            return str(task["text"])
+        return b"\n".join([await self.download(task["id"], part) for part in parts]).decode(
+            errors="replace"
+        )
 
     async def patiently(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Return the result of `act`. While the node has gone, try again until patience ends."""
@@ -432,6 +507,12 @@ class _Requests:
     def close(self) -> None:
         while self._kept:
             self._kept.pop().close()
+
+
+def parts_of(task: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the parts of the answer to a task."""
+    artifacts = (task.get("result") or {}).get("artifacts", ())
+    return [part for artifact in artifacts for part in artifact["parts"]]
 
 
 def _run(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:

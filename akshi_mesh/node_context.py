@@ -36,6 +36,7 @@ from sandbox.rules.budget import Money, SpendPolicy
 from sync.engine import SyncEngine
 from sync.storage.database import Database
 from sync.tasks.running import RunningTasks
+from sync.tasks.store import TaskStore
 
 Run = Callable[..., Awaitable[object]]
 SpentToday = tuple[bool, Sequence[tuple[str, Money]]]
@@ -101,6 +102,7 @@ class NodeContext:
     links: Links
     addresses: AddressBook
     reached_at: Callable[[], tuple[Address, ...]]
+    tasks: TaskStore
     running: RunningTasks
     passed_ms: Callable[[], int]
     secrets: SecretsPort

@@ -37,7 +37,6 @@ import trio
 
 from akshi_mesh.transport.base import Messages
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.wire import ADDRESS
 from identity.envelope import Envelope, Kind
 from identity.errors import IdentityError, MalformedCbor
 from identity.keys import Did
@@ -105,7 +104,7 @@ class MessageRouter:
         trouble: the reason why the node cannot write to its disk, or None.
         on_fork: called with the proof that an author has forked a journal.
         window: lets changes of the engine share a commit; it exists once all are connected.
-        on_address: called with a peer and its message about addresses; may raise an IdentityError.
+        on_message: by type in the sync lane; called with peer and body, may raise an IdentityError.
     """
 
     def __init__(self, *, me: bytes) -> None:
@@ -126,7 +125,7 @@ class MessageRouter:
         self._observers: list[LinkObserver] = []
         self.on_revocation: Callable[[bytes, bytes], bool] = lambda _author, _proof: False
         self.on_fork: Callable[[ForkFound], None] = lambda _: None
-        self.on_address: Callable[[bytes, bytes], None] = lambda _peer, _body: None
+        self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:
         """Set the services that the router connects. Call it once, before `run`."""
@@ -262,8 +261,8 @@ class MessageRouter:
                 await self._writable.wait()
         if messages[0][0] >= SYNC:
             for message_type, body in messages[:handled]:
-                if message_type == ADDRESS:
-                    self._take_address(peer, body)
+                if message_type in self.on_message:
+                    self._pass_on(peer, message_type, body)
         return messages[handled:]
 
     async def _take(self, peer: bytes, messages: Messages) -> int:
@@ -290,9 +289,9 @@ class MessageRouter:
             complain()
         return taken.handled
 
-    def _take_address(self, peer: bytes, body: bytes) -> None:
+    def _pass_on(self, peer: bytes, message_type: int, body: bytes) -> None:
         try:
-            self.on_address(peer, body)
+            self.on_message[message_type](peer, body)
         except IdentityError as refusal:  # it may be of a newer node, so the link stays
             self.refused(peer, str(refusal))
 

@@ -24,6 +24,9 @@ class TrustedNodes(Protocol):
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
+    def sponsor_of(self, public_key: bytes) -> bytes:
+        """Return the node whose limits `public_key` shares: the first holder of its grant."""
+
     def add(
         self,
         did: str,

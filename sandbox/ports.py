@@ -20,6 +20,7 @@ from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditRecord
 from sandbox.capabilities.a2a import TaskPort
+from sandbox.capabilities.blobs import BlobPort
 from sandbox.capabilities.database import DatabasePort
 from sandbox.capabilities.http_fetch import HttpPort
 from sandbox.capabilities.inference import ModelPort
@@ -271,4 +272,5 @@ class Ports:
     tools: ToolPort | None = None
     databases: DatabasePort | None = None
     models: ModelPort | None = None
+    blobs: BlobPort | None = None
     tracer: Tracer = OFF

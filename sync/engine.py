@@ -126,6 +126,8 @@ class SyncEngine:
         self.me = me
         self.tasks = tasks
         self.journals = journals
+        # Returns True for a verified envelope of a peer that counts as lost for now (ADR 0028).
+        self.holds_back: Callable[[bytes, envelope.Envelope], bool] = lambda _peer, _opened: False
         self._network = network
         self._epoch = epoch
         self._database = database
@@ -372,6 +374,8 @@ class SyncEngine:
             return (task_events.CameEarly(peer, id_, ahead_min),)
         if kind in _PEOPLE:
             self._output.for_people(peer, opened)
+            return ()
+        if self.holds_back(peer, opened):
             return ()
         return (task_events.EnvelopeArrived(peer, opened),)
 

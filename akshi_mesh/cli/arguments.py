@@ -19,7 +19,7 @@ _PART = re.compile(r"(\d{1,9}(?:\.\d{1,3})?)([wdhms])")
 YEARS_MAX = 100
 SPAN_S_MAX = YEARS_MAX * 366 * 86_400
 
-STDIN_BYTES_MAX = 1 << 20  # much more than a task or an entry may have
+STDIN_BYTES_MAX = 1 << 20  # more goes as a file
 
 
 class MalformedTime(UsageError):

@@ -1,6 +1,7 @@
 """Serve clients: programs to which the owner has given a token.
 
     /a2a/NODE/AGENT    an agent as an A2A server
+    /blobs/TASK/…      the large parts of its answers
     /mcp               an MCP server with tools to ask agents
     /v1                the models of the node, as the APIs of OpenAI and Anthropic
     /api/OPERATION     the operations of this node, for `akshi_mesh.client`
@@ -12,10 +13,12 @@ Whoever has no valid token learns nothing but the cards of agents that clients m
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from functools import lru_cache, partial
 from importlib import metadata
+from ipaddress import ip_address
 from typing import Any, Final, Protocol
+from urllib.parse import urlsplit
 
 import structlog
 import trio
@@ -31,6 +34,7 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.feature import has, load
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.gateways.a2a.card import agent_card, signed
+from akshi_mesh.gateways.a2a.large import BlobDownloads, with_links
 from akshi_mesh.gateways.a2a.push import PushClients, Pusher
 from akshi_mesh.gateways.a2a.server import A2AServer
 from akshi_mesh.gateways.listen import listening, tls_of
@@ -51,6 +55,8 @@ class Clients(PushClients, Protocol):
     """The programs that have a token."""
 
     def caller(self, token: str) -> Caller | None: ...
+
+    def serving(self, client: str, request: trio.CancelScope) -> AbstractContextManager[None]: ...
 
     def is_exposed(self, target: str) -> bool: ...
 
@@ -91,12 +97,14 @@ async def serve_clients(
         def encoded(value: object) -> bytes:
             return cleaned(encode(value)).encode()
 
+        linked = with_links(encoded, f"{url}/blobs")
         log.info("clients.open", address=url)
         async with trio.open_nursery() as nursery:
-            pusher = Pusher(api, clients, config.push, encoded, nursery)
+            pusher = Pusher(api, clients, config.push, linked, nursery)
             card = _cards(url, clients, find, key_id=key_id, sign=sign)
             protocols: dict[str, ClientProtocol] = {
-                "a2a": A2AServer(api, find, card, encoded, pusher),
+                "a2a": A2AServer(api, find, card, linked, pusher),
+                "blobs": BlobDownloads(api),
                 "mcp": McpServer(api, cleaned),
                 "v1": ModelServer(api, encoded),
                 "api": OperationServer(api.cleaned_by(cleaned)),
@@ -210,6 +218,7 @@ class ClientsApp:
         self._clients = clients
         self._protocols = protocols
         self._origins = {None, *origins}
+        self._hosts = {urlsplit(origin).hostname for origin in origins}
         # Strangers have one share of the event loop together. A connection on which a client has
         # shown its token is charged to that client, so that nobody else keeps it waiting.
         self._shares = defaultdict[str, LoopShare](partial(LoopShare, takes_idle_time=_always))
@@ -219,11 +228,22 @@ class ClientsApp:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        request = Request(scope, receive)
+        request, response = Request(scope, receive), None
         # Whoever reads no answers would else keep a place for ever, without a token.
         with trio.move_on_after(TAKEN_S) as patience, ExitStack() as asking:
             response = await self._answer(request, asking, patience)
             await response(scope, receive, send)
+        if response is None:  # its token was taken back meanwhile
+            with trio.move_on_after(TAKEN_S):
+                await Response(status_code=401, headers=REFUSED)(scope, receive, send)
+
+    def _is_for_us(self, request: Request) -> bool:
+        """Return False for a name that a web page may have pointed at us (DNS rebinding)."""
+        try:
+            host = urlsplit(f"//{request.headers.get('host', '')}").hostname
+            return host in self._hosts or bool(ip_address(host or ""))
+        except ValueError:
+            return False
 
     async def _answer(
         self, request: Request, asking: ExitStack, patience: trio.CancelScope
@@ -231,13 +251,17 @@ class ClientsApp:
         """Return the answer. A client counts as asking until `asking` is closed, and has time."""
         first, _, path = request.scope["path"].lstrip("/").partition("/")
         protocol = self._protocols.get(first)
-        if protocol is not None and request.method == "GET":
+        caller = self._clients.caller(_token(request))
+        if (
+            protocol is not None
+            and request.method == "GET"
+            and (caller or self._is_for_us(request))
+        ):
             public = protocol.public(path, request)
             if public is not None:
                 return public
         if request.headers.get("origin") not in self._origins:
             return Response(status_code=403)
-        caller = self._clients.caller(_token(request))
         if caller is None:
             now_s = trio.current_time()
             if self._wrong.take(now_s):
@@ -251,6 +275,7 @@ class ClientsApp:
         self._asking[caller.name] += 1
         asking.callback(self._asking.subtract, [caller.name])
         patience.deadline = math.inf
+        asking.enter_context(self._clients.serving(caller.name, patience))
         return await protocol.answer(caller, path, request)
 
 

@@ -23,6 +23,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
+from identity.blobs import SCHEME
 from sandbox.mcp_server import BAD_PARAMS, NOT_JSON, Json, RpcError, ToolServer, tool_result
 from sandbox.spans import continuing
 
@@ -140,7 +141,11 @@ class McpServer:
         wait_s = min(float(given.get("seconds", WAIT_S)), WAIT_S_MAX)
         task = await self._api.call(caller, task_operations.wait, task_id, wait_s=wait_s)
         if task["final"] and not task["why"]:
-            return task["text"] or encode(task["result"])
+            whole = encode(task["result"])
+            if SCHEME in whole:
+                save = f"akshi-node task get {task['id'][:8]} --save DIR"
+                return f"{whole}\nSome parts are too long to show. The owner gets them with: {save}"
+            return task["text"] or whole
         said = {"task": task["id"], "state": task["state"], "why": task["why"]}
         return said if task["final"] else {**said, "next": "call get_task with this task"}
 

@@ -50,6 +50,7 @@ ENVELOPE: Final = 0x20  # one sealed envelope
 SYNC: Final = 0x30  # deterministic CBOR
 RELAY: Final = 0x31  # a part of a relayed connection; internal to this package
 ADDRESS: Final = 0x32  # deterministic CBOR map: a signed address record, or a question for some
+BLOB: Final = 0x33  # deterministic CBOR map: a piece of a blob, or the request for one
 
 KEY_BYTES: Final = 32
 TAG_BYTES: Final = 16

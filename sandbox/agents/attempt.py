@@ -31,7 +31,6 @@ from sandbox import guest_json
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.audit import AuditEvent, AuditRecord
-from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.host_call import Effect
 from sandbox.capabilities.inference import on_text
 from sandbox.errors import (
@@ -73,6 +72,7 @@ from sandbox.gate import (
     Settle,
     Step,
     Trace,
+    function_of,
     holds,
     host_call,
     read_request,
@@ -175,7 +175,7 @@ class Attempt:
         self._next += 1
         await self.agent_context.share.settle()
         with self.agent_context.share:
-            function = FUNCTIONS.get(call.function)
+            function = function_of(call)
             is_held = function is not None and holds(self._context.agent, function)
             request = read_request(call, is_held=is_held)
         await self.agent_context.share.settle()  # reading takes up to 15 ms

@@ -66,7 +66,7 @@ class Rerun:
             raise Diverged(f"call {call.number} is {call.function}, and then there was none")
         then = self._trace.calls[call.number]
         request = read_request(call, is_held=False)
-        if call.function != then.function:
+        if request.function.name != then.function:
             raise Diverged(f"call {call.number} is {call.function}, then it was {then.function}")
         if request.hash != then.request_hash:
             raise Diverged(f"call {call.number} of {call.function} has other arguments")

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
+from identity.blobs import SCHEME
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.trust import Capability
@@ -238,7 +239,10 @@ class SendTask(HostCall):
 
     async def perform(self, context: CallContext, target: str) -> str:
         task = context.task
-        return context.ports.tasks.send(
+        blobs = context.ports.blobs if SCHEME in self.parts_json else None
+        if blobs is not None:
+            blobs.check(task.id, self.parts_json)
+        made = context.ports.tasks.send(
             task_id=task.id,
             number=context.number,
             from_agent=task.agent,
@@ -249,6 +253,9 @@ class SendTask(HostCall):
             parts_json=self.parts_json,
             expires_ms=task.expires_ms,
         )
+        if blobs is not None:
+            blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(made))
+        return made
 
     def answered(self, context: CallContext, answer: str) -> None:
         did = self.to.did(me=context.me, resolve=context.resolve)
@@ -293,6 +300,8 @@ class WaitForTasks(CallWithoutTarget):
             return "null"
         timeout_s = max(0.0, min(self.timeout_ms / 1_000, context.left_s()))
         ended = await context.ports.tasks.wait(task_id=task.id, ids=self.ids, timeout_s=timeout_s)
+        if ended is not None and SCHEME in ended.task_json and context.ports.blobs is not None:
+            context.ports.blobs.share(bytes.fromhex(ended.id), ended.task_json, task_id=task.id)
         return "null" if ended is None else ended.task_json
 
 

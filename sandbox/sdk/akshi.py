@@ -13,9 +13,10 @@ the node refuses a call, the function raises `Fault`: catch it, or let it end th
 """
 
 import base64
+import io
 import json
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
 from akshi_values import (
@@ -73,6 +74,7 @@ __all__ = [
     "agent",
     "agents",
     "database",
+    "files",
     "filesystem",
     "http",
     "inference",
@@ -81,6 +83,9 @@ __all__ = [
     "spend",
     "task",
 ]
+_PARTS_BYTES_MAX = 48 << 10  # as JSON; longer parts become blobs
+_PIECE_BYTES = 240 << 10
+_BLOBS = "http://blobs.akshi.internal"
 
 
 def agent(answer: Callable[[Task], str | Parts]) -> type:
@@ -93,7 +98,9 @@ def agent(answer: Callable[[Task], str | Parts]) -> type:
     class WitWorld:
         def run(self, task: str) -> str:
             try:
-                return json.dumps(_answered(answer(Task.parse(task))))
+                given = Task.parse(task)
+                _loaded(given.parts)
+                return _written(_answered(answer(given)))
             except (GiveUp, Fault) as failure:
                 raise Err(str(failure)) from failure
             except Err as refusal:
@@ -108,7 +115,7 @@ def _answered(value: object) -> Parts:
         case str():
             return [{"text": value}]
         case bytes():
-            return [{"raw": _base64(value)}]
+            return [files.part(value)]
         case dict():
             return [{"data": value}]
         case [dict(), *_]:
@@ -118,6 +125,77 @@ def _answered(value: object) -> Parts:
 
 def _named(value: object) -> str:
     return "None" if value is None else f"{type(value).__name__} {value!r:.80}"
+
+
+def _loaded(parts: Parts) -> Parts:
+    """Put long texts and data back into their parts. Files are read on demand."""
+    for part in parts:
+        kind = part.get("url", "").partition("/")[0]
+        if kind in ("akshi-blob:text", "akshi-blob:data"):
+            text = files.read(part).decode()
+            del part["url"]
+            part.update({"text": text} if kind.endswith("text") else {"data": json.loads(text)})
+    return parts
+
+
+def _written(parts: Parts) -> str:
+    """Return `parts` as JSON, with the longest contents as blobs until the rest fits."""
+    if len(text := json.dumps(parts)) <= _PARTS_BYTES_MAX:
+        return text
+    del text  # the memory of an agent is small
+    encoders: Json = {"text": str.encode, "raw": base64.b64decode, "data": _compact}
+    parts = [dict(part) for part in parts]
+    sizes = [len(_compact(part)) + 1 for part in parts]
+    for at, part in sorted(enumerate(parts), key=lambda one: -sizes[one[0]]):
+        kind = next((kind for kind in encoders if part.get(kind)), None)
+        if sum(sizes) >= _PARTS_BYTES_MAX and kind is not None:
+            part["url"] = _stored(encoders[kind](part.pop(kind))).replace("raw", kind, 1)
+            sizes[at] = len(_compact(part)) + 1
+    return _compact(parts).decode()
+
+
+def _compact(value: object) -> bytes:
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode()
+
+
+def _stored(data: bytes) -> str:
+    """Store a blob, and return its URL (docs/spec/blobs.md)."""
+    for at in range(0, len(data), _PIECE_BYTES):
+        piece = bytes(data[at : at + _PIECE_BYTES])
+        reply = http.fetch(f"{_BLOBS}/{len(data)}/{at}", method="PUT", body=piece)
+    return str(reply.text)
+
+
+class files:
+    """The files of a task and of its answer, of up to 32 MiB each. Always allowed."""
+
+    @staticmethod
+    def read(part: Json) -> bytes:
+        """Return the content of one of `task.files`."""
+        whole = io.BytesIO()
+        whole.writelines(files.pieces(part))
+        return whole.getvalue()
+
+    @staticmethod
+    def pieces(part: Json) -> Iterator[bytes]:
+        """Return the same in pieces, for a file that does not fit into memory."""
+        if "raw" in part:
+            yield base64.b64decode(part["raw"])
+            return
+        if not part.get("url", "").startswith("akshi-blob:"):
+            raise ValueError("this part is no file: take one of task.files")
+        _, cid, size = part["url"].split("/")
+        for offset in range(0, int(size), _PIECE_BYTES):
+            yield http.fetch(f"{_BLOBS}/{cid}/{offset}").body
+
+    @staticmethod
+    def part(data: bytes, filename: str = "", media_type: str = "") -> Json:
+        """Return a file as a part, for the list that `answer` returns or for `a2a.send`."""
+        named = {"filename": filename, "mediaType": media_type}
+        part = {key: text for key, text in named.items() if text}
+        if len(data) <= _PARTS_BYTES_MAX:
+            return part | {"raw": _base64(data)}
+        return part | {"url": _stored(data)}
 
 
 class inference:
@@ -257,7 +335,7 @@ class a2a:
     @staticmethod
     def send(target: str, message: str | Parts) -> str:
         """Send a task to did:key:…/agent, petname/agent or self/agent, and return its id."""
-        return _call(_a2a.send, target, json.dumps(_parts(message)))
+        return _call(_a2a.send, target, _written(_parts(message)))
 
     @staticmethod
     def wait(ids: Sequence[str], timeout_ms: int) -> Ended | None:
@@ -267,7 +345,9 @@ class a2a:
             return None
         artifacts, status = task.get("artifacts") or [{}], task["status"]
         said = (status.get("message") or {}).get("parts", [])
-        return Ended(task["id"], status["state"], artifacts[0].get("parts", []), joined(said))
+        return Ended(
+            task["id"], status["state"], _loaded(artifacts[0].get("parts", [])), joined(said)
+        )
 
     @staticmethod
     def cancel(task_id: str) -> None:

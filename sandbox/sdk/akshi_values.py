@@ -40,6 +40,15 @@ class Task:
         """The text parts, joined by line feeds."""
         return joined(self.parts)
 
+    @property
+    def files(self) -> Parts:
+        """The parts that `akshi.files.read` reads."""
+        return [
+            one
+            for one in self.parts
+            if "raw" in one or one.get("url", "").startswith("akshi-blob:")
+        ]
+
 
 @dataclass(frozen=True)
 class ToolCall:

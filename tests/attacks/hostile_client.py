@@ -113,6 +113,14 @@ def _address() -> dict[str, Any]:
     return {"taskId": secrets.token_hex(32), "url": "https://169.254.169.254/latest"}
 
 
+def _task(part: bytes, *, waits: bool = True) -> Callable[[], bytes]:
+    def params() -> dict[str, Any]:
+        message = {"messageId": secrets.token_hex(8), "role": "ROLE_USER", "parts": [None]}
+        return {"message": message, "configuration": {"returnImmediately": not waits}}
+
+    return lambda: _rpc("SendMessage", params)().replace(b"null", part)
+
+
 WAYS: Final[dict[str, Way]] = {
     "slow heads": _slowly(lambda target: target.head(9)[:-4] + b"\r\nx-slow: "),
     "slow bodies": _slowly(lambda target: target.head(1_000_000)),
@@ -123,6 +131,10 @@ WAYS: Final[dict[str, Way]] = {
     "addresses of this machine": _asking(_rpc("CreateTaskPushNotificationConfig", _address)),
     "lists": _asking(_rpc("ListTasks", lambda: {"pageSize": 100, "includeArtifacts": True})),
     "cards": _cards,
+    "tasks": _asking(_task(b'{"text": "on"}')),
+    "large files": _asking(_task(b'{"raw": "%s"}' % (b"A" * 4_000_000))),
+    "large data": _asking(_task(b'{"data": [%s0]}' % (b"[]," * 100_000))),
+    "a flood of tasks": _asking(_task(b'{"text": "on"}', waits=False)),
 }
 
 

@@ -3,7 +3,8 @@
 import hashlib
 import json
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -20,6 +21,8 @@ from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, PushStore
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
@@ -27,6 +30,7 @@ from sandbox.agent_spec import CLIENT
 from sandbox.audit import AuditEvent
 from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.permissions import read_scope
+from sandbox.ticks import wait_tick
 from sync.storage.database import Database
 
 _CLIENTS = """
@@ -50,7 +54,7 @@ TOKEN_PREFIX: Final = "akshi_"  # noqa: S105 - scanners find a token in a public
 TOKEN_BYTES: Final = 32
 # The operations that each kind of right opens.
 SCOPES: Final[Mapping[str, frozenset[str]]] = {
-    "a2a": frozenset({"task:read", "task:write", "client:read"}),
+    "a2a": frozenset({"task:read", "task:write", "client:read", "blob:read", "blob:write"}),
     "inference": frozenset({"inference:read", "inference:write"}),
     "journal": frozenset({"journal:read"}),
     "approvals:read": frozenset({"approvals:read"}),
@@ -76,6 +80,9 @@ class _Client:
     def rights(self) -> tuple[str, ...]:
         return tuple(json.loads(self.allow))
 
+    def has_ended(self, now_ms: int) -> bool:
+        return self.until_ms is not None and self.until_ms <= now_ms
+
 
 class ClientService:
     """The clients of this node, and their tokens.
@@ -89,6 +96,7 @@ class ClientService:
         agents: the names of its agents.
         push_key: encrypts the addresses that clients name.
         release: cancels the tasks of a client, and makes them the owner's.
+        settled_ms: a clock that follows a step of the wall clock late.
         serve: serves the clients until cancelled, and reports the URL at which it does. It loads
             the protocols, so it is called only if there are clients.
     """
@@ -104,6 +112,7 @@ class ClientService:
         agents: Collection[str],
         push_key: bytes,
         release: Callable[[str], None],
+        settled_ms: Callable[[], int],
         serve: Callable[..., Awaitable[Any]],
     ) -> None:
         database.create(TABLES)
@@ -116,6 +125,9 @@ class ClientService:
         self._agents = agents
         self._release = release
         self._serve = serve
+        self._settled_ms = settled_ms
+        self._requests: dict[trio.CancelScope, str] = {}  # under way, each with its client
+        self._ended: set[bytes] = set()  # the tokens whose tasks were cancelled at their end
         self._wanted = trio.Event()
         self._served = trio.Event()
         self._url = ""
@@ -134,6 +146,7 @@ class ClientService:
         await self._wanted.wait()
         try:
             async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._end_tokens)
                 self._url = await nursery.start(self._serve, self._config, api, self)
                 self._served.set()
         except* Unavailable as failures:  # the node has more to do than to serve clients
@@ -143,6 +156,28 @@ class ClientService:
         await trio.sleep_forever()
         raise AssertionError("unreachable: it runs until it is cancelled")
 
+    async def _end_tokens(self) -> NoReturn:
+        """End what the programs do whose time is over."""
+        while True:
+            await wait_tick()
+            now_ms = self._trust.now_ms()
+            for client in self._clients.values():
+                if client.has_ended(now_ms) and client.token_hash not in self._ended:
+                    self._cut(client.name)
+                    if client.has_ended(self._settled_ms()):  # ADR 0014
+                        with contained("client.not_ended", client=client.name):
+                            self._end_work(client.name)
+                            self._ended.add(client.token_hash)
+
+    def _cut(self, name: str) -> None:
+        for scope, client in self._requests.items():
+            if client == name:
+                scope.cancel()
+
+    def _end_work(self, name: str) -> None:
+        self.pushes.forget(name)
+        self._release(name)
+
     # --- for the protocols ------------------------------------------------------------------------
 
     def caller(self, token: str) -> Caller | None:
@@ -151,12 +186,26 @@ class ClientService:
         if found is None:
             return None
         client, caller = found
-        is_over = client.until_ms is not None and client.until_ms <= self._trust.now_ms()
-        return None if is_over else caller
+        return None if client.has_ended(self._trust.now_ms()) else caller
+
+    @contextmanager
+    def serving(self, client: str, request: trio.CancelScope) -> Iterator[None]:
+        """Cancel `request` if the client's token is removed or replaced, or ends, in this block."""
+        self._requests[request] = client
+        try:
+            yield
+        finally:
+            del self._requests[request]
+            if client not in self._clients:  # its last task may have waited for a commit
+                self._end_work(client)
+
+    def _valid(self) -> Iterator[Caller]:
+        now_ms = self._trust.now_ms()
+        return (caller for client, caller in self._callers.values() if not client.has_ended(now_ms))
 
     def named(self, client: str) -> Caller | None:
         """Return the client with this name, or None."""
-        return next((one for _, one in self._callers.values() if one.name == client), None)
+        return next((one for one in self._valid() if one.name == client), None)
 
     def budget(self, agent: str) -> SpendPolicy | None:
         """Return the budget of the client that agents see as `agent`, such as `client.editor`."""
@@ -168,7 +217,7 @@ class ClientService:
 
     def is_exposed(self, target: str) -> bool:
         """Return whether any client may send tasks to `target`, such as ``did:key:…/agent``."""
-        return any(caller.may_send_to(target) for _, caller in self._callers.values())
+        return any(caller.may_send_to(target) for caller in self._valid())
 
     def agents(self, caller: Caller) -> list[str]:
         """Return the agents that `caller` may ask; elsewhere, only those that its rights name."""
@@ -223,7 +272,9 @@ class ClientService:
                 "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?)",
                 tuple(getattr(client, field) for field in _Client.__slots__),
             )
+            self.pushes.forget(name)  # whoever had the old token has chosen these addresses
         self._clients[name] = client
+        self._cut(name)
         self._read()
         await self._served.wait()
         if self._trouble:
@@ -243,11 +294,11 @@ class ClientService:
             raise NotKnown(f"no client {name[:80]!r}", hint="akshi-node client list")
         del self._clients[name]  # first, so that it takes effect even if the disk fails
         self._read()
+        self._cut(name)
         self._note("client-removed", name, ())
         with self._database.transaction(fsync=True):
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
-        self.pushes.forget(name)
-        self._release(name)
+        self._end_work(name)
         return f"removed: the token of {name} works no more"
 
     def _right(self, text: str) -> str:
@@ -354,6 +405,7 @@ def build(node: NodeContext) -> ClientService:
         agents=node.agents,
         push_key=hashlib.blake2b(PUSH_KEY, key=node.key.seed, digest_size=32).digest(),
         release=release,
+        settled_ms=settled_ms,
         serve=serve,
     )
     node.budget_of_client = service.budget

@@ -27,6 +27,7 @@ from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import MalformedAddress
+from akshi_mesh.transport.wire import ADDRESS
 from identity.keys import Did
 from sandbox.ticks import wait_tick
 
@@ -218,7 +219,7 @@ def build(node: NodeContext) -> DiscoveryService:
         wall_ms=wall_ms,
     )
     node.trust.listen(records.changed)
-    node.router.on_address = records.take
+    node.router.on_message[ADDRESS] = records.take
     node.observers.append(records)
     node.listening += [discovery.run, records.run]
     node.looks_around = config.lan or config.peers

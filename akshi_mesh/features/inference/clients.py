@@ -113,7 +113,7 @@ class ModelClients:
         self._rate: Rate | None = None  # of the prompts of each client
         self._boundary: Boundary | None = None
         self._contexts: dict[str, AgentContext] = {}
-        self._attempts: dict[str, set[Attempt]] = {}  # that are being answered, by client
+
         self._asked = trio.Event()
         self._streams: trio.Nursery | None = None
 
@@ -122,11 +122,6 @@ class ModelClients:
         self._risks, self._rate = risks, rate
         if self._boundary is not None:
             self._boundary.risks = risks
-
-    def stop(self, client: str) -> None:
-        """End the requests of a client that was removed; what they may have cost is counted."""
-        for attempt in self._attempts.get(client, ()):
-            attempt.abandon()
 
     def models(self, caller: Caller) -> list[str]:
         """Return the models that `caller` may ask; the owner sees all."""
@@ -221,8 +216,6 @@ class ModelClients:
             finally:
                 attempt.abandon()
 
-        attempts = self._attempts.setdefault(caller.name, set())
-        attempts.add(attempt)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(stop_if_cancelled)
@@ -230,9 +223,6 @@ class ModelClients:
                     answer = await attempt.answer(call)
                 nursery.cancel_scope.cancel()
         finally:
-            attempts.discard(attempt)
-            if not attempts:
-                self._attempts.pop(caller.name, None)
             self._asked.set()
             approvals = self._ports.approvals
             if attempt.has_asked and approvals is not None:

@@ -529,6 +529,5 @@ def build(node: NodeContext) -> ModelClients:
     use(node.config)
     node.follow(use)
     node.runs.append(clients.run)
-    node.client_removed.append(clients.stop)
     node.ports.models = router
     return clients

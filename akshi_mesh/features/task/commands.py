@@ -1,31 +1,36 @@
 """`task send|get|list|watch|cancel|resume|replay` and `why`: work for agents, and where it is."""
 
-import json
+import re
 import shlex
-from collections.abc import Callable
-from typing import Annotated
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Annotated, Any
 
 import click
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.arguments import given_text, span_s
+from akshi_mesh.cli.arguments import given_file, given_text, span_s
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, operation_command
 from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
+from identity.blobs import BLOB_BYTES_MAX, SCHEME, fits_inline, kind_of
 from sync.tasks.messages import TaskState
 
 STATES = {state.word: state for state in TaskState}
 # Everyday synonyms for the task states of A2A.
 _ALSO = {"queued": "submitted", "cancelled": "canceled", "refused": "rejected"}
-# Measured as JSON. An envelope has 60 KiB, and needs the rest for its signature, ids and names.
-TEXT_BYTES_MAX = 58 * 1024
+_PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # no path, no hidden file, no option
 EXPIRES_S_MAX = 7 * 86_400
 LOOK_S = 2.0  # after this time, the command says what the task waits for
 FIRST_LOOK_S = 0.5  # short, since the command learns the id of the task only after it
 TaskId = Annotated[str, Argument("ID", help="Id of the task, or its first 8 digits.")]
+Files = Annotated[
+    list[Path] | None, Option(metavar="PATH", help="Send this file, too; repeatable.")
+]
+Save = Annotated[Path | None, Option(metavar="DIR", help="Write the files of the answer there.")]
 
 
 def register(app: click.Group) -> None:
@@ -66,6 +71,8 @@ def send(
         list[str] | None,
         Option(metavar="CAP", help="Let the task use only this capability; repeatable."),
     ] = None,
+    file: Files = None,
+    save: Save = None,
 ) -> None:
     """Send a task to an agent and print its answer.
 
@@ -76,11 +83,10 @@ def send(
         raise UsageError(f"--expires {expires}: at most 7d")
     if "/" not in target:
         raise _incomplete(session, target)
-    words = _message(text)
     task = session.call(
         operations.send,
         target,
-        words,
+        parts=_message(session, text, file or ()),
         message_id=message_id,
         expires_s=expires_s,
         scope=scope or None,
@@ -93,7 +99,7 @@ def send(
         task = _wait(session, task, wait_s=wait_s - FIRST_LOOK_S)
     if not task["final"]:
         raise _unanswered(session, task, timeout)
-    _tell_ended(session, task)
+    _tell_ended(session, task, save)
 
 
 def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
@@ -164,12 +170,13 @@ def _question(session: Session, task_id: str) -> str:
     return next((f"akshi-node approvals show {question}" for question in ids), "")
 
 
-def get(session: Session, task_id: TaskId) -> None:
+def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
     """Show one task.
 
     Example: akshi-node task get 9b1c02de
     """
     task = session.call(operations.get, task_id)
+    _save_files(session, task, save)
     if session.as_json:
         output.say_json(task)
         return
@@ -185,7 +192,7 @@ def get(session: Session, task_id: TaskId) -> None:
             ("expires ", output.when(task["expires_ms"])),
         ]
     )
-    for text in filter(None, (trace, task["text"])):
+    for text in filter(None, (trace, _text(session, task))):
         output.say_quoted(text)
     if task["hint"]:
         output.hint(task["hint"])
@@ -274,13 +281,14 @@ def why(session: Session, any_id: str) -> None:
         output.hint(answer["hint"])
 
 
-def _tell_ended(session: Session, task: TaskInfo) -> None:
+def _tell_ended(session: Session, task: TaskInfo, save: Path | None = None) -> None:
     """Print the answer of a finished task, or raise an error if it was not completed."""
     if session.as_json:
         output.say_json(task)
     if task["state"] == TaskState.COMPLETED:
-        if task["text"] and not session.as_json:
-            output.say_quoted(task["text"], is_alone=True)
+        if not session.as_json and (text := _text(session, task)):
+            output.say_quoted(text, is_alone=True)
+        _save_files(session, task, save)
         return
     if task["state"] == TaskState.CANCELED:
         why = f": {task['why']}" if task["why"] else ""
@@ -292,12 +300,45 @@ def _tell_ended(session: Session, task: TaskInfo) -> None:
     raise BadNews(f"task {task['id']} {how}: {why}", hint=task["hint"])
 
 
-def _message(text: str) -> str:
-    words = given_text(text)
-    size = len(json.dumps(words, ensure_ascii=False).encode())
-    if size > TEXT_BYTES_MAX:
-        raise UsageError(f"the text has {size} bytes as json, a task holds {TEXT_BYTES_MAX}")
-    return words
+def _message(session: Session, text: str, files: Sequence[Path]) -> list[dict[str, Any]]:
+    """Return the parts of a new task; the node gets the long ones first."""
+    words, parts = given_text(text), []
+    for path in files:
+        import mimetypes
+
+        data = given_file(path, bytes_max=BLOB_BYTES_MAX + 1)
+        if len(data) > BLOB_BYTES_MAX:
+            raise UsageError(f"{path} has more than {BLOB_BYTES_MAX >> 20} MiB: split it")
+        media = mimetypes.guess_type(path)[0] or "application/octet-stream"
+        parts.append(session.node().upload(data) | {"filename": path.name, "mediaType": media})
+    return [{"text": words} if fits_inline(words) else session.node().upload(words), *parts]
+
+
+def _text(session: Session, task: TaskInfo) -> str:
+    return session.node().text_of(task) if SCHEME in str(task["result"]) else task["text"]
+
+
+def _save_files(session: Session, task: TaskInfo, folder: Path | None) -> None:
+    """Write the files and data of an answer into `folder`, or say how to."""
+    from akshi_mesh.client import parts_of
+
+    parts = [part for part in parts_of(task) if kind_of(part) in {"raw", "data"}]
+    if folder is None:
+        if not session.as_json and any("data" not in part for part in parts):
+            output.hint(f"the answer has files: akshi-node task get {task['id'][:8]} --save DIR")
+        return
+    for number, part in enumerate(parts, start=1):
+        name = part.get("filename", "")  # the agent chooses it
+        path = folder / (name if _PLAIN_NAME.fullmatch(name) else f"part-{number}")
+        data = session.node().download(task["id"], part)
+        try:
+            folder.mkdir(parents=True, exist_ok=True)
+            with path.open("xb") as file:
+                file.write(data)
+        except OSError as failure:
+            hint = f"akshi-node task get {task['id'][:8]} --save DIR"
+            raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
+        output.note(f"saved {path}")
 
 
 def _a2a(state: str) -> str:

@@ -42,12 +42,14 @@ from akshi_mesh.features.task.operations import (
 from akshi_mesh.router import SharedCommit
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.trusted_nodes import TrustedNodes
+from identity.blobs import SCHEME, uploader
 from identity.envelope import Kind
 from identity.keys import Did
 from sandbox.agent_spec import CLIENT
 from sandbox.agents.agent import Condition, Supervisor
 from sandbox.capabilities.a2a import AgentAddress
-from sandbox.errors import MalformedInput
+from sandbox.capabilities.blobs import BlobPort
+from sandbox.errors import MalformedInput, PortRefused
 from sandbox.gate import Trace
 from sandbox.rate import settle
 from sandbox.rules.approvals import Approval, ApprovalState
@@ -223,6 +225,7 @@ class TaskService:
     commit: SharedCommit
     name_of: Callable[[bytes], str]  # how people here call a node
     clock: Callable[[], Moment]  # of the node
+    blobs: BlobPort | None = None
     tracer: Tracer = OFF
 
     def __post_init__(self) -> None:
@@ -274,12 +277,17 @@ class TaskService:
                     del self._traced[next(iter(self._traced))]
         return await self._wait_ended(self.mesh.tasks.views.get(task_id, "sent"), wait_s)
 
-    def _submit(self, order: NewTask, now: Moment) -> bytes | SubmitRefused | MalformedTask:
+    def _submit(self, order: NewTask, now: Moment) -> bytes | Exception:
         """Store the task and return its id, or why it is refused: then nothing was changed."""
+        blobs = self.blobs if SCHEME in order.parts else None
         try:
+            if blobs is not None:
+                blobs.check(uploader(order.client), order.parts)
             task_id, effects = self.mesh.tasks.submit(order, now)
-        except (SubmitRefused, MalformedTask) as refusal:
+        except (SubmitRefused, MalformedTask, PortRefused) as refusal:
             return refusal
+        if blobs is not None:
+            blobs.share(uploader(order.client), order.parts, task_id=task_id)
         self.mesh.say(effects)
         return task_id
 

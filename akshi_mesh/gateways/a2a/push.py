@@ -152,9 +152,10 @@ class Pusher:
             headers.append(("Authorization", f"{push.scheme} {push.credentials}"))
         why = ""
         for pause_s in PAUSES_S:
-            if push not in self.of_task(caller, push.task_id):
-                return
             async with self._limits[caller.name]:
+                is_client = self._clients.named(caller.name) is not None
+                if not is_client or push not in self.of_task(caller, push.task_id):
+                    return
                 why = await _post(url, headers, body, is_private=is_private)
             if not why:
                 return

@@ -19,15 +19,16 @@ from urllib.parse import parse_qsl
 from starlette.requests import Request
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
+from akshi_mesh.api.errors import ControlError, NotKnown
 from akshi_mesh.api.http_server import Stream, while_connected
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
-from akshi_mesh.api.server import Api, read_body
+from akshi_mesh.api.server import Api, parse_body
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.gateways.a2a import errors
 from akshi_mesh.gateways.a2a.errors import A2AError
+from akshi_mesh.gateways.a2a.large import LargeBodies
 from akshi_mesh.gateways.a2a.messages import (
     Json,
     check_history,
@@ -44,6 +45,7 @@ from sandbox.spans import continuing
 
 CARD_PATH: Final = ".well-known/agent-card.json"
 WAIT_S: Final = 3_600.0  # for a task, until the client is told that it goes on
+CANCEL_S: Final = 2.0  # for the end of a cancelled task; its agent has one second
 CARD_FRESH_S: Final = 300
 VERSION_PARAMETER: Final = "a2a-version"  # a header, or else a parameter of the query
 VERSIONS: Final = re.compile(r"1\.0(\.\d{1,9})?")  # a patch release changes nothing
@@ -95,6 +97,7 @@ class A2AServer:
         self._card = card
         self._encoded = encoded
         self._pusher = pusher
+        self._bodies = LargeBodies(api)
         self._began = formatdate(usegmt=True)  # cards do not change while a node runs
 
     def public(self, path: str, request: Request) -> Response | None:
@@ -131,7 +134,7 @@ class A2AServer:
         try:
             if request.method != "POST":
                 return Response(status_code=405, headers={"allow": "POST"})
-            body = await _read_object(request)
+            body = await _read_object(self._bodies, caller, request)
             if type(body.get("id")) in {str, int}:
                 request_id = body["id"]
             method, params = body.get("method"), body.get("params", {})
@@ -157,7 +160,7 @@ class A2AServer:
             if request.method in {"GET", "DELETE"}:
                 params = {**_parameters(request), **params}
             else:
-                params = {**await _read_object(request), **params}
+                params = {**await _read_object(self._bodies, caller, request), **params}
             found = await self._perform(caller, target, method, params, request)
         except A2AError as error:
             return self._json(error.rest(), status=error.kind.http_status, media=media)
@@ -249,9 +252,11 @@ class A2AServer:
                         return
                 is_told = not after
                 async for step in steps:
-                    if not (is_told and step.event["state"] == task["state"]):
-                        for event in events_of(step, task["context_id"]):
-                            yield step.cursor, event
+                    if not is_told or step.event["text"] or step.event["state"] != task["state"]:
+                        *artifacts, status = events_of(step, task["context_id"])
+                        for event in _behind(after, step.cursor, artifacts):
+                            yield event
+                        yield step.cursor, status
                     is_told = False
 
         return events()
@@ -296,7 +301,10 @@ class A2AServer:
         task = await self._own(call, read_id(call.params))
         if task["final"]:
             raise A2AError(errors.TASK_NOT_CANCELABLE, "the task has ended")
-        return task_of(await self._api.call(call.caller, operations.cancel, task["id"]))
+        await self._api.call(call.caller, operations.cancel, task["id"])
+        return task_of(
+            await self._api.call(call.caller, operations.wait, task["id"], wait_s=CANCEL_S)
+        )
 
     async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - as every method
         raise A2AError(errors.UNSUPPORTED, "the public card says everything")
@@ -365,6 +373,12 @@ _METHODS: Final[Mapping[str, Callable[[A2AServer, _Call], Awaitable[Any]]]] = {
 }
 
 
+def _behind(after: str, cursor: str, artifacts: list[Json]) -> list[tuple[str, Json]]:
+    """Return the artifacts of the last step that come behind the event `after`, with their ids."""
+    ids = [*(f"{cursor}.{number}" for number in range(len(artifacts))), cursor]
+    return list(zip(ids, artifacts, strict=False))[ids.index(after) + 1 if after in ids else 0 :]
+
+
 def _method_of(verb: str, path: str) -> tuple[str, Json]:
     """Return the method of a path of HTTP+JSON, and the parameters in it."""
     params: Json = {}
@@ -383,7 +397,7 @@ def _method_of(verb: str, path: str) -> tuple[str, Json]:
     raise A2AError(errors.NO_METHOD, f"no such path: {verb} {path[:80]}")
 
 
-async def _read_object(request: Request) -> Json:
+async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) -> Json:
     """Return the JSON object in the body of a request.
 
     Raises:
@@ -393,8 +407,8 @@ async def _read_object(request: Request) -> Json:
     if media not in MEDIA_TYPES:
         raise A2AError(errors.CONTENT_TYPE, "want application/json")
     try:
-        body = await read_body(request)
-    except BadRequest as malformed:
+        body = parse_body(await bodies.read(caller, request))
+    except ControlError as malformed:
         raise A2AError(errors.NOT_JSON, str(malformed)) from malformed
     if type(body) is not dict:
         raise A2AError(errors.INVALID_REQUEST, "want one json object")

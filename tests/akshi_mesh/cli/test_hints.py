@@ -234,6 +234,7 @@ RUNNING = {  # in this order
     "task send X/AGENT TEXT": "task send self/echo TEXT",
     "task send X/X hello --home X": "task send self/echo hello",
     "task get X": "task get {task}",
+    "task get X --save DIR": "task get {task} --save DIR",
     "task list": "task list",
     "task watch X": "task watch {task}",
     "task cancel ID": "task cancel {task}",

@@ -6,7 +6,6 @@ import pytest
 
 from akshi_mesh.cli.arguments import STDIN_BYTES_MAX, given_text
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.task.commands import _message
 
 
 @pytest.mark.parametrize(
@@ -28,8 +27,3 @@ def test_an_argument_is_text_too() -> None:
     assert given_text("ä") == "ä"
     with pytest.raises(UsageError, match="not utf-8: byte 2"):
         given_text("a\udcff")
-
-
-def test_what_no_task_can_hold_is_refused_before_the_node_is_asked() -> None:
-    with pytest.raises(UsageError, match="has 70002 bytes as json, a task holds 59392"):
-        _message("x" * 70_000)

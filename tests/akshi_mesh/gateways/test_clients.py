@@ -1,6 +1,7 @@
 """Only programs with a token are answered, and each only about what it may do."""
 
 import socket
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,6 +19,7 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_S, read_bytes
 from akshi_mesh.feature import each
 from akshi_mesh.features.client.config import ClientsConfig
+from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.client.service import ClientService
 from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.features.task import operations as task_operations
@@ -49,6 +51,9 @@ class OneClient:
     def caller(self, token: str) -> Caller | None:
         return EDITOR if token == "secret" else None
 
+    def serving(self, *_: object) -> nullcontext[None]:
+        return nullcontext()
+
     def is_exposed(self, target: str) -> bool:
         return EDITOR.may_send_to(target)
 
@@ -67,7 +72,7 @@ async def ask(path: str, *, api: FakeApi, post: Any = None, **headers: str) -> h
         "a2a": A2AServer(api, find, card, encoded, None),  # type: ignore[arg-type]
         "metrics": Metrics(api, lambda text: text.replace("secret", "…")),  # type: ignore[arg-type]
     }
-    app = ClientsApp(OneClient(), protocols)
+    app = ClientsApp(OneClient(), protocols, origins=["http://node"])
     transport = httpx.ASGITransport(app)
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
@@ -109,10 +114,12 @@ async def test_a_page_in_a_browser_is_no_client_even_with_a_token() -> None:
     assert api.calls == []
 
 
-async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path: Path) -> None:
+def clients_at(tmp_path: Path, clock: list[int], released: list[str]) -> ClientService:
+    async def serve(*_: object, task_status: trio.TaskStatus[str]) -> None:
+        task_status.started("")
+
     create_node_key(tmp_path)
-    clock = [1_000]
-    service = ClientService(
+    return ClientService(
         Database.open(":memory:", schemas=()),
         TrustManager(tmp_path, now_ms=lambda: clock[0]),  # type: ignore[arg-type]
         SimpleNamespace(note=lambda *_, **__: None),  # type: ignore[arg-type]
@@ -120,9 +127,54 @@ async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path
         me=NODE,
         agents=["reader"],
         push_key=bytes(32),
-        release=lambda _: None,
-        serve=trio.sleep_forever,
+        release=released.append,
+        settled_ms=lambda: clock[0],
+        serve=serve,
     )
+
+
+@pytest.mark.parametrize("how", ["removed", "replaced", "ended"])
+async def test_requests_and_pushes_end_with_their_token(
+    how: str, tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    clock, released = [1_000], list[str]()
+    service = clients_at(tmp_path, clock, released)
+    await nursery.start(service.run, FakeApi())
+    add = partial(service.add, "editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=2_000)
+    headers = {"authorization": f"Bearer {(await add()).token}"}
+    service.pushes.keep("editor", Push("task", "id", "https://example.com"))
+
+    async def answer(*_: object) -> None:
+        if how == "removed":
+            service.remove("editor")
+        elif how == "replaced":
+            await add()
+        else:
+            clock[0] = 2_000
+        await trio.sleep(2)
+        pytest.fail("the request goes on")
+
+    protocols: Any = {"mcp": SimpleNamespace(answer=answer)}
+    async with httpx.AsyncClient(
+        transport=httpx.ASGITransport(ClientsApp(service, protocols))
+    ) as http:
+        assert (await http.post("http://node/mcp", headers=headers)).status_code == 401
+    assert service.pushes.all() == []
+    assert service.is_exposed(f"{NODE}/reader") == (not released) == (how == "replaced")
+
+
+@pytest.mark.parametrize(
+    ("host", "status"),
+    [("evil.example:3211", 401), ("127.0.0.1.evil.example", 401), ("[", 401), ("[::1]:1", 200)],
+)
+async def test_a_page_reads_no_card_by_dns_rebinding(host: str, status: int) -> None:
+    reply = await ask("/a2a/self/reader/.well-known/agent-card.json", api=FakeApi(), host=host)
+    assert reply.status_code == status
+
+
+async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path: Path) -> None:
+    clock = [1_000]
+    service = clients_at(tmp_path, clock, [])
     service._served.set()
     made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=2_000)
     is_known = []

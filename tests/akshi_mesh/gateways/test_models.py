@@ -322,7 +322,7 @@ def test_a_program_whose_token_is_taken_back_gets_no_answer_any_more(served: Ser
     wait_until(lambda: len(served.provider.asked) > count, "prompt")
     served.node.must("client", "remove", "gone")
     thread.join(world.WAIT_S)
-    assert refused[0].status_code == 424
+    assert refused[0].status_code == 401
     assert served.provider.gone.wait(world.WAIT_S)
 
 

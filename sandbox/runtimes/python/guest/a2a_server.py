@@ -4,6 +4,7 @@ Its requests are those of any agent: the node checks them, adds credentials and 
 sends a message once. If the node ends meanwhile, it asks the server whether the message arrived.
 """
 
+import base64
 import json
 from urllib.parse import urlencode, urljoin
 
@@ -29,7 +30,7 @@ def answer(task):
 
     message = {"messageId": task.id, "contextId": task.id, "role": "ROLE_USER"}
     order = {
-        "message": message | {"parts": task.parts},
+        "message": message | {"parts": [inline(part) for part in task.parts]},
         "configuration": {"returnImmediately": True},
     }
     try:
@@ -41,6 +42,14 @@ def answer(task):
     if "message" in found:
         return found["message"]["parts"]
     return ended(ask, found["task"])
+
+
+def inline(part):
+    """Return `part` with the content of its blob: the server cannot fetch that."""
+    if not part.get("url", "").startswith("akshi-blob:"):
+        return part
+    rest = {key: value for key, value in part.items() if key != "url"}
+    return rest | {"raw": base64.b64encode(akshi.files.read(part)).decode()}
 
 
 def interface():

@@ -479,6 +479,7 @@ def test_an_interface_is_served_with_and_without_a_last_slash(echo: Asking) -> N
         slashed = Asking(echo.http, f"{echo.url}/", echo.binding)
         assert slashed("SendMessage", message("hello"))["task"]["status"]
     else:
+        echo("SendMessage", message("hello"))
         assert echo.http.get(f"{echo.url}/tasks/").json()["tasks"]
 
 

@@ -3,7 +3,6 @@
 import asyncio
 import json
 import socket
-import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -25,7 +24,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from akshi_mesh.gateways.a2a.push import _post
 from identity.keys import Did
 from sandbox.endpoint import Url
-from tests.akshi_mesh.gateways import stock
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -130,22 +128,6 @@ def test_it_sends_streams_lists_and_finds_tasks(gateway: Gateway, binding: str) 
                 await plain.cancel_task(a2a.CancelTaskRequest(id=sent.task.id))
 
     asyncio.run(use())
-
-
-if stock.IS_THERE:
-
-    def test_the_client_for_javascript_sends_and_streams(gateway: Gateway) -> None:
-        done = subprocess.run(
-            [stock.NODE, stock.FOLDER / "client.mjs", gateway.url, gateway.editor],
-            check=False,
-            capture_output=True,
-            timeout=60,
-        )
-        assert done.returncode == 0, done.stderr.decode()
-        told = [json.loads(line) for line in done.stdout.splitlines()]
-        assert [text for text, _ in told] == ["hello"] * len(BINDINGS)
-        for _, events in told:
-            assert (events[0], events[-1]) == ("task", "statusUpdate")
 
 
 def test_the_same_message_is_the_same_task_but_not_for_another_client(gateway: Gateway) -> None:
@@ -260,6 +242,6 @@ def test_a_cut_stream_goes_on_behind_the_last_event(gateway: Gateway) -> None:
 
     first = events()
     assert "task" in first[0][1]
-    last = next(name for name, _ in reversed(first) if name)
-    again = events(**{"last-event-id": last})
-    assert [set(event) for _, event in again] == [{"artifactUpdate"}, {"statusUpdate"}]
+    artifact, status = events(**{"last-event-id": "an earlier one"})
+    assert (set(artifact[1]), set(status[1])) == ({"artifactUpdate"}, {"statusUpdate"})
+    assert events(**{"last-event-id": artifact[0]}) == [status]

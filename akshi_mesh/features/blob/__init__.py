@@ -1,0 +1,1 @@
+"""Carry large parts of tasks and answers as blobs."""

@@ -1,0 +1,231 @@
+"""Fetch the blobs of an envelope before the engine sees it, and serve blobs to peers.
+
+    TASK or RESULT with blobs ─▶ held back ─▶ request ⇄ answer … ─▶ CID checked ─▶ the engine
+
+The sender offers an envelope until it is acknowledged, so nothing here has to survive a crash.
+Spec: docs/spec/blobs.md.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field, replace
+from typing import Annotated, ClassVar, Final
+
+import structlog
+import trio
+
+from akshi_mesh.features.blob.store import BlobStore, Upload
+from akshi_mesh.process.containment import contained
+from akshi_mesh.transport.wire import BLOB, SYNC_BODY_BYTES_MAX
+from akshi_mesh.trusted_nodes import TrustedNodes
+from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, SCHEME, BlobRef, blobs_in
+from identity.cbor import Between, Length, Record
+from identity.envelope import ID_BYTES, Envelope, Kind
+from identity.keys import Did
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.rate import LoopShare, settle
+from sync.errors import MalformedTask
+from sync.tasks.messages import TaskBody
+from sync.tasks.store import TaskStore
+
+AGAIN_S: Final = 5.0
+TRIES: Final = 24
+WAITING_MAX: Final = 32  # envelopes of one peer; it offers further ones again
+NAMED_BYTES_MAX: Final = 4 * BLOB_BYTES_MAX  # of one envelope; it must fit into an account
+_SCHEME: Final = SCHEME.encode()
+log = structlog.get_logger()
+
+
+@dataclass(frozen=True, slots=True)
+class BlobPiece(Record):
+    """The request for a piece of a blob; with `data`, the answer."""
+
+    BYTES_MAX: ClassVar = SYNC_BODY_BYTES_MAX
+
+    task_id: Annotated[bytes, 1, Length(ID_BYTES)]
+    cid: Annotated[str, 2, Length(59)]
+    offset: Annotated[int, 3, Between(0, BLOB_BYTES_MAX)]
+    data: Annotated[bytes | None, 4] = None
+
+
+@dataclass(eq=False, repr=False)
+class _Fetches:
+    """The envelopes of one peer that wait, by task and with their account; and the open request."""
+
+    waiting: dict[bytes, tuple[Envelope, str]] = field(default_factory=dict)
+    asked: BlobPiece | None = None
+    data: bytes = b""
+    answered: trio.Event = field(default_factory=trio.Event)
+    passing: bytes = b""  # the id of the envelope that is being handed to the engine
+
+
+class _GivenUp(Exception):
+    """The envelope stays lost for now; never leaves this module."""
+
+
+@dataclass(eq=False, repr=False)
+class BlobExchange:
+    """Blobs between this node and its peers.
+
+    Attributes:
+        send: sends a message to a peer; returns False if its link is full or down.
+        deliver: hands an envelope of a peer to the engine.
+    """
+
+    store: BlobStore
+    tasks: TaskStore
+    trust: TrustedNodes
+    _: KW_ONLY
+    me: bytes
+    send: Callable[[bytes, int, bytes], bool]
+    deliver: Callable[[bytes, bytes], Awaitable[None]]
+
+    def __post_init__(self) -> None:
+        self._fetches: dict[bytes, _Fetches] = {}
+        self._unsent: dict[bytes, dict[bool, BlobPiece]] = {}  # a request and an answer, by peer
+        self._nursery: trio.Nursery | None = None
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Fetch blobs until cancelled."""
+        self._share = LoopShare(takes_idle_time=lambda: True)
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            task_status.started()
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
+
+    def holds_back(self, peer: bytes, opened: Envelope) -> bool:
+        """Return True if the engine must not see this verified envelope yet."""
+        if opened.kind is Kind.CANCEL and peer in self._fetches:
+            self._fetches[peer].waiting.pop(opened.in_reply_to or b"", None)
+        if _SCHEME not in opened.body or peer == self.me:
+            return False
+        task_id = opened.id if opened.kind is Kind.TASK else opened.in_reply_to or b""
+        fetches = self._fetches.get(peer) or _Fetches()
+        account = self._account(peer, opened, task_id)
+        if account is None or fetches.passing == opened.id:
+            return False
+        if len(fetches.waiting) < WAITING_MAX:
+            fetches.waiting.setdefault(task_id, (opened, account))
+        if peer not in self._fetches and self._nursery is not None:
+            self._fetches[peer] = fetches
+            self._nursery.start_soon(self._fetch_all, peer, fetches)
+        return True
+
+    def _account(self, peer: bytes, opened: Envelope, task_id: bytes) -> str | None:
+        """Return whose room the blobs of an envelope take, or None if they are not fetched."""
+        sponsor = Did(self.trust.sponsor_of(peer))
+        if opened.kind is Kind.RESULT:
+            sent = self.tasks.sent.get(task_id)
+            if sent is not None and sent.peer == peer and not sent.answered:
+                client = self.tasks.sent.client_of(task_id)
+                return f"for {client}" if client else f"from {sponsor}"
+        elif opened.kind is Kind.TASK and self.tasks.received.get(task_id) is None:
+            with suppress(MalformedTask):  # the engine refuses it
+                if self.trust.covers(peer, "a2a", TaskBody.decode(opened.body).agent):
+                    return f"by {sponsor}"
+        return None
+
+    async def _fetch_all(self, peer: bytes, fetches: _Fetches) -> None:
+        with self._share.charged():
+            while fetches.waiting:
+                task_id = next(iter(fetches.waiting))
+                with contained("blob.delayed", id=task_id.hex(), did=str(Did(peer))):
+                    await self._complete(peer, fetches, task_id)
+                fetches.waiting.pop(task_id, None)
+                await trio.lowlevel.checkpoint()
+        del self._fetches[peer]
+
+    async def _complete(self, peer: bytes, fetches: _Fetches, task_id: bytes) -> None:
+        """Fetch the blobs of one envelope, and hand it to the engine."""
+        opened, account = fetches.waiting[task_id]
+        blobs = blobs_in(opened.body.decode("latin-1"))
+        uploads = [Upload(task_id, account, blob.size, cid=blob.cid) for blob in blobs]
+        try:
+            try:
+                check_size(blobs)
+                for upload in uploads:
+                    if (number := self.store.find(task_id, upload.cid)) is None:
+                        await self._fetch(peer, fetches, upload)
+                    else:  # from an earlier offer; it must not make room for the next one
+                        upload.number = number
+                        self.store.keep(number)
+            except PortRefused as refused:
+                if refused.code is FaultCode.BUDGET_EXCEEDED:
+                    raise
+                log.warning("blob.refused", id=task_id.hex(), did=str(Did(peer)), why=refused.why)
+            if task_id in fetches.waiting:
+                fetches.passing = opened.id
+                await self.deliver(peer, opened.raw)
+        finally:
+            fetches.passing = b""
+            for upload in uploads:
+                self.store.release(upload.number)
+
+    async def _fetch(self, peer: bytes, fetches: _Fetches, upload: Upload) -> None:
+        await self.store.begin(upload)
+        while left := upload.size - upload.offset:
+            await settle()
+            data = await self._ask(
+                peer, fetches, BlobPiece(upload.holder, upload.cid, upload.offset)
+            )
+            if len(data) != min(left, PIECE_BYTES):
+                raise PortRefused(FaultCode.INVALID, f"the peer does not serve {upload.cid}")
+            await self.store.append(upload, data)
+
+    async def _ask(self, peer: bytes, fetches: _Fetches, request: BlobPiece) -> bytes:
+        fetches.asked, fetches.answered = request, trio.Event()
+        for _ in range(TRIES):
+            if request.task_id not in fetches.waiting:
+                raise _GivenUp("the task was cancelled")
+            self._say(peer, request)
+            with trio.move_on_after(AGAIN_S):
+                await fetches.answered.wait()
+                return fetches.data
+        raise _GivenUp("the peer does not answer")
+
+    def take(self, peer: bytes, body: bytes) -> None:
+        """Handle a request or an answer of a peer. Raises MalformedCbor."""
+        piece, fetches = BlobPiece.decode(body), self._fetches.get(peer)
+        if piece.data is None:
+            with contained("blob.delayed", id=piece.task_id.hex(), did=str(Did(peer))):
+                self._serve(peer, piece)
+        elif fetches is not None and fetches.asked == replace(piece, data=None):
+            fetches.data = piece.data
+            fetches.answered.set()
+
+    def _serve(self, peer: bytes, request: BlobPiece) -> None:
+        sent, got = self.tasks.sent.get(request.task_id), self.tasks.received.get(request.task_id)
+        if sent is not None and sent.peer == peer:
+            if sent.ended_ms is not None:
+                return  # an empty answer would start a task that was withdrawn
+            was_sent = True
+        else:
+            was_sent = got is not None and got.peer == peer and request.cid in (got.result or "")
+        number = self.store.find(request.task_id, request.cid) if was_sent else None
+        data = b"" if number is None else self.store.read(number, offset=request.offset)
+        self._say(peer, replace(request, data=data))
+
+    def _say(self, peer: bytes, piece: BlobPiece) -> None:
+        if not self.send(peer, BLOB, piece.encode()):
+            self._unsent.setdefault(peer, {})[piece.data is None] = piece
+
+    def link_room(self, peer: bytes) -> None:
+        for piece in self._unsent.pop(peer, {}).values():
+            self._say(peer, piece)
+
+    def link_up(self, peer: bytes) -> None:
+        fetches = self._fetches.get(peer)
+        if fetches is not None and fetches.asked is not None:
+            self._say(peer, fetches.asked)
+
+    def link_down(self, peer: bytes) -> None:
+        self._unsent.pop(peer, None)
+
+
+def check_size(blobs: list[BlobRef]) -> None:
+    """Raise PortRefused if these blobs are too much for one envelope."""
+    if sum(blob.size for blob in blobs) > NAMED_BYTES_MAX:
+        raise PortRefused(FaultCode.INVALID, f"large parts of over {NAMED_BYTES_MAX} bytes in all")

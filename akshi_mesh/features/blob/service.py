@@ -1,0 +1,161 @@
+"""Let agents and programs write blobs, read them, and name them in tasks.
+
+Knowing a CID gives no right: a task or an uploader reads and shares only what it holds.
+Spec: docs/spec/blobs.md.
+"""
+
+from collections.abc import Callable
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.operation import Caller
+from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.features.blob.exchange import BlobExchange, check_size
+from akshi_mesh.features.blob.store import SCHEMA, BlobStore, Upload
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.containment import contained
+from akshi_mesh.transport.wire import BLOB, ENVELOPE
+from identity.blobs import blobs_in, uploader
+from identity.keys import Did
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.ports import TaskRun
+from sandbox.ticks import wait_tick
+from sync.tasks.store import TaskStore
+
+TABLES: Final = SCHEMA
+SWEEP_S: Final = 300.0
+UPLOADS_MAX: Final = 128  # unfinished ones of an account; each keeps a piece in memory
+
+
+class BlobService:
+    """The `BlobPort`, and the operations. `sponsor_of` returns whose room a node uses."""
+
+    def __init__(
+        self, store: BlobStore, tasks: TaskStore, sponsor_of: Callable[[bytes], bytes]
+    ) -> None:
+        self._store = store
+        self._tasks = tasks
+        self._sponsor_of = sponsor_of
+        self._uploads: dict[str, dict[bytes | int, Upload]] = {}  # by account, the stalest first
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Remove what nobody holds, until cancelled."""
+        task_status.started()
+        await trio.sleep(SWEEP_S)  # what was uploaded before a restart may still get its task
+        while True:
+            for uploads in self._uploads.values():
+                for key, upload in list(uploads.items()):
+                    if not self._store.is_fresh(upload.number):
+                        del uploads[key]
+            with contained("blob.kept"):
+                await self._store.sweep()
+            await wait_tick(SWEEP_S)
+
+    # --- for programs -----------------------------------------------------------------------------
+
+    async def put(self, caller: Caller, key: int, data: bytes, *, size: int, offset: int) -> str:
+        new = Upload(uploader(caller.client), f"by {caller.client or ''}", size)
+        return await self._append(key, new, data, offset)
+
+    def get(self, caller: Caller, task_id: bytes, cid: str, *, offset: int) -> bytes:
+        if offset < 0:
+            raise BadRequest("want an offset of 0 or more")
+        sent = self._tasks.sent.get(task_id)
+        was_sent = sent is not None and sent.client == caller.client and cid in (sent.result or "")
+        number = self._store.find(task_id, cid) if was_sent or caller.client is None else None
+        if number is None:
+            raise NotKnown(_missing(cid), hint="send the task again")
+        return self._store.read(number, offset=offset)
+
+    def forget(self, client: str) -> None:
+        """Keep the uploads of a removed program from the next one with its name."""
+        for upload in self._uploads.pop(f"by {client}", {}).values():
+            self._store.release(upload.number)
+        self._store.forget(uploader(client))
+
+    # --- for tasks --------------------------------------------------------------------------------
+
+    @refuse_without_storage()
+    def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
+        return self._store.read(self._held(holder, cid), offset=offset, count=count)
+
+    async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
+        node = Did.parse(task.originator.partition("/")[0]).public_key
+        with refuse_without_storage():
+            asker = self._tasks.sent.client_of(task.id) or Did(self._sponsor_of(node))
+            new = Upload(task.id, f"for {asker}", size, task.agent)
+            return await self._append(task.id, new, data, offset)
+
+    def check(self, holder: bytes, json: str) -> None:
+        blobs = blobs_in(json)
+        check_size(blobs)
+        for blob in blobs:
+            if not self._store.takes_holders(self._held(holder, blob.cid)):
+                why = f"too many tasks hold {blob.cid}: store it again"
+                raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
+
+    @refuse_without_storage()
+    def share(self, holder: bytes, json: str, *, task_id: bytes) -> None:
+        for blob in blobs_in(json):
+            if (number := self._store.find(holder, blob.cid)) is not None:
+                self._store.hold(task_id, blob.cid, number)
+                self._store.release(number)
+
+    def _held(self, holder: bytes, cid: str) -> int:
+        number = self._store.find(holder, cid)
+        if number is None:
+            raise PortRefused(FaultCode.INVALID, _missing(cid))
+        return number
+
+    async def _append(self, key: bytes | int, new: Upload, data: bytes, offset: int) -> str:
+        """Continue the upload with this key, or begin `new`; return the URL at its end."""
+        uploads = self._uploads.setdefault(new.account, {})
+        upload = uploads.pop(key, None)  # so no other request continues it meanwhile
+        if upload is None or (upload.size, upload.offset) != (new.size, offset):
+            if upload is not None:
+                self._store.release(upload.number)
+            if offset:
+                raise PortRefused(FaultCode.INVALID, "not the next piece: begin again at offset 0")
+            await self._store.begin(upload := new)
+        blob = await self._store.append(upload, data)
+        if blob is None:
+            uploads[key] = upload
+            if len(uploads) > UPLOADS_MAX:
+                self._store.release(uploads.pop(next(iter(uploads))).number)
+        elif upload.agent:  # its task holds it
+            self._store.release(upload.number)
+        return str(blob or "")
+
+
+def _missing(cid: str) -> str:
+    return f"no large part {cid[:80]!r} here: it was not sent, was refused, or made room for others"
+
+
+def build(node: NodeContext) -> BlobService:
+    """Construct the service, and the exchange with peers."""
+
+    async def deliver(peer: bytes, envelope: bytes) -> None:
+        if peer in node.router.is_linked:
+            await node.router.messages(peer, [(ENVELOPE, envelope)])
+
+    store = BlobStore(node.database, node.secrets.leaks)
+    service = BlobService(store, node.tasks, node.trust.sponsor_of)
+    exchange = BlobExchange(
+        store,
+        node.tasks,
+        node.trust,
+        me=node.key.public_key,
+        send=node.router.send,
+        deliver=deliver,
+    )
+    node.ports.blobs = service
+    node.mesh.holds_back = exchange.holds_back
+    node.router.on_message[BLOB] = exchange.take
+    node.observers.append(exchange)
+    node.client_removed.append(service.forget)
+    node.runs += service.run, exchange.run
+    return service

@@ -1,0 +1,226 @@
+"""Store blobs piece by piece, know who holds them, and remove them with their tasks.
+
+    begin ──▶ upload ── last piece ──▶ blob with a CID and a holder ── no holder ──▶ removed
+
+A blob without a holder is being written or removed. Nobody can read it, and after a crash it goes.
+"""
+
+import hashlib
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, BlobRef
+from identity.cid import wasm_cid
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.rate import settle
+from sync.storage.database import Database
+
+SCHEMA: Final = (
+    """
+    CREATE TABLE IF NOT EXISTS blobs (
+        number INTEGER PRIMARY KEY,
+        account TEXT NOT NULL,
+        size INTEGER NOT NULL
+    ) STRICT
+    """,
+    """
+    CREATE TABLE IF NOT EXISTS blob_pieces (
+        blob INTEGER NOT NULL,
+        piece INTEGER NOT NULL,
+        data BLOB NOT NULL,
+        PRIMARY KEY (blob, piece)
+    ) STRICT
+    """,
+    """
+    CREATE TABLE IF NOT EXISTS blob_holders (
+        holder BLOB NOT NULL,
+        cid TEXT NOT NULL,
+        blob INTEGER NOT NULL,
+        PRIMARY KEY (holder, cid)
+    ) STRICT, WITHOUT ROWID
+    """,
+    "CREATE INDEX IF NOT EXISTS blob_holders_blob ON blob_holders (blob)",
+)
+ACCOUNT_BYTES_MAX: Final = 256 << 20
+NODE_BYTES_MAX: Final = 4 << 30
+COUNTED_BYTES_MIN: Final = 256 << 10  # so a node has at most 16,384 blobs, which it sums in 3 ms
+HOLDERS_MAX: Final = 1_024  # of one blob; all are looked at in one turn
+FRESH_S: Final = 600.0  # a blob that no task holds is kept so long after its last piece
+OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
+REMOVED_AT_ONCE: Final = 16  # pieces in one turn
+# NULL if no task holds the blob; true if one of them, or its peer, still needs it.
+_NEEDS: Final = """
+    SELECT max(needs) FROM (
+        SELECT ended_ms IS NULL AS needs
+            FROM blob_holders JOIN tasks_sent ON id = holder WHERE blob = ?1
+        UNION ALL SELECT finished_ms IS NULL OR outbox IS NOT NULL
+            FROM blob_holders JOIN tasks_received ON id = holder WHERE blob = ?1)
+"""
+
+
+@dataclass(eq=False, repr=False)
+class Upload:
+    """A blob that is being written. `agent` writes it, or is empty; `cid` is expected, or empty."""
+
+    holder: bytes
+    account: str
+    size: int
+    agent: str = ""
+    cid: str = ""
+    number: int = 0
+    offset: int = 0
+    tail: bytes = b""  # the last bytes: a secret may begin in them, and some are not stored yet
+    digest: "hashlib._Hash" = field(default_factory=hashlib.sha256)
+
+
+class BlobStore:
+    """The blobs of a node. `leaks` returns the name of a secret in the bytes of an agent."""
+
+    def __init__(
+        self, database: Database, leaks: Callable[[str, bytes], Awaitable[str | None]]
+    ) -> None:
+        self._db = database
+        self._leaks = leaks
+        self._last: int = database.value("SELECT coalesce(max(number), 0) FROM blobs")
+        self._fresh: dict[int, float] = {}  # until when each is kept without a task
+
+    async def begin(self, upload: Upload) -> None:
+        """Reserve room for `upload`. Raises PortRefused if it is too large, or there is none."""
+        if not 0 < upload.size <= BLOB_BYTES_MAX:
+            why = f"a large part has 1 to {BLOB_BYTES_MAX} bytes, not {upload.size}: split it"
+            raise PortRefused(FaultCode.INVALID, why)
+        await self._make_room(upload.account, max(upload.size, COUNTED_BYTES_MIN))
+        upload.number = self._last = self._last + 1
+        with self._db.transaction():
+            row = upload.number, upload.account, upload.size
+            self._db.execute("INSERT INTO blobs VALUES (?, ?, ?)", row)
+        self.keep(upload.number)
+
+    async def append(self, upload: Upload, data: bytes) -> BlobRef | None:
+        """Store the next bytes, and return the blob after the last. Any error ends the upload.
+
+        Raises:
+            PortRefused: they hold a secret, come too late, or do not fit size or CID.
+        """
+        try:
+            if secret := await self._leaks(upload.agent, upload.tail[-OVERLAP_BYTES:] + data):
+                which = f"the secret {secret}" if upload.agent else "a secret of this node"
+                raise PortRefused(FaultCode.NOT_ALLOWED, f"the large part holds {which}")
+            return self._append(upload, data)
+        except BaseException:
+            self.release(upload.number)
+            raise
+
+    def _append(self, upload: Upload, data: bytes) -> BlobRef | None:
+        number, end = upload.number, upload.offset + len(data)
+        if not self.is_fresh(number) or not upload.offset < end <= upload.size:
+            raise PortRefused(FaultCode.INVALID, "the piece is empty, late, or beyond the size")
+        upload.digest.update(data)
+        cid = wasm_cid(upload.digest.digest()) if end == upload.size else ""
+        if cid and upload.cid not in {"", cid}:
+            raise PortRefused(FaultCode.INVALID, f"the bytes are not those of {upload.cid}")
+        first, waiting = divmod(upload.offset, PIECE_BYTES)
+        new = upload.tail[len(upload.tail) - waiting :] + data
+        with self._db.transaction():
+            for at in range(0, len(new) if cid else len(new) - end % PIECE_BYTES, PIECE_BYTES):
+                row = number, first + at // PIECE_BYTES, new[at : at + PIECE_BYTES]
+                self._db.execute("INSERT INTO blob_pieces VALUES (?, ?, ?)", row)
+            if cid:
+                self.release(self.find(upload.holder, cid) or 0)  # this copy replaces it
+                self.hold(upload.holder, cid, number)
+        upload.offset, upload.tail = end, (upload.tail + data)[-PIECE_BYTES:]
+        self.keep(number)
+        return BlobRef(cid, end) if cid else None
+
+    def find(self, holder: bytes, cid: str) -> int | None:
+        """Return the number of a blob that `holder` holds, or None."""
+        sql = "SELECT blob FROM blob_holders WHERE holder = ? AND cid = ?"
+        number: int | None = self._db.value(sql, (holder, cid))
+        return number
+
+    def read(self, number: int, *, offset: int, count: int = PIECE_BYTES) -> bytes:
+        """Return up to `count` bytes from `offset` on."""
+        first, skipped = divmod(offset, PIECE_BYTES)
+        rows = self._db.rows(
+            "SELECT data FROM blob_pieces WHERE blob = ? AND piece BETWEEN ? AND ? ORDER BY piece",
+            (number, first, (offset + count - 1) // PIECE_BYTES),
+        )
+        return b"".join(row[0] for row in rows)[skipped : skipped + count]
+
+    def takes_holders(self, number: int) -> bool:
+        """Return whether one more task may hold the blob."""
+        sql = "SELECT count(*) <= ? FROM blob_holders WHERE blob = ?"
+        return bool(self._db.value(sql, (HOLDERS_MAX, number)))
+
+    def hold(self, holder: bytes, cid: str, number: int) -> None:
+        """Let `holder` read and share the blob."""
+        with self._db.joined():
+            self._db.execute("REPLACE INTO blob_holders VALUES (?, ?, ?)", (holder, cid, number))
+
+    def forget(self, holder: bytes) -> None:
+        """Take all blobs from `holder`."""
+        with self._db.joined():
+            self._db.execute("DELETE FROM blob_holders WHERE holder = ?", (holder,))
+
+    def is_fresh(self, number: int) -> bool:
+        """Return whether the blob is kept even if no task holds it."""
+        return number in self._fresh and self._fresh[number] > trio.current_time()
+
+    def keep(self, number: int) -> None:
+        """Keep the blob for FRESH_S, even if no task holds it."""
+        self._fresh[number] = trio.current_time() + FRESH_S
+
+    def release(self, number: int) -> None:
+        """Keep the blob only for the tasks that hold it."""
+        self._fresh.pop(number, None)
+
+    async def sweep(self) -> None:
+        """Remove the blobs that no task holds any more."""
+        for (number,) in self._db.rows("SELECT number FROM blobs"):
+            await trio.lowlevel.checkpoint()
+            if not self.is_fresh(number) and self._db.value(_NEEDS, (number,)) is None:
+                await self._remove(number)
+
+    async def _make_room(self, account: str, size: int) -> None:
+        """Remove the oldest blobs that no task needs, until `size` bytes fit."""
+        while True:
+            own, every = self._db.rows(
+                "SELECT total((account = ?1) * max(size, ?2)), total(max(size, ?2)) FROM blobs",
+                (account, COUNTED_BYTES_MIN),
+            )[0]
+            has_room = own + size <= ACCOUNT_BYTES_MAX
+            if has_room and every + size <= NODE_BYTES_MAX:
+                return
+            sql = "SELECT number FROM blobs WHERE ? OR account = ? ORDER BY number"
+            for (number,) in self._db.rows(sql, (has_room, account)):
+                await _give_turn()
+                if not self.is_fresh(number) and not self._db.value(_NEEDS, (number,)):
+                    await self._remove(number)
+                    break
+            else:
+                why = "no room for more large parts: wait until earlier tasks have ended"
+                raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
+
+    async def _remove(self, number: int) -> None:
+        self.release(number)
+        with self._db.transaction():
+            self._db.execute("DELETE FROM blob_holders WHERE blob = ?", (number,))
+        while True:
+            with self._db.transaction():
+                self._db.execute(
+                    "DELETE FROM blob_pieces WHERE rowid IN"
+                    " (SELECT rowid FROM blob_pieces WHERE blob = ? LIMIT ?)",
+                    (number, REMOVED_AT_ONCE),
+                )
+                if self._db.changes() < REMOVED_AT_ONCE:
+                    self._db.execute("DELETE FROM blobs WHERE number = ?", (number,))
+                    return
+            await _give_turn()
+
+
+async def _give_turn() -> None:
+    await trio.lowlevel.checkpoint()
+    await settle()

@@ -1,0 +1,94 @@
+"""Read and write the blobs of a task; this needs no capability.
+
+A guest calls `http-fetch.fetch` with a URL below ORIGIN, and the gate takes the call for this
+function (ADR 0028). Spec: docs/spec/blobs.md.
+"""
+
+import base64
+import re
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, Protocol, Self
+
+from identity.blobs import PIECE_BYTES
+from sandbox.capabilities.host_call import CallContext, CallWithoutTarget, Effect
+from sandbox.capabilities.http_fetch import read_fetch
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.hostcall import Call
+
+if TYPE_CHECKING:
+    from sandbox.ports import TaskRun
+
+ORIGIN: Final = b"http://blobs.akshi.internal/"
+CALL_BYTES_MAX: Final = 5 * PIECE_BYTES
+CALL_MS: Final = 3.0  # of the loop's time, to hash, search and store so many bytes
+_REQUEST: Final = re.compile(r"(?:GET /(bafkrei[a-z2-7]{52})|PUT /([0-9]{1,10}))/([0-9]{1,10})")
+
+
+class BlobPort(Protocol):
+    """The blobs of the node. A holder is the id of a task, or the name of an uploader."""
+
+    def read(self, holder: bytes, cid: str, *, offset: int, count: int) -> bytes:
+        """Return up to `count` bytes of a blob that `holder` holds."""
+
+    async def write(self, task: "TaskRun", data: bytes, *, size: int, offset: int) -> str:
+        """Store the next piece of a blob; return its URL after the last one, else nothing."""
+
+    def check(self, holder: bytes, json: str) -> None:
+        """Raise PortRefused unless `holder` can share each blob that `json` names."""
+
+    def share(self, holder: bytes, json: str, *, task_id: bytes) -> None:
+        """Let a task hold those blobs of `holder` that `json` names."""
+
+
+def is_for_blobs(call: Call) -> bool:
+    """Return whether `call` is a request to ORIGIN, without parsing it.
+
+    In strict CBOR, `url` is the first key of a request, since no other one is as short.
+    """
+    request = call.arguments[0] if call.function == "http-fetch.fetch" and call.arguments else None
+    return (
+        isinstance(request, bytes)
+        and request[1:6] == b"\x63url\x78"
+        and request.startswith(ORIGIN, 7)
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class UseBlob(CallWithoutTarget):
+    """Read a piece of the blob `cid`; or without one, write a piece of a blob of `size` bytes."""
+
+    name = "task.blob"
+    capability = None
+    effect = Effect.STAGED
+    json_bytes_max = 2 * CALL_BYTES_MAX
+
+    cid: str
+    size: int
+    offset: int
+    data: bytes
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        fetch = read_fetch(request)
+        found = _REQUEST.fullmatch(f"{fetch.method} {fetch.url.path}")
+        if found is None or len(fetch.body) > CALL_BYTES_MAX:
+            why = f"want GET /CID/OFFSET, or PUT /SIZE/OFFSET with up to {CALL_BYTES_MAX} bytes"
+            raise MalformedInput(why)
+        return cls(found[1] or "", int(found[2] or 0), int(found[3]), fetch.body)
+
+    @property
+    def target(self) -> str:
+        return f"{self.cid or self.size}/{self.offset}"
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+        blobs, task = context.ports.blobs, context.task
+        if blobs is None:
+            raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
+        context.charge(CALL_MS)
+        if self.cid:
+            data = blobs.read(task.id, self.cid, offset=self.offset, count=CALL_BYTES_MAX)
+            body = f'"body_base64":"{base64.b64encode(data).decode()}"'
+        else:
+            url = await blobs.write(task, self.data, size=self.size, offset=self.offset)
+            body = f'"body":"{url}"'
+        return f'{{"status":200,"headers":{{}},"url":"{ORIGIN.decode()}{self.target}",{body}}}'

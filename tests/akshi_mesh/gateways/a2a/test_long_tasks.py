@@ -1,0 +1,174 @@
+"""Tasks that are large or take long, from unchanged clients to an agent on another node."""
+
+import asyncio
+import hashlib
+import subprocess
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+from a2a.types import a2a_pb2 as a2a
+
+from akshi_mesh.client import ControlError, connect, parts_of
+from akshi_mesh.features.task import operations
+from sync.storage.database import Database
+from tests.akshi_mesh.gateways import stock
+from tests.akshi_mesh.gateways.a2a.test_stock_client import (
+    BINDINGS,
+    Gateway,
+    client,
+    message,
+    receiving,
+    signed_in,
+)
+from tests.promises import world
+from tests.promises.world import Node
+
+FILE = hashlib.shake_128().digest(5_000_000)
+
+
+@pytest.fixture(scope="module")
+def ada() -> Iterator[Node]:
+    source, limits = world.HOSTILE / "mirror.py", "wall_clock_s = 3600"
+    config = world.agent("mirror", source, limits=limits)
+    config += world.agent("front", source, limits=limits, capabilities=["a2a"], peers=["self/*"])
+    with world.directory() as parent, world.running(node := world.node(parent, "ada", config)):
+        node.must("task", "send", "self/mirror", "compiled?", "--timeout", "5m")
+        yield node
+
+
+@pytest.fixture(scope="module")
+def gateway(ada: Node) -> Iterator[Gateway]:
+    with receiving() as (port, told):
+        receiver = f"http://127.0.0.1:{port}"
+        bob = world.node(
+            ada.home.parent, "bob", f'[clients]\nport = 0\npush = ["private {receiver}"]\n'
+        )
+        with world.running(bob):
+            ada.trust(bob, "a2a:*", address=False)
+            bob.trust(ada)
+            editor, other = added(bob, "editor"), added(bob, "other")
+            yield Gateway(
+                bob, editor["client"]["urls"][0], editor["token"], other["token"], receiver, told
+            )
+
+
+def added(node: Node, name: str) -> dict[str, Any]:
+    return node.must("client", "add", name, "--allow", "a2a:ada/mirror", "--json").objects[0]
+
+
+def wait_told(gateway: Gateway, ids: set[str]) -> None:
+    """Wait for the push notifications about the ends of these tasks."""
+    while ids:
+        _, body = gateway.told.get(timeout=world.WAIT_S)
+        ids.discard(body.get("task", {}).get("id"))
+
+
+@pytest.mark.parametrize("binding", BINDINGS)
+def test_the_client_for_python_drops_resumes_cancels_and_is_told(
+    gateway: Gateway, binding: str
+) -> None:
+    """The first task occupies the agent until it is cancelled, so the second one waits."""
+
+    async def use() -> str:
+        config = {"supported_protocol_bindings": [binding], "use_client_preference": True}
+        async with signed_in(gateway.editor) as http:
+            agent = await client(http, gateway.url, **config)
+            first = agent.send_message(message("wait"))
+            waiting = (await anext(first)).task.id
+            while not (await anext(first)).status_update.status.HasField("message"):
+                pass
+            async with signed_in(gateway.editor) as dropped:
+                events = (await client(dropped, gateway.url, **config)).send_message(
+                    message("second")
+                )
+                second: str = (await anext(events)).task.id
+            resumed = agent.subscribe(a2a.SubscribeToTaskRequest(id=second))
+            assert (await anext(resumed)).task.id == second
+            push = a2a.TaskPushNotificationConfig(task_id=second, url=gateway.receiver)
+            await agent.create_task_push_notification_config(push)
+            await agent.cancel_task(a2a.CancelTaskRequest(id=waiting))
+            *_, end = [event async for event in first]
+            assert end.status_update.status.state == a2a.TASK_STATE_CANCELED
+            *_, answer, end = [event async for event in resumed]
+            assert answer.artifact_update.artifact.parts[0].text == "second"
+            assert end.status_update.status.state == a2a.TASK_STATE_COMPLETED
+            return second
+
+    wait_told(gateway, {asyncio.run(use())})
+
+
+if stock.IS_THERE:
+
+    def test_the_client_for_javascript_does_the_same_and_sends_a_file(gateway: Gateway) -> None:
+        done = subprocess.run(
+            [stock.NODE, "--input-type=module", "-", gateway.url, gateway.editor, gateway.receiver],
+            input=(Path(stock.__file__).parent / "js" / "client.mjs").read_text(),
+            cwd=stock.FOLDER,
+            check=False,
+            capture_output=True,
+            text=True,
+            timeout=2 * world.WAIT_S,
+        )
+        assert (done.returncode, len(done.stdout.split())) == (0, len(BINDINGS)), done.stderr
+        wait_told(gateway, set(done.stdout.split()))
+
+
+def test_a_file_of_megabytes_goes_there_and_another_comes_back(gateway: Gateway) -> None:
+    async def use() -> None:
+        sent, data = message("small"), {"rows": ["ä" * 100] * 1_000}
+        sent.message.parts.add(raw=FILE, filename="abc")
+        sent.message.parts.add().data.struct_value.update(data)
+        async with signed_in(gateway.editor) as http, signed_in(gateway.other) as other:
+            agent = await client(http, gateway.url)
+            *_, answer, _ = [event async for event in agent.send_message(sent)]
+            text, file, rows = answer.artifact_update.artifact.parts
+            assert (text.text, file.filename, rows.media_type) == (
+                "small",
+                "cba",
+                "application/json",
+            )
+            assert (await http.get(file.url)).content == FILE[::-1]
+            assert (await http.get(rows.url)).json() == data
+            assert (await other.get(file.url)).status_code == 404
+            assert (await other.get(file.url, headers={"authorization": ""})).status_code == 401
+
+    asyncio.run(use())
+
+
+def test_the_library_sends_long_texts_and_only_its_own_blobs(gateway: Gateway) -> None:
+    url, text = gateway.url.partition("/a2a/")[0], "long ä " * 20_000
+    with connect(url, token=gateway.editor) as node, connect(url, token=gateway.other) as other:
+        assert node.ask("ada/mirror", text) == text
+        with pytest.raises(ControlError, match="no large part"):
+            other.call(operations.send, "ada/mirror", parts=[node.upload(text)])
+
+
+def test_an_agent_passes_a_file_on_and_the_command_saves_the_answer(
+    gateway: Gateway, tmp_path: Path
+) -> None:
+    (path := tmp_path / "crhsab.").write_bytes(FILE[:300_000])  # comes back as a hidden file
+    options = "--file", str(path), "--save", str(tmp_path), "--timeout", "5m"
+    gateway.node.must("task", "send", "ada/front", "self/mirror", *options)
+    assert (tmp_path / "part-1").read_bytes() == FILE[:300_000][::-1]
+
+
+def test_a_file_arrives_although_both_nodes_are_killed_on_its_way(ada: Node) -> None:
+    def pieces() -> int:
+        with closing(Database.read_only(str(ada.process.home.database_path))) as database:
+            return int(database.value("SELECT count(*) FROM blob_pieces"))
+
+    with world.running(eve := world.node(ada.home.parent, "eve")):
+        ada.trust(eve, "a2a:mirror", address=False)
+        eve.trust(ada)
+        before, address, node = pieces(), ada.address, eve.process.client
+        task = node.call(operations.send, "ada/mirror", parts=[node.upload(FILE[:2_000_000])])
+        world.wait_until(lambda: pieces() > before, "first piece")
+        ada.process.kill()
+        eve.process.kill()
+        ada.start(listen=address)
+        eve.start()
+        task = eve.process.client.call(operations.wait, task["id"], wait_s=world.WAIT_S)
+        assert eve.process.client.download(task["id"], *parts_of(task)) == FILE[:2_000_000][::-1]
