@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import trio
+import zxcvbn  # noqa: F401 - a node loads its dictionaries in a thread, or before it is ready
 from trio.abc import Instrument
 
 from akshi_mesh.process.loop_monitor import HeldTurn, LoopMonitor

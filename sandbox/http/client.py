@@ -478,6 +478,8 @@ async def addresses_of(host: str, *, lookup: Lookup, is_private: bool) -> Sequen
         if why is not None and not (is_private and "%" not in text):
             raise _not_public(host, f"{text} is {why}")
         addresses.append(address)
+        if len(addresses) % ADDRESSES_MAX == 0:  # a name server can answer with thousands
+            await trio.lowlevel.checkpoint()
     return addresses[:ADDRESSES_MAX]
 
 

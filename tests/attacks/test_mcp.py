@@ -246,7 +246,7 @@ async def test_a_server_that_does_not_speak_mcp_is_closed_and_the_node_lives(mod
             await world.call("look")
         assert lost.value.code is FaultCode.UNKNOWN
         with trio.fail_after(20):
-            while running_servers():
+            while await trio.to_thread.run_sync(running_servers):
                 await trio.sleep(0.02)
 
 
@@ -286,10 +286,10 @@ async def test_a_pattern_in_a_schema_never_runs() -> None:
 async def test_what_a_server_spawns_ends_with_it() -> None:
     async with World(hostile("spawn")).running() as world:
         assert said(await world.call("look")) == "spawned"
-        assert len(running_servers()) >= 4
+        assert len(await trio.to_thread.run_sync(running_servers)) >= 4
         world.servers.stop_agent(AGENT)
         with trio.fail_after(20):
-            while running_servers():
+            while await trio.to_thread.run_sync(running_servers):
                 await trio.sleep(0.02)
 
 

@@ -144,10 +144,7 @@ class Dashboard:
         self._templates = templates
         self._sessions = BrowserSessions(secrets.token_urlsafe, self._bucket)
         self._strangers = self._bucket(trio.current_time())
-        self._routes = list(_routes())
-        self._pages = frozenset(
-            route.path for route, _ in self._routes if "GET" in (route.methods or ())
-        )
+        self._pages = frozenset(route.path for route, _ in ROUTES if "GET" in (route.methods or ()))
 
     def link(self) -> DashboardLink:
         """Return a new login link."""
@@ -230,7 +227,7 @@ class Dashboard:
             query = _fields(request.scope["query_string"])
         except BadRequest as malformed:
             return PlainTextResponse(f"{malformed}\n", 400)
-        here, page, path = _find(self._routes, request.scope)
+        here, page, path = _find(ROUTES, request.scope)
         known = await self._api.call(CALLER, peers_operations.pending)
         view = View(
             path,
@@ -269,6 +266,10 @@ def _routes() -> Iterator[tuple[Route, PageFunction]]:
 
 async def _unused(request: Request) -> Response:  # noqa: ARG001 - as every route
     raise AssertionError("`_find` uses only the path of a route")
+
+
+# The pages are imported with this module, which a node loads in a thread.
+ROUTES: Final = tuple(_routes())
 
 
 def _find(

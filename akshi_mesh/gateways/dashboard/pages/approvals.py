@@ -91,11 +91,9 @@ async def approvals(view: View) -> Response:
     waits = [info for info in infos if _waits(info)]
     closed = [info for info in infos if not _waits(info)]
     closed.sort(key=lambda info: info["changed_ms"], reverse=True)
-    return view.page(
-        "approvals.j2",
-        asks=await _open(view, waits),
-        answered=await _rows(closed[:ANSWERED_MAX], view),
-    )
+    asks, answered = await _open(view, waits), await _rows(closed[:ANSWERED_MAX], view)
+    page = partial(view.page, "approvals.j2", asks=asks, answered=answered)
+    return await trio.to_thread.run_sync(page)  # hundreds of rows take 50 ms
 
 
 async def approval(view: View) -> Response:

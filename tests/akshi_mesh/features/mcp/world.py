@@ -134,10 +134,11 @@ def running_servers() -> list[int]:
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
-                words = (entry / "cmdline").read_bytes()
+                if f"{OURS[1]}\0".encode() not in (entry / "cmdline").read_bytes():
+                    continue
                 state = (entry / "stat").read_text().rpartition(")")[2].split()[0]
             except OSError:
                 continue
-            if f"{OURS[1]}\0".encode() in words and state != "Z":
+            if state != "Z":
                 found.append(int(entry.name))
     return found

@@ -19,7 +19,7 @@ from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.spend import operations as spend
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.gateways.dashboard.server import _find, _routes
+from akshi_mesh.gateways.dashboard.server import ROUTES, _find
 from akshi_mesh.gateways.dashboard.view import static_file
 from tests.promises import world
 from tests.promises.world import EXAMPLES, HOSTILE, Node, agent, wait_until
@@ -144,11 +144,10 @@ def page(chromium: Browser, node: Node) -> Iterator[Page]:
 
 def one_of_each(page: Page) -> Iterator[str]:
     """Follow all links, and yield the path of one page of each kind, which is loaded."""
-    routes = list(_routes())
     seen, todo = set[str](), ["/"]
     while todo:
         path = todo.pop(0)
-        kind = _find(routes, {"type": "http", "path": urlsplit(path).path, "method": "GET"})[0]
+        kind = _find(ROUTES, {"type": "http", "path": urlsplit(path).path, "method": "GET"})[0]
         if kind in seen:
             continue
         seen.add(kind)
@@ -167,7 +166,7 @@ def test_everybody_can_use_every_page_and_no_text_becomes_html(page: Page) -> No
     """Wide and light, narrow and dark."""
     seen = {path: list(find_problems(page)) for path in one_of_each(page)}
     assert {path: problems for path, problems in seen.items() if problems} == {}
-    routes = {route.path for route, _ in _routes() if "GET" in (route.methods or ())}
+    routes = {route.path for route, _ in ROUTES if "GET" in (route.methods or ())}
     # A download, and second addresses of a page.
     assert len(seen) == len(routes - {"/audit/export", "/approvals/{id}"}), seen
 
