@@ -11,9 +11,8 @@ import os
 import resource
 import signal
 import struct
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from sandbox.worker import landlock, libc, seccomp
 
@@ -25,8 +24,7 @@ BEHIND: Final = 3  # gives a process about half of the node's share of a busy CP
 _ENDED_FIRST: Final = "1000"  # the maximum of Linux; no permission is needed to set it
 
 
-@dataclass(frozen=True, slots=True)
-class OpenFileLimits:
+class OpenFileLimits(NamedTuple):
     """Limits for a process that continues to use its open files."""
 
     bytes_max: int  # of one file

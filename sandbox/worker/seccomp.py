@@ -9,8 +9,7 @@ import ctypes
 import fcntl
 import platform
 import struct
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from sandbox.worker import libc
 
@@ -32,8 +31,7 @@ _SET_MODE_FILTER, _GET_ACTION_AVAIL = 1, 2
 Program = list[tuple[int, int, int, int]]
 
 
-@dataclass(frozen=True, slots=True)
-class Table:
+class Table(NamedTuple):
     """An architecture: its audit number, and the numbers of its system calls."""
 
     audit: int
