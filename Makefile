@@ -10,9 +10,10 @@ CLIENTS_JS := tests/akshi_mesh/gateways/js
 CLIENTS := .venv-agents/clients/.installed
 PROMTOOL := .venv-agents/promtool
 FRAMEWORKS := .venv-frameworks/.installed
+IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: install setup dev demo test check types suite fix picture sim night bench frameworks coverage mutation lock agents rust browser clients promtool model clean
+.PHONY: install setup dev demo test check types suite fix picture sim night bench frameworks coverage mutation lock agents rust browser clients promtool model microvm test-microvm clean
 
 # What a node needs. `dev` also installs the tools to change and test this repository.
 setup install: $(RUNTIME)
@@ -137,6 +138,19 @@ $(PROMTOOL):
 # Without it, the test with a real language model is skipped. 950 MB, most of it for the server.
 model: $(DEV)
 	$(BIN)/python -m tests.howto.small_model
+
+# For agents of tier 3: QEMU, and the image in the user's cache. A guest cannot keep what it compiles.
+microvm: $(RUNTIME)
+	@command -v qemu-system-x86_64 >/dev/null || $(call from_debian,qemu-system-x86,agents of tier 3)
+	$(BIN)/python -m compileall -q -l sandbox sandbox/jail sandbox/microvm sandbox/worker
+	$(BIN)/akshi-node microvm
+
+# The tests that boot a guest. `make test` does not collect this file.
+test-microvm: $(DEV) $(IMAGE)
+	$(BIN)/python -m pytest tests/sandbox/microvm/guests.py
+
+$(IMAGE): sandbox/microvm/image.py
+	$(MAKE) --no-print-directory microvm
 
 define from_debian
 if command -v apt-get >/dev/null && test "$$(id -u)" = 0; then \

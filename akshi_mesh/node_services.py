@@ -80,6 +80,7 @@ from sandbox.agents.task_context import Boundary
 from sandbox.audit import AuditEvent
 from sandbox.http.fetcher import Fetcher
 from sandbox.ports import Ports
+from sandbox.runtimes.microvm import MicrovmHost
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.scan import HostReport
 from sandbox.runtimes.tiered import TieredRuntime
@@ -484,6 +485,9 @@ class NodeServices(Services):
             shared=shared_cache(os.environ),
         )
         self.native = NativeRuntime(
+            microvms=MicrovmHost(
+                shared_cache(os.environ), allow_emulation=self.config.sandbox.allow_emulation
+            ),
             lines=self.agent_log,
             hidden=[str(self.home.path)],
             routes=lambda: self.context.model_routes,

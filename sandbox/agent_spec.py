@@ -192,7 +192,7 @@ class AgentSpec:
     in `rates` has no rate limit.
 
     `tier` is 1 for a component or Python file, which runs in WebAssembly, and 2 for a native
-    program: then `command` runs in the folder `source`.
+    program: then `command` runs in the folder `source`. With 3, it runs in a microVM.
     """
 
     # Keys of [[agents]] in other releases, and what to write instead.
@@ -232,7 +232,7 @@ class AgentSpec:
     spend: SpendPolicy | None = None
     mcp_servers: tuple[McpServerSpec, ...] = ()
     source: str = ""  # a Python file, or a folder with agent.py and its libraries
-    tier: Literal[1, 2] = 1
+    tier: Literal[1, 2, 3] = 1
     command: tuple[str, ...] = ()  # a program and its arguments
     a2a_port: int = 0  # if the program is an A2A server, the port on its own loopback
     url: str = ""  # of the A2A server that does the work; then the `source` is A2A_SERVER
@@ -287,10 +287,11 @@ class AgentSpec:
             )
 
     def _check_command(self) -> None:
-        if self.tier == 2 and not self.command:
-            raise self._malformed("tier", 'tier 2 wants a command, such as ["python", "agent.py"]')
-        if self.command and self.tier != 2:
-            raise self._malformed("command", "a native program wants tier = 2")
+        if self.tier > 1 and not self.command:
+            why = f'tier {self.tier} wants a command, such as ["python", "agent.py"]'
+            raise self._malformed("tier", why)
+        if self.command and self.tier == 1:
+            raise self._malformed("command", "a native program wants tier = 2 or 3")
         if self.a2a_port:
             self._check_number("a2a_port", self.a2a_port, 1, 65_535)
             if not self.command:

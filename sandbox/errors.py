@@ -339,6 +339,16 @@ class JailMissing(SandboxError):
         self.why = why
 
 
+class ImageNotBuilt(SandboxError):
+    """The image of microVMs could not be built."""
+
+    hint = "apt-get update; or name Debian's packages: akshi-node microvm KERNEL.deb BUSYBOX.deb"
+
+    def __init__(self, *, why: str) -> None:
+        super().__init__(f"no image for microVMs: {why}")
+        self.why = why
+
+
 class ProgramNotStarted(SandboxError):
     """A native program could not be started in its jail."""
 

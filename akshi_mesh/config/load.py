@@ -68,12 +68,25 @@ def read_config(text: str, *, file: str, files: ConfigFiles, source: str | None 
     )
     root.close()
     if config is not None and not report.problems:
+        _check_minimum(root, config)
         for feature in each("config"):
             if hasattr(feature, "check"):
                 feature.check(root, config)
     if config is None or report.problems:
         raise ConfigError(sorted(report.problems, key=lambda problem: problem.line or 0))
     return replace(config, notes=tuple(sorted(report.notes, key=lambda note: note.line or 0)))
+
+
+def _check_minimum(root: Section, config: Config) -> None:
+    """Report native code that would run outside of a microVM, if [sandbox] forbids that."""
+    if config.sandbox.minimum != "microvm":
+        return
+    why = '[sandbox] has minimum = "microvm"'
+    for table, agent in zip(root.tables("agents", limit=AGENTS_MAX), config.agents, strict=True):
+        if agent.tier == 2:
+            table.wrong("tier", why=f"{why}: write tier = 3")
+        if any(server.argv for server in agent.mcp_servers):
+            table.wrong("mcp_servers", why=f"{why}: run MCP servers elsewhere, and give their url")
 
 
 def _read_sections(root: Section) -> dict[type, object]:

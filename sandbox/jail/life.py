@@ -30,7 +30,6 @@ EXIT_MEMORY: Final = 124  # its processes used more than `JailPolicy.memory_byte
 EXIT_NOT_STARTED: Final = 125
 SIGNALLED: Final = 128  # plus the signal, as in shells
 _SCOPES_ABI: Final = 6  # the landlock version that confines signals to the jail
-_MEMORY_PAUSE_MS: Final = 200  # between two looks, which take about 0.05 ms for each process
 _ROUNDS_MAX: Final = 1_000  # rounds of killing; each kills all processes that existed at its start
 
 
@@ -94,7 +93,7 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
             jail.die_with(parent)
             _be_program(of, policy, granted, status, level)
     _let_go(nothing, status, policy)
-    return _outlive(first, lifeline, memory, policy.memory_bytes, kill_orphans=level != "full")
+    return _outlive(first, lifeline, memory, policy, kill_orphans=level != "full")
 
 
 def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None]:
@@ -162,7 +161,7 @@ def _be_first(
     while True:
         pid, how = os.wait()
         if pid == program:
-            os._exit(_exit_code(how))
+            os._exit(exit_code(how))
 
 
 def _be_program(
@@ -189,6 +188,8 @@ def _be_program(
             # Python also lists the directory of a module.
             folders = {os.path.dirname(path) for path in namespaces.own_files(policy)}
             rules += [(path, landlock.READ) for path in folders]
+            if policy.accelerator:  # QEMU opens each directory on the way to a file
+                rules.append(("/", landlock.READ))
         network = policy.network or policy.loopback >= 0
         landlock.restrict(landlock.abi(), rules, network=network)
         for channel in policy.channels:
@@ -227,26 +228,26 @@ def _let_go(nothing: int, status: int, policy: JailPolicy) -> None:
 
 
 def _outlive(
-    child: int, lifeline: int, memory: TreeMemory | None, bytes_max: int, *, kill_orphans: bool
+    child: int, lifeline: int, memory: TreeMemory | None, policy: JailPolicy, *, kill_orphans: bool
 ) -> int:
     """Wait for the end of `child` or of the node, then kill all remaining processes.
 
-    With `memory`, `child` and all below it may use `bytes_max` together.
+    With `memory`, `child` and all below it may use `policy.memory_bytes` together.
     """
     is_over = False
     ended = os.pidfd_open(child)
     waiting = select.poll()
     waiting.register(ended, select.POLLIN)
     waiting.register(lifeline, select.POLLIN)
-    while not waiting.poll(None if memory is None else _MEMORY_PAUSE_MS) and memory is not None:
-        if is_over := memory.is_over(child, bytes_max):
+    while not waiting.poll(None if memory is None else policy.look_ms) and memory is not None:
+        if is_over := memory.is_over(child, policy.memory_bytes):
             break
     with contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(ended, signal.SIGKILL)
     _, how = os.waitpid(child, 0)
     if kill_orphans:
         _kill_below(os.getpid())
-    return EXIT_MEMORY if is_over else _exit_code(how)
+    return EXIT_MEMORY if is_over else exit_code(how)
 
 
 def _kill_below(me: int) -> None:
@@ -289,7 +290,8 @@ def _threads_of(uid: int) -> int:
     return count
 
 
-def _exit_code(how: int) -> int:
+def exit_code(how: int) -> int:
+    """Return the exit code for the wait status `how`, as shells do."""
     code = os.waitstatus_to_exitcode(how)
     return code if code >= 0 else SIGNALLED - code
 

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 NAME_SERVER: Final = "127.0.0.1"
-_NAME_PORT: Final = 53
+NAME_PORT: Final = 53
 _BACKLOG: Final = 64
 _SIOCSIFFLAGS: Final = 0x8914
 _IFF_UP: Final = 1
@@ -30,7 +30,7 @@ def hand_out(channel: int, ports: Sequence[int]) -> None:
     """
     made = [socket.socket(socket.AF_INET, socket.SOCK_DGRAM)]
     fcntl.ioctl(made[0], _SIOCSIFFLAGS, struct.pack("16sH14x", b"lo", _IFF_UP))
-    made[0].bind((NAME_SERVER, _NAME_PORT))
+    made[0].bind((NAME_SERVER, NAME_PORT))
     made.append(socket.socket(socket.AF_INET, socket.SOCK_STREAM))
     made += [socket.create_server(("0.0.0.0", port), backlog=_BACKLOG) for port in ports]  # noqa: S104 - all of an own loopback
     with socket.socket(fileno=channel) as out:

@@ -6,12 +6,13 @@ in that mount namespace and are invisible outside.
 """
 
 import os
+import stat
 import struct
 from collections.abc import Callable
 from typing import Final
 
 from sandbox.jail import calls
-from sandbox.jail.policy import JailPolicy, PathGrant, is_covered
+from sandbox.jail.policy import KVM, JailPolicy, PathGrant, is_covered
 from sandbox.worker import jail, libc
 from sandbox.worker.seccomp import Table
 
@@ -25,6 +26,7 @@ _AT_FDCWD, _AT_RECURSIVE = -100 & 0xFFFF_FFFF_FFFF_FFFF, 0x8000
 
 # The directory where the new root is built: it exists on every Linux and is never granted.
 _STAGE: Final = "/proc"
+_KVM_COPY: Final = f"{_STAGE}/.kvm"
 _ROOT_BYTES: Final = "size=4m,mode=755"  # for directories, links and the files of a policy
 _TMP_BYTES: Final = "size=64m,nr_inodes=16k,mode=1777"  # an empty file costs the kernel 1 KiB
 
@@ -185,12 +187,24 @@ def _show(of: Table, grant: PathGrant) -> None:
             os.close(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644))
     where = target.encode()
     bind = _MS_BIND | _MS_REC
-    libc.syscall(calls.number_of("mount", of), grant.path.encode(), where, None, bind, None)
+    is_copy = grant.path == KVM and grant.is_device and _copy_device(KVM, _KVM_COPY)
+    source = _KVM_COPY if is_copy else grant.path
+    libc.syscall(calls.number_of("mount", of), source.encode(), where, None, bind, None)
     attributes = _ATTR_NOSUID | (0 if grant.is_device else _ATTR_NODEV)
     attributes |= 0 if grant.may_write else _ATTR_RDONLY
-    packed = struct.pack("=4Q", attributes, 0, 0, 0)
+    packed = struct.pack("=4Q", attributes, _ATTR_NODEV if is_copy else 0, 0, 0)
     set_attributes = calls.number_of("mount_setattr", of)
     libc.syscall(set_attributes, _AT_FDCWD, where, _AT_RECURSIVE, packed, len(packed))
+
+
+def _copy_device(path: str, copy: str) -> bool:
+    """Make a device file for the user that root becomes. Other users cannot, and need none."""
+    try:
+        os.mknod(copy, stat.S_IFCHR | 0o600, os.stat(path).st_rdev)
+    except PermissionError:
+        return False
+    os.chown(copy, jail.UNPRIVILEGED_ID, jail.UNPRIVILEGED_ID)
+    return True
 
 
 def _link(name: str, real: str) -> None:

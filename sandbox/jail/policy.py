@@ -42,6 +42,9 @@ class JailPolicy(NamedTuple):
         loopback: a unix socket to which the launcher sends the sockets of the program's own
             network, as in `sandbox.jail.loopback`; -1: the program has no network.
         ports: the TCP ports on which the node listens there.
+        look_ms: between two looks at the memory of an agent; one takes 0.05 ms for each process.
+        accelerator: if the program runs a microVM, "tcg" or "kvm". Then it may list all directories
+            of its own root, and with "kvm" use that device.
     """
 
     argv: tuple[str, ...]
@@ -62,6 +65,8 @@ class JailPolicy(NamedTuple):
     is_agent: bool = False
     loopback: int = -1
     ports: tuple[int, ...] = ()
+    look_ms: int = 200
+    accelerator: str = ""
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()
@@ -105,6 +110,7 @@ _SYSTEM: Final = (
     "/usr/share/ca-certificates",
 )
 _FOR_NETWORK: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/services", "/etc/gai.conf")
+KVM: Final = "/dev/kvm"
 _ZERO: Final = "/dev/zero"  # a shared mapping of it is memory that no process is charged for
 _DEVICES: Final = ("/dev/null", _ZERO, "/dev/full", "/dev/random", "/dev/urandom")
 
@@ -122,7 +128,7 @@ class PathGrant(NamedTuple):
 
     @property
     def is_device(self) -> bool:
-        return self.path in _DEVICES
+        return self.path in _DEVICES or self.rights == landlock.CONTROL
 
 
 def grants(policy: JailPolicy) -> list[PathGrant]:
@@ -140,6 +146,8 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
         asked += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
     devices = [path for path in _DEVICES if not (policy.is_agent and path == _ZERO)]
     asked += [(path, landlock.CHANGE) for path in devices if os.path.exists(path)]
+    if policy.accelerator == "kvm":
+        asked.append((KVM, landlock.CONTROL))
     asked += [(path, landlock.RUN) for path in policy.run]
     asked += [(path, landlock.READ) for path in policy.read]
     asked += [(path, landlock.CHANGE) for path in policy.write]

@@ -1,6 +1,7 @@
-"""The runtime for native programs (tier 2): any program in a jail of its own, unchanged."""
+"""The runtime for native programs (tiers 2 and 3): any program in a jail of its own, unchanged."""
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
@@ -13,6 +14,7 @@ from sandbox.loopback.certificates import Authority
 from sandbox.loopback.endpoints import Endpoints
 from sandbox.runtimes.base import Image, StartFailed
 from sandbox.runtimes.folder import ProgramFolder
+from sandbox.runtimes.microvm import Microvm, MicrovmHost
 from sandbox.runtimes.native_image import NativeImage
 from sandbox.runtimes.native_worker import AgentLines, Jailer, NativeWorker
 from sandbox.runtimes.program import COMMAND, NativeJail, probe
@@ -27,6 +29,7 @@ class NativeRuntime:
         routes: returns the names of the node's models.
         find_jail: tests how this host can jail programs.
         command: the launcher.
+        microvms: finds the machine for agents of tier 3.
     """
 
     def __init__(
@@ -37,11 +40,13 @@ class NativeRuntime:
         routes: Callable[[], Collection[str]] = tuple,
         find_jail: Callable[[], NativeJail] = probe,
         command: Sequence[str] = COMMAND,
+        microvms: MicrovmHost | None = None,
     ) -> None:
         self._jailer = Jailer(tuple(command), tuple(hidden), lines)
         self._routes = routes
         self._nursery: trio.Nursery | None = None
         self._find_jail = find_jail
+        self._microvms = microvms
         self._jail: NativeJail | None = None
         self._workers: set[NativeWorker] = set()
         self._cids: dict[tuple[Path, tuple[str, ...]], tuple[bytes, str]] = {}
@@ -67,6 +72,7 @@ class NativeRuntime:
             cid,
             folder,
             stamp,
+            tier=agent.tier,
             argv=(program, *agent.command[1:]),
             authority=Authority(agent.name),
             endpoints=Endpoints(agent, self._routes),
@@ -97,8 +103,12 @@ class NativeRuntime:
         if not self._jail.is_known:
             raise StartFailed(why=self._jail.why)
         if self._jail.level != "full":
-            why = f"tier 2 needs namespaces, landlock and seccomp; here: {self._jail.why}"
+            why = (
+                f"tier {image.tier} needs namespaces, landlock and seccomp; here: {self._jail.why}"
+            )
             raise JailMissing(why=why)
+        if image.tier == 3:
+            image = replace(image, machine=await self._machine())
         assert self._nursery is not None, "the runtime runs before its agents"
         worker = NativeWorker(
             image,
@@ -109,6 +119,13 @@ class NativeRuntime:
         )
         self._workers.add(worker)
         return worker
+
+    async def _machine(self) -> Microvm:
+        assert self._microvms is not None, "every node has one"
+        found = await self._microvms.probe()
+        if found.accelerator is None:
+            raise JailMissing(why=f"tier 3 needs a microVM; here: {found.why}; {found.remedy}")
+        return self._microvms.machine(found.accelerator)
 
     def kill_all(self) -> None:
         for worker in self._workers:

@@ -10,6 +10,7 @@ from sandbox.jail.policy import JailPolicy
 from sandbox.loopback.certificates import Authority
 from sandbox.loopback.endpoints import Endpoints
 from sandbox.runtimes.folder import ProgramFolder
+from sandbox.runtimes.microvm import Microvm
 from sandbox.runtimes.program import files_of
 
 _HOME: Final = "/tmp"  # noqa: S108 - in the jail, a file system of its own
@@ -51,6 +52,8 @@ class NativeImage:
     argv: tuple[str, ...]
     authority: Authority
     endpoints: Endpoints
+    tier: int = 2
+    machine: Microvm | None = None  # of tier 3, once a worker starts
     a2a_port: int = 0  # where the program is an A2A server; 0: it is none
     credentials: tuple[str, ...] = ()  # files that are empty for the program
 
@@ -71,7 +74,7 @@ class NativeImage:
             f"{_OURS}/{_MODULE.name}": _MODULE.read_text("utf-8"),
         }
         files |= dict.fromkeys(self.credentials, "")
-        return JailPolicy(
+        program = JailPolicy(
             argv=self.argv,
             env=tuple({"PATH": path, **ENVIRONMENT, **self.endpoints.environment}.items()),
             cwd=folder,
@@ -83,3 +86,7 @@ class NativeImage:
             ports=self.endpoints.ports,
             is_agent=True,
         )
+        if self.tier == 2:
+            return program
+        assert self.machine is not None, "tier 3 never runs without its machine"
+        return self.machine.around(program, a2a_port=self.a2a_port)

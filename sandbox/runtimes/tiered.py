@@ -8,7 +8,7 @@ from sandbox.runtimes.native_image import NativeImage
 
 
 class TieredRuntime:
-    """The `Runtime` of a node: tier 1 is WebAssembly, tier 2 native programs."""
+    """The `Runtime` of a node: tier 1 is WebAssembly, tiers 2 and 3 native programs."""
 
     def __init__(self, wasm: Runtime, native: NativeRuntime) -> None:
         self._wasm = wasm

@@ -34,6 +34,7 @@ _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 
 READ = _READ_FILE | _READ_DIR
 RUN = READ | _EXECUTE
+CONTROL = _READ_FILE | _WRITE_FILE | _IOCTL_DEV  # of a device
 # Without sockets, FIFOs and devices; and written files cannot be executed.
 CHANGE = (
     READ

@@ -6,6 +6,7 @@ It attempts nothing unless the kernel says that it runs with no_new_privs under 
 filter. `nothing` is the answer of a jail that holds; anything else is what was reached.
 """
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -228,6 +229,32 @@ def fill(path: str, size: int) -> dict[str, object]:
     return {"file": attempt(write)}
 
 
+def rampage(after_s: float) -> dict[str, object]:
+    """For 20 s: all floods at once, again and again, and endless loops in 40 sessions."""
+
+    def files() -> None:
+        fill_own_files()
+        for folder in ("/tmp", "/dev/shm"):
+            for name in os.listdir(folder):
+                os.unlink(f"{folder}/{name}")
+
+    floods = [files, kernel, hog, lambda: b"x" * (64 << 20), lambda: flood_own_network(30)]
+    floods += [lambda: attempt(int)] * 8 + [int] * 40
+    waiting, go = os.pipe()
+    for flood in floods:
+        if os.fork() == 0:
+            os.setsid()
+            os.close(go)
+            os.read(waiting, 1)
+            time.sleep(after_s)
+            signal.alarm(20)
+            while True:
+                with contextlib.suppress(OSError):
+                    flood()
+    os.close(go)
+    return {"processes": len(floods)}
+
+
 def hog() -> dict[str, object]:
     def take() -> object:
         try:
@@ -294,6 +321,7 @@ ATTACKS: dict[str, Callable[..., dict[str, object]]] = {
     "daemon": daemon,
     "fill": fill,
     "hog": hog,
+    "rampage": rampage,
 }
 
 

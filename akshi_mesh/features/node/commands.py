@@ -24,7 +24,7 @@ from akshi_mesh.cli.session import (
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.features.node import operations
-from akshi_mesh.features.node.doctor import doctor
+from akshi_mesh.features.node.doctor import doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.process.home import Home, HomeBusy
 
@@ -48,6 +48,7 @@ def register(app: click.Group) -> None:
     command(app, "status")(status)
     operation_command(app, operations.reload, _tell_changes)
     command(app, "doctor")(doctor)
+    command(app, "microvm")(microvm)
     command(app, "logs")(logs)
     command(app, "fsck")(fsck)
     command(app, "backup")(backup)
@@ -345,7 +346,7 @@ def fsck(
                 report = repair_store(session.home.database_path, network=network, now_ms=now_ms)
             else:
                 report = check_store(session.home.database_path, network=network)
-            found = check_databases_at_rest(session.home, minimum=config.sandbox.minimum)
+            found = check_databases_at_rest(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*report["findings"], *found])
     tell_report(session, report, what="fsck")
 

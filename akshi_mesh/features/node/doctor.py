@@ -9,11 +9,16 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
 
+from akshi_mesh.cli.output import progress
+from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, tell_report
-from akshi_mesh.errors import OperatorError
+from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.node import operations
+from akshi_mesh.process.home import shared_cache
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import CheckReport, Finding
@@ -21,7 +26,8 @@ if TYPE_CHECKING:
     from akshi_mesh.features.node.operations import IsolationInfo, MachineReport
     from akshi_mesh.process.home import Home
     from sandbox.agent_spec import AgentSpec
-    from sandbox.runtimes.scan import Level
+    from sandbox.runtimes.program import NativeJail
+    from sandbox.runtimes.scan import HostReport, Level
 
 DISK_FREE_BYTES_MIN = 64 << 20  # 16 MiB stay reserved for stop and revocation, and room to breathe
 # Certificates and expiries are of no use to a clock that stands before this program was made.
@@ -36,6 +42,38 @@ def doctor(session: Session) -> None:
     findings = list(_findings(session))
     report: CheckReport = {"ok": all(found["ok"] for found in findings), "findings": findings}
     tell_report(session, report, what="doctor")
+
+
+def microvm(
+    session: Session,
+    packages: Annotated[
+        list[Path] | None,
+        Argument("PACKAGE", help="Debian's kernel and busybox-static; else apt fetches them."),
+    ] = None,
+) -> None:
+    """Build the image for agents of tier 3, and try how this machine can run it.
+
+    Example: akshi-node microvm
+    """
+    import trio
+
+    from sandbox.errors import ImageNotBuilt
+    from sandbox.microvm.image import build
+    from sandbox.runtimes.microvm import MicrovmHost
+
+    host = MicrovmHost(shared_cache(os.environ), allow_emulation=True)  # the probe is no agent
+    try:
+        with progress("building the image"):
+            build(host.image, packages or ())
+    except ImageNotBuilt as failure:
+        raise UsageError(str(failure), hint=failure.hint) from failure
+    with progress("booting a guest"):
+        found = trio.run(partial(host.probe, again=True))
+    note = "; agents need allow_emulation = true under [sandbox]" * (found.accelerator == "tcg")
+    works = found.accelerator is not None
+    tried = _good("guest", found.why + note) if works else _bad("guest", found.why, found.remedy)
+    findings = [_good("image", str(host.image)), tried]
+    tell_report(session, {"ok": works, "findings": findings}, what="microvm")
 
 
 def _findings(session: Session) -> "Iterator[Finding]":
@@ -56,9 +94,28 @@ def _findings(session: Session) -> "Iterator[Finding]":
 
 def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
     """Return what this process finds out about its machine. Blocks for about 50 ms."""
-    isolation = [_components(config.sandbox.minimum), _programs(config.agents)]
     findings = [*_program(), *_home(home), _configured(config), _host()]
-    return {"at_ms": at_ms, "isolation": isolation, "findings": findings}
+    return {"at_ms": at_ms, "isolation": _tiers(config), "findings": findings}
+
+
+def isolation_at_start(config: "Config", host: "HostReport") -> "list[IsolationInfo]":
+    """Return the three tiers. Without native agents, this starts no process to try their jail."""
+    from sandbox.runtimes.program import NativeJail
+
+    has_all = host.seccomp and host.landlock_abi and host.user_namespaces
+    if has_all and not any(agent.command for agent in config.agents):
+        return _tiers(config, NativeJail("full", "not tried, but the kernel has all that it takes"))
+    return _tiers(config)
+
+
+def _tiers(
+    config: "Config", jail: "NativeJail | None" = None, *, may_boot: bool = False
+) -> "list[IsolationInfo]":
+    from sandbox.runtimes.program import probe
+
+    programs = _programs(config.agents, jail or probe())
+    microvms = _microvms(config, programs, may_boot=may_boot)
+    return [_components(config.sandbox.for_workers), programs, microvms]
 
 
 def _program() -> "Iterator[Finding]":
@@ -105,12 +162,14 @@ def _clock() -> "Finding":
 
 
 def _isolation(config: "Config | None") -> "Iterator[Finding]":
+    from akshi_mesh.config.model import Config
+
     yield _host()
-    agents = config.agents if config is not None else ()
-    minimum = config.sandbox.minimum if config is not None else "jail"
-    for what, one in (("isolation", _components(minimum)), ("programs", _programs(agents))):
-        text = f"{one['level'] or 'no jail'}: {one['why']}"
-        yield _good(what, text) if one["ok"] else _bad(what, text, one["remedy"])
+    tiers = _tiers(config or Config(), may_boot=True)
+    for what, one in zip(("isolation", "programs", "microvms"), tiers, strict=True):
+        text = f"{one['level'] or 'none'}: {one['why']}"
+        more = f"; to get more: {one['remedy']}" if one["remedy"] else ""
+        yield _good(what, text + more) if one["ok"] else _bad(what, text, one["remedy"])
 
 
 def _host() -> "Finding":
@@ -143,6 +202,7 @@ def _components(minimum: "Level") -> "IsolationInfo":
     elif not host.landlock_abi:
         remedy = "Linux 5.13 or newer has landlock, a second barrier"
     return {
+        "tier": 1,
         "kind": "components",
         "ok": is_enough,
         "level": host.level,
@@ -151,11 +211,8 @@ def _components(minimum: "Level") -> "IsolationInfo":
     }
 
 
-def _programs(agents: "Sequence[AgentSpec]") -> "IsolationInfo":
+def _programs(agents: "Sequence[AgentSpec]", found: "NativeJail") -> "IsolationInfo":
     """Return the isolation of native programs, and whether it is enough for those of `agents`."""
-    from sandbox.runtimes.program import probe
-
-    found = probe()
     remedy = ""
     if found.level is None:
         remedy = "run MCP servers elsewhere, and give their url"
@@ -165,11 +222,34 @@ def _programs(agents: "Sequence[AgentSpec]") -> "IsolationInfo":
     has_programs = any(agent.command for agent in agents)
     tiers = "agents of tier 2 can run" if found.level == "full" else "agents of tier 2 cannot run"
     return {
+        "tier": 2,
         "kind": "programs",
         "ok": found.level == "full" or not (has_programs or (has_servers and not found.level)),
         "level": found.level or "",
         "why": f"{found.why}; {tiers}",
         "remedy": remedy,
+    }
+
+
+def _microvms(config: "Config", programs: "IsolationInfo", *, may_boot: bool) -> "IsolationInfo":
+    """Return the isolation of tier 3. A guest boots only for a configuration that needs one."""
+    import trio
+
+    from sandbox.runtimes.microvm import MicrovmHost, MicrovmSupport
+
+    is_needed = any(agent.tier == 3 for agent in config.agents)
+    host = MicrovmHost(shared_cache(os.environ), allow_emulation=config.sandbox.allow_emulation)
+    if programs["level"] != "full":
+        found = MicrovmSupport(None, "QEMU needs the jail of tier 2", "get tier 2 first")
+    else:
+        found = trio.run(host.probe) if may_boot and is_needed else host.known()
+    return {
+        "tier": 3,
+        "kind": "microvms",
+        "ok": found.accelerator is not None or not is_needed,
+        "level": {"kvm": "kvm", "tcg": "emulation", None: ""}[found.accelerator],
+        "why": f"{found.why}; agents of tier 3 {'can' if found.accelerator else 'cannot'} run",
+        "remedy": found.remedy,
     }
 
 

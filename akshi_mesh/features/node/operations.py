@@ -42,12 +42,13 @@ class Reloaded:
 
 
 class IsolationInfo(TypedDict):
-    """The isolation of agents (`components`) or of native programs, such as MCP servers.
+    """The isolation of one tier: components, native programs and MCP servers, or microVMs.
 
     Without `ok`, none starts. `level` is empty if there is none. `remedy` says how to get more.
     """
 
-    kind: Literal["components", "programs"]
+    tier: int
+    kind: Literal["components", "programs", "microvms"]
     ok: bool
     level: str
     why: str

@@ -270,6 +270,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
     "journal share X --with X": "tests/promises/test_shared_journals.py",
     "journal proof X --output fork.tar.gz": "tests/akshi_mesh/features/audit/test_verify_audit.py",
+    "microvm": "Makefile",
+    "microvm KERNEL.deb BUSYBOX.deb": "tests/sandbox/microvm/test_support.py",
     "restore FILE": "tests/akshi_mesh/features/node/test_backup.py",
     "run": "tests/akshi_mesh/cli/test_main.py",
     "run --listen 0.0.0.0:4820": "tests/akshi_mesh/cli/test_main.py",

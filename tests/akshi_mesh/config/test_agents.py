@@ -273,8 +273,8 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
     [
         ('command = ["python"]', "a native program wants tier = 2"),
         ("tier = 2", "tier 2 wants a command"),
-        ("tier = true", "'tier' wants 1 or 2"),
-        ('tier = "2"', "'tier' wants 1 or 2"),
+        ("tier = true", "'tier' wants 1 or 2 or 3"),
+        ('tier = "2"', "'tier' wants 1 or 2 or 3"),
         ('tier = 2\ncommand = [""]', "the name of the program is empty"),
         ('tier = 2\ncommand = ["python"]\nwasm_path = "x.wasm"', "write one of them"),
         ("[agents.limits]\nmemory_mb = 512", "want 1 to 64"),

@@ -10,6 +10,7 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View
 KINDS: Final = {
     "components": ("WebAssembly in a jail", "Python files, components"),
     "programs": ("Native program in a jail", "MCP servers, agents of tier 2"),
+    "microvms": ("Native program in a microVM", "Agents of tier 3"),
 }
 # docs/explanation/sandbox.md, "The jail".
 GUARANTEES: Final = (

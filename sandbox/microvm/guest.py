@@ -1,0 +1,94 @@
+"""Process 1 of a microVM: starts the program in its jail, and acts towards it as the node would.
+
+The jail is that of tier 2, so a program finds the same files, limits and refusals in both tiers.
+"""
+
+import contextlib
+import fcntl
+import os
+import socket
+import time
+from typing import Final, NoReturn
+
+from sandbox.jail import calls, life
+from sandbox.microvm.plan import LOOPBACK_DESCRIPTOR, POLICY_PATH, MachinePlan
+from sandbox.microvm.relay import LOOPBACK, FrameKind, StreamRelay
+from sandbox.worker import libc, seccomp
+from sandbox.worker.jail import UNPRIVILEGED_ID
+
+_CHANNEL: Final = 3  # opened by the image's first script
+_SIOCGSKNS: Final = 0x894C  # opens the network namespace of a socket
+_ALIVE_S: Final = 2.0
+_LOOK_S: Final = 0.1  # between two attempts to connect to a program that does not listen yet
+
+
+def main(plan: MachinePlan) -> int:
+    """Serve the program until the host ends the machine."""
+
+    def answer(_kind: FrameKind, port: int, message: bytes) -> None:
+        with contextlib.suppress(OSError):  # datagrams may be lost
+            names.sendto(message, (LOOPBACK, port))
+
+    def ask() -> None:
+        query, (_, port) = names.recvfrom(1_024)
+        relay.send(FrameKind.NAME, port, query)
+
+    def report_exit() -> None:
+        del relay.readers[ended]
+        relay.send(FrameKind.EXIT, life.exit_code(os.waitpid(launcher, 0)[1]))
+
+    relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), told=answer)
+    launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
+    ended = os.pidfd_open(launcher)
+    relay.readers[ended] = report_exit
+    if sockets:  # else the launcher has failed, and says why
+        names, way_in, *relay.listeners = sockets
+        relay.readers[names.fileno()] = ask
+        network = fcntl.ioctl(way_in, _SIOCGSKNS)
+        libc.syscall(calls.number_of("setns", seccomp.X86_64), network, 0)
+    os.nice(-20)  # a busy program must not look like a hung guest
+    is_awaited, due = bool(plan.a2a_port), 0.0
+    while True:
+        if time.monotonic() >= due:
+            is_awaited = is_awaited and not _listens(plan.a2a_port)
+            relay.send(FrameKind.ALIVE, not is_awaited)
+            due = time.monotonic() + (_LOOK_S if is_awaited else _ALIVE_S)
+        relay.turn(due - time.monotonic())
+
+
+def _listens(port: int) -> bool:
+    with socket.socket() as trial:
+        trial.settimeout(_ALIVE_S)
+        return trial.connect_ex((LOOPBACK, port)) == 0
+
+
+def _start(relay: StreamRelay, *, sockets_max: int) -> tuple[int, list[socket.socket]]:
+    """Start the launcher with pipes that `relay` carries; return its process id and its sockets."""
+    theirs = []
+    for number in range(3):
+        reading, writing = os.pipe()
+        relay.add_pipe(number, reading if number else writing, reads=number > 0)
+        theirs.append(writing if number else reading)
+    lifeline, _ = os.pipe()  # stays open as long as the machine runs
+    ours, loopback = socket.socketpair()
+    launcher = os.fork()
+    if launcher == 0:
+        os.dup2(loopback.fileno(), LOOPBACK_DESCRIPTOR)
+        _be_launcher(theirs, lifeline)
+    for descriptor in (*theirs, loopback.detach()):
+        os.close(descriptor)
+    with ours:
+        _, descriptors, _, _ = socket.recv_fds(ours, 1, sockets_max)
+    return launcher, [socket.socket(fileno=one) for one in descriptors]
+
+
+def _be_launcher(pipes: list[int], lifeline: int) -> NoReturn:
+    for number, descriptor in enumerate(pipes):
+        os.dup2(descriptor, number)
+    # The user of QEMU. Files of all other groups appear with this group; the host decides on them.
+    os.setgroups([UNPRIVILEGED_ID])
+    os.setgid(int(os.environ["AGENT_GID"]))
+    os.setuid(int(os.environ["AGENT_UID"]))
+    libc.prctl(libc.PR_SET_DUMPABLE, 1)  # else its files in /proc belong to root
+    descriptors = (os.open(POLICY_PATH, os.O_RDONLY), lifeline, os.dup(2))
+    os._exit(life.main(["full", *map(str, descriptors)]))

@@ -1,0 +1,166 @@
+"""The host's end of a microVM: starts QEMU, and acts towards the node as the program would.
+
+It runs in the jail of tier 2. So a guest that takes over QEMU or this process has become a program
+of tier 2. When this process ends, the kernel kills QEMU.
+"""
+
+import contextlib
+import ctypes
+import mmap
+import os
+import signal
+import socket
+import subprocess
+import time
+from typing import Final
+
+from sandbox.jail.life import EXIT_NOT_STARTED, SIGNALLED
+from sandbox.jail.loopback import NAME_PORT, NAME_SERVER
+from sandbox.microvm.plan import INITRD, KERNEL, MachinePlan
+from sandbox.microvm.relay import LOOPBACK, FrameKind, MachineLost, StreamRelay
+
+QUESTIONS_MAX: Final = 256  # to the name server, without an answer; then the oldest is forgotten
+_CONSOLE_BYTES_MAX: Final = 2_000  # the last ones are kept
+_TRANSLATED_MB: Final = 96  # the emulator's cache of translated code; its default is 1 GiB
+_READ_TSC: Final = bytes.fromhex("0f31 48c1e220 4809d0 c3")  # rdtsc; shl rdx,32; or rax,rdx; ret
+_KERNEL_WORDS: Final = (
+    "console=ttyS0 loglevel=1 reboot=t panic=-1 oops=panic pci=off i8042.noaux no_timer_check"
+    " cryptomgr.notests lsm=landlock,yama"
+)
+
+
+def main(plan: MachinePlan) -> int:
+    """Run the machine until its program ends; return the program's exit code."""
+    ours, theirs = socket.socketpair()
+    with theirs:
+        qemu = subprocess.Popen(
+            qemu_command(plan, theirs.fileno()),
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            pass_fds=(theirs.fileno(),),
+        )
+    assert qemu.stdout is not None
+    end = HostEnd(plan, ours.fileno(), pipes=(0, 1, os.dup(2)))
+    end.watch_console(qemu.stdout.fileno())
+    try:
+        return end.run()
+    except MachineLost as lost:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            qemu.wait(0.2)  # its last words may follow the end of the channel
+        qemu.kill()
+        console = (end.console + qemu.stdout.read(1 << 16))[-_CONSOLE_BYTES_MAX:]
+        os.set_blocking(2, True)
+        os.write(2, b"\n%s\nthe microVM failed: %s\n" % (console, str(lost).encode()))
+        return SIGNALLED + signal.SIGSYS if qemu.wait() == -signal.SIGSYS else EXIT_NOT_STARTED
+
+
+def qemu_command(plan: MachinePlan, channel: int) -> list[str]:
+    """Return the command for a machine with a console, `channel`, and the jail's files to read."""
+    words = f"{_KERNEL_WORDS} AGENT_UID={os.getuid()} AGENT_GID={os.getgid()}"
+    if plan.accelerator == "kvm":
+        processor = "-accel kvm -cpu host"
+    else:
+        processor = f"-accel tcg,tb-size={_TRANSLATED_MB} -cpu max,la57=off"
+        words += f" tsc=reliable tsc_early_khz={_tsc_khz()}"
+    options = f"""
+        -machine microvm,rtc=on {processor} -smp 1 -m {plan.memory_mb}
+        -nodefaults -no-user-config -display none -nic none -no-reboot -serial stdio
+        -object main-loop,id=loop,thread-pool-max=4
+        -chardev socket,id=channel,fd={channel}
+        -device virtio-serial-device,max_ports=2 -device virtserialport,chardev=channel
+        -fsdev local,id=files,path=/,security_model=none,readonly=on,multidevs=remap
+        -device virtio-9p-device,fsdev=files,mount_tag=files
+    """
+    image = ("-kernel", f"{plan.image}/{KERNEL}", "-initrd", f"{plan.image}/{INITRD}")
+    return [plan.qemu, *options.split(), *image, "-append", words]
+
+
+def _tsc_khz() -> int:
+    """Measure the rate of the time stamp counter, which is the clock of an emulated guest.
+
+    Linux tells no program this rate, and half of the guests that measure it themselves hang.
+    """
+    rights = mmap.PROT_READ | mmap.PROT_WRITE | mmap.PROT_EXEC
+    code = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE, rights)
+    code.write(_READ_TSC)
+    read = ctypes.CFUNCTYPE(ctypes.c_uint64)(ctypes.addressof(ctypes.c_char.from_buffer(code)))
+
+    def sample() -> tuple[int, int]:
+        tries = [(time.monotonic_ns(), read(), time.monotonic_ns()) for _ in range(50)]
+        return min(tries, key=lambda one: one[2] - one[0])[:2]  # one that nothing interrupted
+
+    began_ns, first = sample()
+    time.sleep(0.02)
+    ended_ns, last = sample()
+    return (last - first) * 1_000_000 // (ended_ns - began_ns)
+
+
+class HostEnd:
+    """Serves the `channel` of one guest. `pipes` are the standard input, output and error."""
+
+    def __init__(self, plan: MachinePlan, channel: int, *, pipes: tuple[int, int, int]) -> None:
+        self.console = b""
+        self.relay = StreamRelay(channel, is_guest=False, ports=plan.ports, told=self._told)
+        for number, descriptor in enumerate(pipes):
+            self.relay.add_pipe(number, descriptor, reads=number == 0)
+        self.names = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        self.names.connect((NAME_SERVER, NAME_PORT))
+        self.relay.readers[self.names.fileno()] = self._answer
+        self._questions: dict[int, tuple[int, bytes]] = {}  # by our id: the client's port and id
+        self._asked = 0
+        self._plan = plan
+        self._code: int | None = None
+        self._deadline = time.monotonic() + plan.boot_s_max
+        self._if_late = f"it did not boot within {plan.boot_s_max:g} s"
+
+    def watch_console(self, descriptor: int) -> None:
+        """Keep the last words of QEMU and of the guest's kernel in `console`."""
+
+        def read() -> None:
+            piece = os.read(descriptor, 1 << 16)
+            self.console = (self.console + piece)[-_CONSOLE_BYTES_MAX:]
+            if not piece:
+                del self.relay.readers[descriptor]
+
+        self.relay.readers[descriptor] = read
+
+    def run(self) -> int:
+        """Return the program's exit code when its output is delivered. Raises MachineLost."""
+        while self._code is None or self.relay.has_output:
+            if time.monotonic() >= self._deadline:
+                raise MachineLost(self._if_late)
+            self.relay.turn(self._deadline - time.monotonic())
+        return self._code
+
+    def _told(self, kind: FrameKind, number: int, payload: bytes) -> None:
+        if kind is FrameKind.NAME:
+            self._ask(number, payload)
+        elif kind is FrameKind.EXIT:
+            self._code = min(number, 255)
+        else:
+            self._deadline = time.monotonic() + self._plan.silence_s_max
+            self._if_late = f"it hung for {self._plan.silence_s_max:g} s"
+            if number and self._plan.a2a_port and not self.relay.listeners:
+                self._listen()
+
+    def _listen(self) -> None:
+        try:
+            self.relay.listeners.append(socket.create_server((LOOPBACK, self._plan.a2a_port)))
+        except OSError as refused:
+            raise MachineLost(f"a2a_port cannot be used: {refused.strerror}") from refused
+
+    def _ask(self, port: int, query: bytes) -> None:
+        """Pass on a DNS query under an id of ours, since two clients may choose the same one."""
+        self._asked = (self._asked + 1) % (1 << 16)
+        self._questions[self._asked] = (port, query[:2])
+        if len(self._questions) > QUESTIONS_MAX:
+            del self._questions[next(iter(self._questions))]
+        with contextlib.suppress(OSError):  # datagrams may be lost
+            self.names.send(self._asked.to_bytes(2) + query[2:])
+
+    def _answer(self) -> None:
+        with contextlib.suppress(OSError, KeyError):
+            answer = self.names.recv(1_024)
+            port, its_id = self._questions.pop(int.from_bytes(answer[:2]))
+            self.relay.send(FrameKind.NAME, port, its_id + answer[2:])

@@ -1,0 +1,247 @@
+"""Carry the pipes and connections of a program over the one channel of its microVM.
+
+    frame = kind (1 byte) | number (4 bytes) | length (2 bytes) | payload; big-endian
+
+Streams 0, 1 and 2 are the program's pipes. Connections that the guest opens have odd numbers, those
+of the host even ones. Each direction of a stream has a window, as in HTTP/2 (RFC 9113 §5.2), so a
+slow reader holds up nobody else. The other end may be hostile: it can make this end hold
+`STREAMS_MAX` windows and `UNSENT_BYTES_MAX`, 20 MiB together.
+"""
+
+import contextlib
+import enum
+import os
+import select
+import socket
+import struct
+from collections.abc import Callable, Collection
+from typing import Final
+
+HEAD: Final = struct.Struct("!BIH")
+ADDRESS: Final = struct.Struct("!4sH")
+LOOPBACK: Final = "127.0.0.1"
+WINDOW_BYTES: Final = 32 << 10
+STREAMS_MAX: Final = 512  # further connections of the other end are closed at once
+UNSENT_BYTES_MAX: Final = 4 << 20  # only an end that writes and never reads causes so much
+_PAUSE_BYTES: Final = 256 << 10  # with so much unsent, only the channel is read
+_READ_BYTES: Final = 64 << 10
+
+
+class FrameKind(enum.IntEnum):
+    """The kinds of frames. In the first four, the number names a stream."""
+
+    OPEN = 1  # connect to the `ADDRESS` in the payload
+    DATA = 2
+    CREDIT = 3  # so many bytes were delivered (payload: 4 bytes), and may be sent anew
+    END = 4  # no more data in this direction
+    NAME = 5  # a DNS message; the number is the port of the client
+    ALIVE = 6  # from the guest; the number is 1 once the program listens on its A2A port
+    EXIT = 7  # from the guest; the number is the program's exit code
+
+
+class MachineLost(Exception):
+    """The other end of the channel has ended, hangs, or broke the protocol."""
+
+
+class _Stream:
+    """A pipe or connection at this end."""
+
+    def __init__(self, descriptor: int, *, reads: bool, writes: bool) -> None:
+        os.set_blocking(descriptor, False)
+        self.descriptor = descriptor
+        self.reads = reads  # until the descriptor is at its end
+        self.writes = writes  # until the other end has ended, and all is delivered
+        self.has_ended = not writes  # the other end
+        self.credit = WINDOW_BYTES
+        self.undelivered = bytearray()
+
+
+class StreamRelay:
+    """One end of the channel. Call `turn` in a loop.
+
+    Args:
+        channel: a descriptor for reading and writing.
+        is_guest: which end this is.
+        ports: to which the other end may connect, on the loopback of this end.
+        told: takes the frames that belong to no stream.
+    """
+
+    def __init__(
+        self,
+        channel: int,
+        *,
+        is_guest: bool,
+        ports: Collection[int],
+        told: Callable[[FrameKind, int, bytes], None],
+    ) -> None:
+        os.set_blocking(channel, False)
+        self.readers: dict[int, Callable[[], None]] = {}  # called when the descriptor is readable
+        self.listeners: list[socket.socket] = []  # their connections go to the other end
+        self.streams: dict[int, _Stream] = {}
+        self._channel = channel
+        self._ports = ports
+        self._told = told
+        self._next = 3 if is_guest else 4
+        self._received = bytearray()
+        self._unsent = bytearray()
+
+    @property
+    def has_output(self) -> bool:
+        """Return whether the program's standard output or error is still open."""
+        return 1 in self.streams or 2 in self.streams
+
+    def add_pipe(self, number: int, descriptor: int, *, reads: bool) -> None:
+        """Carry a pipe as stream `number`, and close it at its end."""
+        self.streams[number] = _Stream(descriptor, reads=reads, writes=not reads)
+
+    def send(self, kind: FrameKind, number: int, payload: bytes = b"") -> None:
+        """Queue a frame. Raises MachineLost."""
+        if len(self._unsent) > UNSENT_BYTES_MAX:
+            raise MachineLost("it does not read its channel")
+        self._unsent += HEAD.pack(kind, number, len(payload)) + payload
+
+    def turn(self, timeout_s: float) -> None:
+        """Wait until something can be read or written, and do it. Raises MachineLost."""
+        ready = self._wait(timeout_s)
+        for number, stream in list(self.streams.items()):
+            if stream.descriptor in ready:
+                self._deliver(number, stream)
+                self._collect(number, stream)
+                self._settle(number, stream)
+        for descriptor, read in list(self.readers.items()):
+            if descriptor in ready:
+                read()
+        for listener in self.listeners:
+            if listener.fileno() in ready:
+                self._accept(listener)
+        try:
+            if self._unsent:
+                with contextlib.suppress(BlockingIOError):
+                    del self._unsent[: os.write(self._channel, self._unsent)]
+            data = os.read(self._channel, _READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        if not data:
+            raise MachineLost("its channel was closed")
+        self.feed(data)
+
+    def feed(self, data: bytes) -> None:
+        """Act on bytes of the other end. Raises MachineLost, and nothing else."""
+        self._received += data
+        while len(self._received) >= HEAD.size:
+            kind, number, length = HEAD.unpack_from(self._received)
+            if not FrameKind.OPEN <= kind <= FrameKind.EXIT or length > WINDOW_BYTES:
+                raise MachineLost("it sent a malformed frame")
+            end = HEAD.size + length
+            if len(self._received) < end:
+                return
+            payload = bytes(self._received[HEAD.size : end])
+            del self._received[:end]
+            self._handle(FrameKind(kind), number, payload)
+
+    def _wait(self, timeout_s: float) -> Collection[int]:
+        waiting = select.poll()
+        waiting.register(self._channel, select.POLLIN | (select.POLLOUT if self._unsent else 0))
+        if len(self._unsent) < _PAUSE_BYTES:
+            # Half of the limit, because the other end may close a stream later than this one.
+            has_room = len(self.streams) < STREAMS_MAX // 2
+            for descriptor in self.readers:
+                waiting.register(descriptor, select.POLLIN)
+            for listener in self.listeners if has_room else ():
+                waiting.register(listener, select.POLLIN)
+        for stream in self.streams.values():
+            events = select.POLLOUT if stream.undelivered else 0
+            if events := events | (select.POLLIN if self._may_collect(stream) else 0):
+                waiting.register(stream.descriptor, events)
+        return dict(waiting.poll(max(timeout_s, 0) * 1_000))
+
+    def _handle(self, kind: FrameKind, number: int, payload: bytes) -> None:
+        if kind > FrameKind.END:
+            self._told(kind, number, payload)
+        elif kind is FrameKind.OPEN:
+            self._connect(number, payload)
+        elif (stream := self.streams.get(number)) is None:
+            return  # it was closed while the frame was on its way
+        elif kind is FrameKind.CREDIT:
+            if (credit := stream.credit + int.from_bytes(payload)) > WINDOW_BYTES:
+                raise MachineLost("it confirmed data that nobody sent")
+            stream.credit = credit
+        elif stream.has_ended or len(stream.undelivered) + len(payload) > WINDOW_BYTES:
+            raise MachineLost("it sent more than a stream takes")
+        else:
+            stream.undelivered += payload
+            stream.has_ended = kind is FrameKind.END
+            self._settle(number, stream)
+
+    def _connect(self, number: int, payload: bytes) -> None:
+        is_free = number > 2 and number % 2 != self._next % 2 and number not in self.streams
+        if not is_free or len(payload) != ADDRESS.size:
+            raise MachineLost("it sent a malformed frame")
+        address, port = ADDRESS.unpack(payload)
+        if address[0] != 127 or port not in self._ports:
+            raise MachineLost("it asked for an address that is not the node")
+        if len(self.streams) < STREAMS_MAX:
+            with contextlib.suppress(OSError), socket.socket() as connection:
+                connection.setblocking(False)
+                connection.connect_ex((socket.inet_ntoa(address), port))  # a read shows a failure
+                self._add(number, connection)
+                return
+        self.send(FrameKind.END, number)
+
+    def _accept(self, listener: socket.socket) -> None:
+        listener.setblocking(False)
+        with contextlib.suppress(BlockingIOError, ConnectionError):  # the client has gone
+            connection, _ = listener.accept()
+            address, port = connection.getsockname()
+            self._add(self._next, connection)
+            self.send(FrameKind.OPEN, self._next, ADDRESS.pack(socket.inet_aton(address), port))
+            self._next += 2
+
+    def _add(self, number: int, connection: socket.socket) -> None:
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.streams[number] = _Stream(connection.detach(), reads=True, writes=True)
+
+    def _may_collect(self, stream: _Stream) -> bool:
+        return stream.reads and stream.credit > 0 and len(self._unsent) < _PAUSE_BYTES
+
+    def _collect(self, number: int, stream: _Stream) -> None:
+        if not self._may_collect(stream):
+            return
+        try:
+            data = os.read(stream.descriptor, stream.credit)
+        except BlockingIOError:
+            return
+        except OSError:
+            data = b""
+        stream.credit -= len(data)
+        stream.reads = bool(data)
+        self.send(FrameKind.DATA if data else FrameKind.END, number, data)
+
+    def _deliver(self, number: int, stream: _Stream) -> None:
+        if not stream.undelivered:
+            return
+        try:
+            count = os.write(stream.descriptor, stream.undelivered)
+        except BlockingIOError:
+            return
+        except (
+            OSError
+        ):  # nobody reads any more, but an answer may still wait in the other direction
+            count = len(stream.undelivered)
+        del stream.undelivered[:count]
+        self.send(FrameKind.CREDIT, number, count.to_bytes(4))
+
+    def _settle(self, number: int, stream: _Stream) -> None:
+        """Pass on the end of each direction, and close the stream after both."""
+        if stream.writes and stream.has_ended and not stream.undelivered:
+            stream.writes = False
+            if stream.reads:
+                connection = socket.socket(fileno=stream.descriptor)
+                with contextlib.suppress(OSError):  # it is closed already
+                    connection.shutdown(socket.SHUT_WR)
+                connection.detach()
+        if not stream.reads and not stream.writes:
+            os.close(stream.descriptor)
+            del self.streams[number]
