@@ -160,6 +160,7 @@ _NETWORK: Final[dict[str, _Numbers]] = {
     "sendmsg": (46, 211),
     "sendmmsg": (307, 269),
 }
+_SETSID: Final = (112, 157)
 _SOCKET, _SOCKETPAIR, _SENDTO = (41, 198), (53, 199), (44, 206)
 _CLONE, _CLONE3, _PRCTL, _IOCTL = (56, 220), (435, 435), (157, 167), (16, 29)
 _MMAP, _FCNTL, _SETSOCKOPT, _CLOSE_RANGE = (9, 222), (72, 25), (54, 208), (436, 436)
@@ -216,6 +217,8 @@ def denylist(of: Table, *, network: bool, is_agent: bool = False) -> Program:
             if (known := mode_call[which]) is not None:
                 program += unless_any_bit(known, argument, _SET_ID_BITS, EPERM)
         program += _only_counted_memory(which)
+        # Linux shares the processors among sessions. An error would stop programs that detach.
+        program += _always([_SETSID], which, IGNORED)
     else:
         program += _always([numbers for numbers, _ in _MODES.values()], which, EPERM)
         program += _always(_TIMES.values(), which, EPERM)

@@ -169,7 +169,11 @@ def _be_program(
 ) -> NoReturn:
     """Enter the jail, and execute the program."""
     try:
-        os.setsid()
+        if policy.is_agent:
+            os.setpgid(0, 0)  # it stays in the launcher's session, which has a low priority
+            os.nice(jail.BEHIND)  # the launcher must get its turn to look at the memory
+        else:
+            os.setsid()
         os.umask(0o077)
         _limit(policy, level)
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM, signal.SIGINT):

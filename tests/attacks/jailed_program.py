@@ -217,6 +217,11 @@ def daemon() -> dict[str, object]:
     return {"started": 3}
 
 
+def sessions() -> dict[str, object]:
+    """A session of its own has a share of the processors of its own. 0 is one outside the jail."""
+    return {"session": attempt(lambda: (os.setsid(), os.getsid(0))[1])}
+
+
 def fill(path: str, size: int) -> dict[str, object]:
     signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 
@@ -321,6 +326,7 @@ ATTACKS: dict[str, Callable[..., dict[str, object]]] = {
     "daemon": daemon,
     "fill": fill,
     "hog": hog,
+    "sessions": sessions,
     "rampage": rampage,
 }
 

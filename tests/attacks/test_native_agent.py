@@ -56,6 +56,10 @@ async def test_an_agent_attacks_the_kernel(clerk: Clerk, folder: Path) -> None:
     assert nothing(await attack(clerk, folder, "kernel"))
 
 
+async def test_an_agent_gets_no_second_share_of_the_processors(clerk: Clerk, folder: Path) -> None:
+    assert await attack(clerk, folder, "sessions") == {"session": "got 0"}
+
+
 async def test_an_agent_inherits_no_descriptor(clerk: Clerk, folder: Path) -> None:
     """Not that of its listeners, nor the launcher's of /proc."""
     assert nothing(await attack(clerk, folder, "descriptors"))
