@@ -2,7 +2,7 @@
 
     make microvm && python -m tests.attacks.tiers
 
-It takes under two minutes. The exit code is 1 if an attack more than doubles the neighbour's median,
+It takes about 90 s. The exit code is 1 if an attack more than doubles the neighbour's median,
 or if a process stays behind after `stop`.
 """
 
