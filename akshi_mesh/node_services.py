@@ -478,16 +478,12 @@ class NodeServices(Services):
             hidden=[str(self.home.path)],
         )
         cache_key = hashlib.blake2b(CACHE_KEY, key=self.key.seed, digest_size=32).digest()
+        shared = shared_cache(os.environ)
         compiler = Compiler(
-            self.zygote,
-            directory=self.home.cache_path / "aot",
-            key=cache_key,
-            shared=shared_cache(os.environ),
+            self.zygote, directory=self.home.cache_path / "aot", key=cache_key, shared=shared
         )
         self.native = NativeRuntime(
-            microvms=MicrovmHost(
-                shared_cache(os.environ), allow_emulation=self.config.sandbox.allow_emulation
-            ),
+            microvms=MicrovmHost(shared, allow_emulation=self.config.sandbox.allow_emulation),
             lines=self.agent_log,
             hidden=[str(self.home.path)],
             routes=lambda: self.context.model_routes,

@@ -25,6 +25,7 @@ SAMPLES: list[SandboxError] = [
     errors.ZygoteLost(why="it ended"),
     errors.InvalidAgent("reader.wasm", why="no component"),
     errors.JailMissing(why="no seccomp"),
+    errors.ImageNotBuilt(why="no kernel"),
     errors.MalformedTrace(why="want the keys 1 to 7"),
     errors.ModuleRefused("reader", why="its file has changed"),
     errors.ChangesLost("the disk was full"),
