@@ -12,7 +12,7 @@ from typing import Final, NoReturn
 
 from sandbox.jail import calls, life
 from sandbox.microvm.plan import LOOPBACK_DESCRIPTOR, POLICY_PATH, MachinePlan
-from sandbox.microvm.relay import LOOPBACK, FrameKind, StreamRelay
+from sandbox.microvm.relay import LOOPBACK, Opcode, StreamRelay
 from sandbox.worker import libc, seccomp
 from sandbox.worker.jail import UNPRIVILEGED_ID
 
@@ -25,17 +25,17 @@ _LOOK_S: Final = 0.1  # between two attempts to connect to a program that does n
 def main(plan: MachinePlan) -> int:
     """Serve the program until the host ends the machine."""
 
-    def answer(_kind: FrameKind, port: int, message: bytes) -> None:
+    def answer(_kind: Opcode, port: int, message: bytes) -> None:
         with contextlib.suppress(OSError):  # datagrams may be lost
             names.sendto(message, (LOOPBACK, port))
 
     def ask() -> None:
         query, (_, port) = names.recvfrom(1_024)
-        relay.send(FrameKind.NAME, port, query)
+        relay.send(Opcode.NAME, port, query)
 
     def report_exit() -> None:
         del relay.readers[ended]
-        relay.send(FrameKind.EXIT, life.exit_code(os.waitpid(launcher, 0)[1]))
+        relay.send(Opcode.EXIT, life.exit_code(os.waitpid(launcher, 0)[1]))
 
     relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), told=answer)
     launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
@@ -51,7 +51,7 @@ def main(plan: MachinePlan) -> int:
     while True:
         if time.monotonic() >= due:
             is_awaited = is_awaited and not _listens(plan.a2a_port)
-            relay.send(FrameKind.ALIVE, not is_awaited)
+            relay.send(Opcode.ALIVE, not is_awaited)
             due = time.monotonic() + (_LOOK_S if is_awaited else _ALIVE_S)
         relay.turn(due - time.monotonic())
 

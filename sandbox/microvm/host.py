@@ -17,7 +17,7 @@ from typing import Final
 from sandbox.jail.life import EXIT_NOT_STARTED, SIGNALLED
 from sandbox.jail.loopback import NAME_PORT, NAME_SERVER
 from sandbox.microvm.plan import INITRD, KERNEL, MachinePlan
-from sandbox.microvm.relay import LOOPBACK, FrameKind, MachineLost, StreamRelay
+from sandbox.microvm.relay import LOOPBACK, MachineLost, Opcode, StreamRelay
 
 QUESTIONS_MAX: Final = 256  # to the name server, without an answer; then the oldest is forgotten
 _CONSOLE_BYTES_MAX: Final = 2_000  # the last ones are kept
@@ -133,10 +133,10 @@ class HostEnd:
             self.relay.turn(self._deadline - time.monotonic())
         return self._code
 
-    def _told(self, kind: FrameKind, number: int, payload: bytes) -> None:
-        if kind is FrameKind.NAME:
+    def _told(self, kind: Opcode, number: int, payload: bytes) -> None:
+        if kind is Opcode.NAME:
             self._ask(number, payload)
-        elif kind is FrameKind.EXIT:
+        elif kind is Opcode.EXIT:
             self._code = min(number, 255)
         else:
             self._deadline = time.monotonic() + self._plan.silence_s_max
@@ -163,4 +163,4 @@ class HostEnd:
         with contextlib.suppress(OSError, KeyError):
             answer = self.names.recv(1_024)
             port, its_id = self._questions.pop(int.from_bytes(answer[:2]))
-            self.relay.send(FrameKind.NAME, port, its_id + answer[2:])
+            self.relay.send(Opcode.NAME, port, its_id + answer[2:])

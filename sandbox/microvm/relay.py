@@ -27,7 +27,7 @@ _PAUSE_BYTES: Final = 256 << 10  # with so much unsent, only the channel is read
 _READ_BYTES: Final = 64 << 10
 
 
-class FrameKind(enum.IntEnum):
+class Opcode(enum.IntEnum):
     """The kinds of frames. In the first four, the number names a stream."""
 
     OPEN = 1  # connect to the `ADDRESS` in the payload
@@ -72,7 +72,7 @@ class StreamRelay:
         *,
         is_guest: bool,
         ports: Collection[int],
-        told: Callable[[FrameKind, int, bytes], None],
+        told: Callable[[Opcode, int, bytes], None],
     ) -> None:
         os.set_blocking(channel, False)
         self.readers: dict[int, Callable[[], None]] = {}  # called when the descriptor is readable
@@ -94,7 +94,7 @@ class StreamRelay:
         """Carry a pipe as stream `number`, and close it at its end."""
         self.streams[number] = _Stream(descriptor, reads=reads, writes=not reads)
 
-    def send(self, kind: FrameKind, number: int, payload: bytes = b"") -> None:
+    def send(self, kind: Opcode, number: int, payload: bytes = b"") -> None:
         """Queue a frame. Raises MachineLost."""
         if len(self._unsent) > UNSENT_BYTES_MAX:
             raise MachineLost("it does not read its channel")
@@ -132,14 +132,14 @@ class StreamRelay:
         self._received += data
         while len(self._received) >= HEAD.size:
             kind, number, length = HEAD.unpack_from(self._received)
-            if not FrameKind.OPEN <= kind <= FrameKind.EXIT or length > WINDOW_BYTES:
+            if not Opcode.OPEN <= kind <= Opcode.EXIT or length > WINDOW_BYTES:
                 raise MachineLost("it sent a malformed frame")
             end = HEAD.size + length
             if len(self._received) < end:
                 return
             payload = bytes(self._received[HEAD.size : end])
             del self._received[:end]
-            self._handle(FrameKind(kind), number, payload)
+            self._handle(Opcode(kind), number, payload)
 
     def _wait(self, timeout_s: float) -> Collection[int]:
         waiting = select.poll()
@@ -157,14 +157,14 @@ class StreamRelay:
                 waiting.register(stream.descriptor, events)
         return dict(waiting.poll(max(timeout_s, 0) * 1_000))
 
-    def _handle(self, kind: FrameKind, number: int, payload: bytes) -> None:
-        if kind > FrameKind.END:
+    def _handle(self, kind: Opcode, number: int, payload: bytes) -> None:
+        if kind > Opcode.END:
             self._told(kind, number, payload)
-        elif kind is FrameKind.OPEN:
+        elif kind is Opcode.OPEN:
             self._connect(number, payload)
         elif (stream := self.streams.get(number)) is None:
             return  # it was closed while the frame was on its way
-        elif kind is FrameKind.CREDIT:
+        elif kind is Opcode.CREDIT:
             if (credit := stream.credit + int.from_bytes(payload)) > WINDOW_BYTES:
                 raise MachineLost("it confirmed data that nobody sent")
             stream.credit = credit
@@ -172,7 +172,7 @@ class StreamRelay:
             raise MachineLost("it sent more than a stream takes")
         else:
             stream.undelivered += payload
-            stream.has_ended = kind is FrameKind.END
+            stream.has_ended = kind is Opcode.END
             self._settle(number, stream)
 
     def _connect(self, number: int, payload: bytes) -> None:
@@ -188,7 +188,7 @@ class StreamRelay:
                 connection.connect_ex((socket.inet_ntoa(address), port))  # a read shows a failure
                 self._add(number, connection)
                 return
-        self.send(FrameKind.END, number)
+        self.send(Opcode.END, number)
 
     def _accept(self, listener: socket.socket) -> None:
         listener.setblocking(False)
@@ -196,7 +196,7 @@ class StreamRelay:
             connection, _ = listener.accept()
             address, port = connection.getsockname()
             self._add(self._next, connection)
-            self.send(FrameKind.OPEN, self._next, ADDRESS.pack(socket.inet_aton(address), port))
+            self.send(Opcode.OPEN, self._next, ADDRESS.pack(socket.inet_aton(address), port))
             self._next += 2
 
     def _add(self, number: int, connection: socket.socket) -> None:
@@ -217,7 +217,7 @@ class StreamRelay:
             data = b""
         stream.credit -= len(data)
         stream.reads = bool(data)
-        self.send(FrameKind.DATA if data else FrameKind.END, number, data)
+        self.send(Opcode.DATA if data else Opcode.END, number, data)
 
     def _deliver(self, number: int, stream: _Stream) -> None:
         if not stream.undelivered:
@@ -231,7 +231,7 @@ class StreamRelay:
         ):  # nobody reads any more, but an answer may still wait in the other direction
             count = len(stream.undelivered)
         del stream.undelivered[:count]
-        self.send(FrameKind.CREDIT, number, count.to_bytes(4))
+        self.send(Opcode.CREDIT, number, count.to_bytes(4))
 
     def _settle(self, number: int, stream: _Stream) -> None:
         """Pass on the end of each direction, and close the stream after both."""

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from sandbox.microvm import relay
 from sandbox.microvm.host import QUESTIONS_MAX, HostEnd
 from sandbox.microvm.plan import MachinePlan
-from sandbox.microvm.relay import ADDRESS, HEAD, WINDOW_BYTES, FrameKind, MachineLost, StreamRelay
+from sandbox.microvm.relay import ADDRESS, HEAD, WINDOW_BYTES, MachineLost, Opcode, StreamRelay
 
-OPEN, DATA, CREDIT, END, NAME, ALIVE, EXIT = FrameKind
+OPEN, DATA, CREDIT, END, NAME, ALIVE, EXIT = Opcode
 NODE = b"<node>"  # in a frame, stands for the address at which the node listens
 
 
@@ -155,7 +155,7 @@ def test_a_guest_that_does_not_boot_hangs_or_closes_its_channel_is_lost() -> Non
 
 payloads = st.sampled_from([b"", NODE, bytes(4), bytes(WINDOW_BYTES)]) | st.binary(max_size=8)
 numbers = st.sampled_from([0, 1, 2, 3, 4, 5, 2**32 - 1])
-frames = st.builds(frame, st.sampled_from(FrameKind), numbers, payloads)
+frames = st.builds(frame, st.sampled_from(Opcode), numbers, payloads)
 
 
 @given(st.lists(frames, max_size=30), st.binary(), st.sampled_from([7, 5_000, 1 << 20]))
