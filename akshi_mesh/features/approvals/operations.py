@@ -123,7 +123,7 @@ async def list_(
     """List questions to people, the next to expire first; those that are over if `state` is all."""
     return [
         info
-        for info in approvals.views.infos(closed=state == "all")
+        for info in await approvals.views.infos(closed=state == "all")
         if (state == "all" or info["state"] == "pending")
         and agent in (None, info["agent"])
         and capability in (None, info["capability"])

@@ -16,7 +16,6 @@ the next state of the question. Spec, with the bytes of an example: docs/spec/ap
 
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass
-from functools import lru_cache
 from typing import Annotated, ClassVar, Final, NoReturn, Protocol
 
 import structlog
@@ -63,8 +62,6 @@ KEPT_MS: Final = 24 * 3_600_000  # the time that a closed question is kept
 AHEAD_MS_MAX: Final = TIMEOUT_S_MAX * 1_000 + 10 * 60_000  # the latest expiry, from now
 RETRY_S: Final = 10.0  # between two attempts to send an unconfirmed answer
 IDLE_S: Final = 600.0  # between two searches for old questions
-DECODED_MAX: Final = SEEN_MAX  # cached questions, of up to 32 KB each; with fewer, none would stay
-_COLUMNS: Final = "peer, record, refusal, approves, answer IS NOT NULL"
 RECENT_MAX: Final = 64  # closed questions that an operator gets after connecting
 RECENT_MS: Final = 3_600_000
 NEWS_LIFE_MS: Final = 3_600_000  # the life of a message after the question has expired
@@ -163,6 +160,11 @@ class RemoteApprovals:
     def __post_init__(self) -> None:
         self._answered = trio.Event()
         self._listeners: list[Callable[[], None]] = []
+        # Copies of the rows, of up to 52 KB each: to read and decode all of them takes 0.1 s.
+        self._cache: dict[tuple[bytes, str], RemoteApproval] = {}
+        self._uncommitted: set[tuple[bytes, str]] = set()  # copied since the commit `_commits`
+        self._commits = 0
+        self.database.after_rollback.append(self._rolled_back)
 
     def listen(self, listener: Callable[[], None]) -> None:
         """Call `listener` after each change. It must not raise."""
@@ -172,6 +174,9 @@ class RemoteApprovals:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Send answers until they are confirmed, and delete old questions, until cancelled."""
+        for peer, id in self._keys():
+            self.find(peer, id)
+            await trio.lowlevel.checkpoint()
         task_status.started()
         while True:
             try:
@@ -253,7 +258,7 @@ class RemoteApprovals:
         answer = ApprovalAnswer(id, approval.subject.hash, approves, note)
         data = self.seal(peer, answer, expires_ms=approval.expires_ms)
         with self.database.transaction(fsync=True):
-            self.database.execute(
+            self._change(
                 "UPDATE approvals_seen SET answer = ?, approves = ?, refusal = ''"
                 " WHERE peer = ? AND id = ?",
                 (data, int(approves), peer, id),
@@ -264,8 +269,10 @@ class RemoteApprovals:
         return RemoteApproval(peer, approval, "", approves, waits=True)
 
     def find(self, peer: bytes, id: str) -> RemoteApproval | None:
-        found = self._read("WHERE peer = ? AND id = ?", (peer, id))
-        return found[0] if found else None
+        """Return a question of a peer that is still trusted, or None."""
+        if not self.is_trusted(peer):
+            return None
+        return self._cache.get((peer, id)) or self._read(peer, id)
 
     def called(self, prefix: str) -> list[tuple[bytes, str]]:
         """Return at most two pairs (peer, id) whose id begins with `prefix`."""
@@ -277,7 +284,11 @@ class RemoteApprovals:
 
     def all(self) -> list[RemoteApproval]:
         """Return all stored questions, the next to expire first."""
-        return self._read("ORDER BY expires_ms, peer, id", ())
+        return [found for peer, id in self._keys() if (found := self.find(peer, id))]
+
+    def _keys(self) -> list[tuple[bytes, str]]:
+        rows = self.database.rows("SELECT expires_ms, peer, id FROM approvals_seen")
+        return [(peer, id) for _, peer, id in sorted(rows)]
 
     def _keep(self, peer: bytes, news: ApprovalNotice, before: RemoteApproval | None) -> None:
         approval = news.approval
@@ -290,7 +301,7 @@ class RemoteApprovals:
         if cast is not None and answer is None:
             approves = cast.approves
         with self.database.transaction():
-            self.database.execute(
+            self._change(
                 "INSERT OR REPLACE INTO approvals_seen VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
                 (
                     peer,
@@ -303,6 +314,7 @@ class RemoteApprovals:
                     None if approves is None else int(approves),
                 ),
             )
+        self._copy(RemoteApproval(peer, approval, news.refusal, approves, answer is not None))
 
     def _waiting(self, peer: bytes, id: str) -> bytes | None:
         found: bytes | None = self.database.value(
@@ -315,7 +327,7 @@ class RemoteApprovals:
         if self._is_free(peer):
             return True
         with self.database.transaction():
-            self.database.execute(
+            self._change(
                 "DELETE FROM approvals_seen WHERE peer = ? AND (NOT is_open OR expires_ms <= ?)",
                 (peer, self.now_ms()),
             )
@@ -330,40 +342,49 @@ class RemoteApprovals:
     def _forget(self) -> None:
         now_ms = min(self.now_ms(), self.settled_ms())
         with self.database.transaction():
-            self.database.execute(
+            self._change(
                 "UPDATE approvals_seen SET answer = NULL"
                 " WHERE answer IS NOT NULL AND expires_ms <= ?",
                 (now_ms,),
             )
-            self.database.execute(
-                "DELETE FROM approvals_seen WHERE expires_ms <= ?", (now_ms - KEPT_MS,)
-            )
+            self._change("DELETE FROM approvals_seen WHERE expires_ms <= ?", (now_ms - KEPT_MS,))
 
     def _tell(self) -> None:
         for listener in self._listeners:
             listener()
 
-    def _read(self, where: str, params: tuple[object, ...]) -> list[RemoteApproval]:
-        found: list[RemoteApproval] = []
-        for peer, record, refusal, approves, waits in self.database.rows(
-            f"SELECT {_COLUMNS} FROM approvals_seen {where}",  # noqa: S608 - our own words
-            params,
-        ):
-            if not self.is_trusted(peer):
-                continue  # the peer is not trusted any more
-            try:
-                approval = _decoded(record)
-            except MalformedApproval:
-                continue  # a person cannot answer a question that cannot be decoded
-            said = None if approves is None else bool(approves)
-            found.append(RemoteApproval(peer, approval, refusal, said, waits=bool(waits)))
+    def _change(self, sql: str, params: tuple[object, ...]) -> None:
+        """Run a statement, and drop the rows that it changes from the cache."""
+        for peer, id in self.database.rows(f"{sql} RETURNING peer, id", params):
+            self._cache.pop((peer, id), None)
+
+    def _read(self, peer: bytes, id: str) -> RemoteApproval | None:
+        row = self.database.row(
+            "SELECT record, refusal, approves, answer IS NOT NULL FROM approvals_seen"
+            " WHERE peer = ? AND id = ?",
+            (peer, id),
+        )
+        if row is None:
+            return None
+        record, refusal, approves, waits = row
+        try:
+            approval = Approval.decode(record)
+        except MalformedApproval:
+            return None  # a person cannot answer a question that cannot be decoded
+        said = None if approves is None else bool(approves)
+        return self._copy(RemoteApproval(peer, approval, refusal, said, waits=bool(waits)))
+
+    def _copy(self, found: RemoteApproval) -> RemoteApproval:
+        key = (found.peer, found.approval.id)
+        if self._commits != self.database.commits:
+            self._commits, self._uncommitted = self.database.commits, set()
+        self._uncommitted.add(key)
+        self._cache[key] = found
         return found
 
-
-@lru_cache(maxsize=DECODED_MAX)
-def _decoded(record: bytes) -> Approval:
-    """Decode a question. The cache saves 0.1 s of the event loop for each listing."""
-    return Approval.decode(record)
+    def _rolled_back(self) -> None:
+        while self._uncommitted:
+            self._cache.pop(self._uncommitted.pop(), None)
 
 
 def _is_too_far_ahead(approval: Approval, now_ms: int) -> bool:

@@ -37,7 +37,7 @@ from identity.keys import Did, SigningKey
 from sandbox.errors import AuditUnavailable, SandboxError
 from sandbox.ports import AuditPort
 from sandbox.rate import LoopShare
-from sandbox.rules.approvals import HASH_BYTES, Approval
+from sandbox.rules.approvals import HASH_BYTES, Approval, ApprovalState
 from sync.clock import Moment, SteadyClock
 from sync.errors import StoreError
 from sync.messages import ENVELOPE
@@ -45,6 +45,7 @@ from sync.storage.database import Database
 
 PREFIX_CHARS_MIN = 8  # `apr-` and four digits
 CLOSED_MAX = 64  # closed questions in a list of all
+INFOS_AT_ONCE = 16  # questions of peers that are described in one turn of the loop
 WAITS, COUNTED = "waits for the link", "counted"
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
 LOOK_S = 5.0  # between two checks for questions that have expired, while a client watches
@@ -65,6 +66,7 @@ class ApprovalViews:
     def __post_init__(self) -> None:
         self._numbers: dict[tuple[str, str], tuple[object, int]] = {}  # the last change of each
         self._last = 0
+        self._numbering = trio.Lock()  # so that no older list is numbered after a newer one
 
     def find(self, id: str) -> ApprovalInfo:
         """Return the question with this id or prefix.
@@ -103,21 +105,24 @@ class ApprovalViews:
 
     def waiting(self) -> int:
         """Return the number of questions that wait for the operator of this node."""
-        return sum(
-            info["state"] == "pending" and info["answer"] is None
-            for info in self.infos(closed=False)
-        )
+        me, now_ms = str(self.me), self.approvals.now_ms()
+        own = self.approvals.table.open()
+        rows = [row for row in own if all(vote.operator != me for vote in row.votes)]
+        rows += [seen.approval for seen in self.remote.all() if seen.approves is None]
+        return sum(row.at(now_ms).standing is ApprovalState.PENDING for row in rows)
 
-    def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
+    async def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
         """Return the changes after the number `after`, and the number of the last change.
 
         If `after` is None, return the waiting questions. Numbers are based on the time in ms, so a
         client can continue its watch after a restart of this node.
         """
+        async with self._numbering:
+            infos = await self.infos(closed=True)
         is_first, now_ms = not self._last, self.approvals.now_ms()
         numbers: dict[tuple[str, str], tuple[object, int]] = {}
         changes: list[tuple[int, ApprovalInfo]] = []
-        for info in sorted(self.infos(closed=True), key=_closed_first):
+        for info in sorted(infos, key=_closed_first):
             key, is_pending = (info["node"], info["id"]), info["state"] == "pending"
             shown = (info["state"], info["votes"], info["answer"], info["answer_state"])
             before, number = self._numbers.get(key, (None, 0))
@@ -172,12 +177,16 @@ class ApprovalViews:
             return self.me.public_key
         return self.key_of(who)
 
-    def infos(self, *, closed: bool) -> list[ApprovalInfo]:
+    async def infos(self, *, closed: bool) -> list[ApprovalInfo]:
         """Return the questions of this node and of others, the next to expire first."""
         rows = self.approvals.table.open()
         if closed:
             rows += self.approvals.table.closed(limit=CLOSED_MAX)
-        infos = [*map(self._own, rows), *map(self._seen, self.remote.all())]
+        infos = list(map(self._own, rows))
+        for count, seen in enumerate(self.remote.all(), 1):
+            infos.append(self._seen(seen))
+            if count % INFOS_AT_ONCE == 0:
+                await trio.lowlevel.checkpoint()
         return sorted(infos, key=lambda info: (info["expires_ms"], info["id"]))
 
     def _own(self, row: Approval) -> ApprovalInfo:
@@ -375,8 +384,8 @@ class ApprovalService:
         share = LoopShare()  # peers may have hundreds of long questions here
         while True:
             changed = self._changed
-            with share:
-                changes, after = self.views.changes(after)
+            with share.charged():
+                changes, after = await self.views.changes(after)
             for change in changes:
                 yield change
             await share.settle()

@@ -1,7 +1,9 @@
 """What other nodes ask this one's operator is bounded, and keeps its meaning."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -9,13 +11,14 @@ import trio.testing
 
 from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.features.approvals.remote import (
-    DECODED_MAX,
     PER_PEER_MAX,
     RETRY_S,
+    SEEN_MAX,
     ApprovalAnswer,
     ApprovalNotice,
     MalformedApprovalMessage,
 )
+from akshi_mesh.features.approvals.service import INFOS_AT_ONCE
 from identity.envelope import Kind, seal
 from identity.errors import BadSignature, Expired, WrongAudience
 from identity.keys import SigningKey
@@ -81,7 +84,31 @@ def test_questions_of_all_peers_are_limited_and_leave_room_for_another_peer(
     assert taken[:300].count(None) == PER_PEER_MAX
     assert taken[300:].count(None) == PER_PEER_MAX // 2
     assert send_notice(net, asked(), by=ME) is None
-    assert len(alice.service.remote.all()) <= DECODED_MAX
+    assert len(alice.service.remote.all()) <= SEEN_MAX
+
+
+async def test_questions_of_peers_are_counted_unread_and_listed_in_turns(
+    net: Net, alice: Site
+) -> None:
+    count, views = 3 * INFOS_AT_ONCE, alice.service.views
+    for number in range(count):
+        send_notice(net, asked(number))
+    with (
+        patch.object(alice.service.remote, "_read", side_effect=AssertionError),
+        patch.object(views, "_info", wraps=views._info) as described,
+    ):
+        assert (views.waiting(), described.call_count) == (count, 0)
+        with trio.move_on_after(0):  # at the end of its first turn
+            await views.infos(closed=False)
+        assert described.call_count == INFOS_AT_ONCE
+        assert len(await views.infos(closed=False)) == count
+
+
+def test_a_question_that_was_rolled_back_is_not_shown(net: Net, alice: Site) -> None:
+    with suppress(InterruptedError), alice.world.database.transaction():
+        send_notice(net, asked())
+        raise InterruptedError
+    assert alice.service.remote.find(MALLORY.public_key, asked().id) is None
 
 
 def test_questions_of_a_removed_node_are_not_shown(net: Net, alice: Site) -> None:
@@ -201,6 +228,7 @@ def test_a_row_that_cannot_be_read_is_not_shown(net: Net, alice: Site) -> None:
     send_notice(net, asked())
     with alice.world.database.transaction():
         alice.world.database.execute("UPDATE approvals_seen SET record = x'00'")
+    alice.start()
     assert alice.service.remote.all() == []
 
 

@@ -54,7 +54,7 @@ async def test_a_question_names_the_program_that_has_sent_the_task(
     node.client = "editor"
     Asking(node, nursery)
     await settle()
-    (info,) = node.service.views.infos(closed=False)
+    (info,) = await node.service.views.infos(closed=False)
     assert info["client"] == "editor"
     assert "for     | editor" in list(page(info, 80))
 
@@ -63,7 +63,7 @@ async def test_the_answer_of_a_program_names_it(node: Site, nursery: trio.Nurser
     """Its vote is that of this node, so the audit log would say that the owner has approved."""
     asking = Asking(node, nursery)
     await settle()
-    (info,) = node.service.views.infos(closed=False)
+    (info,) = await node.service.views.infos(closed=False)
     editor = Caller("editor", frozenset({"approvals:write"}), agents=frozenset())
     given = {"ids": [info["id"]], "hashes": [bytes.fromhex(info["hash"])], "decision": "deny"}
     await operations.answer.run(node.service, editor, {**given, "note": "no"})
@@ -194,29 +194,29 @@ def test_find_needs_an_unambiguous_id() -> None:
         service.views.find("apr-0011")
 
 
-def test_changes_go_on_after_the_last_one() -> None:
+async def test_changes_go_on_after_the_last_one() -> None:
     service = service_with_history()
-    waiting, last = service.views.changes(None)
+    waiting, last = await service.views.changes(None)
     assert [change.question["state"] for change in waiting] == ["pending"] * 3
-    assert service.views.changes(last) == ([], last)
-    assert service.views.changes(int(waiting[0].cursor))[0] == waiting[1:]
+    assert await service.views.changes(last) == ([], last)
+    assert (await service.views.changes(int(waiting[0].cursor)))[0] == waiting[1:]
     deny(service, "apr-77aa")
-    (change,), after = service.views.changes(last)
+    (change,), after = await service.views.changes(last)
     assert (change.question["state"], change.cursor) == ("denied", str(after))
-    assert len(service.views.changes(None)[0]) == 2
+    assert len((await service.views.changes(None))[0]) == 2
 
 
-def test_changes_are_complete_after_a_restart() -> None:
+async def test_changes_are_complete_after_a_restart() -> None:
     site = Net().site(NODE)
     for number in range(2):
         asked = question(number=number)
         approval = Approval.asked(f"apr-{number:016}", asked, now_ms=site.world.wall_ms)
         site.service.local.table.save(approval)
-    _, last = site.service.views.changes(None)
+    _, last = await site.service.views.changes(None)
     site.net.world.pass_ms(1_000)
     deny(site.service, "apr-0000000000000000")
     site.start()
-    told, _ = site.service.views.changes(last)
+    told, _ = await site.service.views.changes(last)
     assert [change.question["state"] for change in told] == ["denied", "pending"]
 
 
@@ -236,7 +236,7 @@ async def test_watch_leaves_the_loop_to_others_however_much_changes(
     service = service_with_history()
     looks = 0
 
-    def look(_after: int | None) -> tuple[list[ApprovalChange], int]:
+    async def look(_after: int | None) -> tuple[list[ApprovalChange], int]:
         nonlocal looks
         looks += 1
         time.sleep(0.02)
