@@ -210,14 +210,20 @@ class JournalView:
         )
         return None if row is None else _seen(row)
 
-    def staged(self, journal: str, task_id: bytes) -> list[Staged]:
+    def staged(
+        self, journal: str, task_id: bytes, *, skip: int = 0, limit: int = -1
+    ) -> list[Staged]:
         """Return the entries that a task has staged; they follow all entries of `read`."""
         rows = self._db.rows(
             "SELECT journal, author, nonce, originator, tag, text FROM journal_staged"
-            " WHERE task = ? AND journal = ? ORDER BY number",
-            (task_id, journal),
+            " WHERE task = ? AND journal = ? ORDER BY number LIMIT ? OFFSET ?",
+            (task_id, journal, limit, skip),
         )
         return [Staged(*row) for row in rows]
+
+    def staged_count(self, journal: str, task_id: bytes) -> int:
+        sql = "SELECT count(*) FROM journal_staged WHERE task = ? AND journal = ?"
+        return int(self._db.value(sql, (task_id, journal)))
 
     def journals(self) -> list[str]:
         return [name for (name,) in self._db.rows("SELECT name FROM journal_names ORDER BY name")]

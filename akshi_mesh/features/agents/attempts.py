@@ -22,10 +22,12 @@ expected, also a failed `assert`, fails the task and not the node. Only a damage
 
 import contextlib
 import json
+import re
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
+from itertools import islice
 from typing import Protocol, TypeVar, assert_never
 
 import structlog
@@ -83,6 +85,9 @@ AnswerT = TypeVar("AnswerT")
 Clock = Callable[[], Moment]
 PAGE_BYTES_MAX = 900 << 10  # of entries in one answer, which may have 1 MiB
 ENTRIES_AT_ONCE = 64  # entries to read from the database at once, since they may be long
+_STAGED_CURSOR = re.compile(
+    r"staged-([0-9]{1,9})-([0-9]{1,9})"
+)  # entries read, and entries to read
 # Called with the originator, the hops and the scope of a task; returns the scope for its subtasks.
 ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
 
@@ -643,20 +648,41 @@ def read_page(
     """
     entries: list[str] = []
     left = PAGE_BYTES_MAX
-    while len(entries) < limit:
-        wanted = min(limit - len(entries), ENTRIES_AT_ONCE)
-        seen = view.read(agent, after=after, limit=wanted, now_ms=now_ms)
-        for one in seen:
-            entry = json.dumps(as_json(one))
-            left -= len(entry) + 2
-            if left < 0 and entries:
-                return _page(entries, after)
-            entries.append(entry)
-            after = str(one.cursor)
-        if len(seen) < wanted:
-            staged = view.staged(agent, task_id)[: limit - len(entries)]
-            return _page(entries + [_staged_as_json(one) for one in staged], None)
-    return _page(entries, after)
+    following: str | None = None
+    found = _entries(
+        view, agent, task_id, after, at_once=min(limit, ENTRIES_AT_ONCE), now_ms=now_ms
+    )
+    for entry, cursor in islice(found, limit):
+        left -= len(entry) + 2
+        if left < 0 and entries:
+            return _page(entries, following)
+        entries.append(entry)
+        following = cursor
+    return _page(entries, following if len(entries) == limit else None)
+
+
+def _entries(
+    view: JournalView, agent: str, task_id: bytes, after: str, *, at_once: int, now_ms: int
+) -> Iterator[tuple[str, str | None]]:
+    """Yield each entry after `after` as JSON, with the cursor to go on from.
+
+    The end is fixed when the staged entries begin, so a task that writes while it reads gets there.
+    """
+    if place := _STAGED_CURSOR.fullmatch(after):
+        done, end = map(int, place.groups())
+    else:
+        while True:
+            seen = view.read(agent, after=after, limit=at_once, now_ms=now_ms)
+            for one in seen:
+                after = str(one.cursor)
+                yield json.dumps(as_json(one)), after
+            if len(seen) < at_once:
+                break
+        done, end = 0, view.staged_count(agent, task_id)
+    while done < end and (part := view.staged(agent, task_id, skip=done, limit=at_once)):
+        for staged in part[: end - done]:
+            done += 1
+            yield _staged_as_json(staged), f"staged-{done}-{end}" if done < end else None
 
 
 def _page(entries: list[str], following: str | None) -> str:

@@ -26,6 +26,7 @@ from sync.storage.database import Database
 from sync.tasks.messages import DeliveryStatus
 from sync.tasks.running import CALLS_MAX
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTable, SentTask, TaskStore
+from tests.sync.journal_mesh import Mesh
 
 AUTHOR = SigningKey.from_seed(bytes(32)).public_key
 
@@ -43,8 +44,8 @@ class Journal:
     def read(self, _agent: str, *, after: str, limit: int, now_ms: int) -> list[Any]:
         return self.entries[int(after or 0) :][:limit]
 
-    def staged(self, _agent: str, _task_id: bytes) -> list[Any]:
-        return []
+    def staged_count(self, _agent: str, _task_id: bytes) -> int:
+        return 0
 
 
 @pytest.mark.parametrize(("count", "text"), [(700, "x" * 16_000), (2_500, "short"), (0, "")])
@@ -59,6 +60,43 @@ def test_a_journal_of_any_length_is_read_in_pages(count: int, text: str) -> None
         found, pages, after = found + len(page["entries"]), pages + 1, page["next"]
     assert found == count
     assert pages <= 1 + count // 50
+
+
+@pytest.mark.parametrize(("limit", "chars"), [(1, 2), (7, 2), (1_000, 16_000)])
+def test_a_task_reads_all_that_it_has_staged_while_it_stages_more(limit: int, chars: int) -> None:
+    mesh, task = Mesh(1), bytes(32)
+    (node,) = mesh.nodes
+    texts = ["stored"]
+    node.write("stored", mesh.now)
+
+    def stage() -> None:
+        texts.append(str(len(texts)).ljust(chars))
+        with node.database.transaction():
+            node.engine.stage(
+                "notes",
+                node.id,
+                task_id=task,
+                number=len(texts),
+                tag="t",
+                text=texts[-1],
+                originator="me",
+                now=mesh.now,
+            )
+
+    for _ in range(70):
+        stage()
+    after, found = "", []
+    while after is not None:
+        answer = read_page(
+            node.view, "notes", task, after=after, limit=limit, now_ms=mesh.now.wall_ms
+        )
+        assert len(answer.encode()) <= TEXT_BYTES_MAX
+        page = json.loads(answer)
+        found += [entry["text"] for entry in page["entries"]]
+        assert len(found) <= 72, "it follows its own entries for ever"
+        after = page["next"]
+        stage()
+    assert found == texts[: 72 if limit == 1 else 71]
 
 
 async def test_a_wait_reads_no_task_that_goes_on(monkeypatch: pytest.MonkeyPatch) -> None:
