@@ -57,7 +57,17 @@ from sync.journal.receiver import (
     ProtocolViolation,
     Stored,
 )
-from sync.journal.sharing import JournalLink, Sharing, digest, parts, remember, tag, to_tell
+from sync.journal.sharing import (
+    CHANGED_MAX,
+    KNOWN_MAX,
+    JournalLink,
+    Sharing,
+    digest,
+    parts,
+    remember,
+    tag,
+    to_tell,
+)
 from sync.journal.store import Batch, JournalStore, Log, Staged
 from sync.journal.wants import Wants
 from sync.merkle import Frontier, leaf_hash
@@ -347,6 +357,7 @@ class JournalEngine(Writer):
                 self._reconcile_soon(peer, now)
                 return []
             case Received(peer, body):
+                self._sharing.refresh(beyond=CHANGED_MAX)
                 return self._received(peer, body, now)
             case OlderPeer(peer):
                 if peer in self._sharing.links:
@@ -516,8 +527,9 @@ class JournalEngine(Writer):
         rows = self._sharing.rows(link)
         mine = digest(rows)
         if mine == theirs:
-            for row in rows:
-                link.note_size(row.log, row.size)
+            if len(rows) <= KNOWN_MAX:  # more would be forgotten at once
+                for row in rows:
+                    link.note_size(row.log, row.size)
             # The peer's digest makes ours unnecessary: idle links cost one message per period.
             link.reconcile_s = self._next_reconcile(now)
             return []
@@ -530,14 +542,18 @@ class JournalEngine(Writer):
         if not link.shared or not link.may_look(len(have.rows)):
             return []
         effects: list[Effect] = []
+        same: set[Row] = set()
         if have.bounds is not None:
             mine = self._sharing.rows_within(link, *have.bounds)
             link.looked += len(mine)
+            same = set(have.rows).intersection(mine)
             told = tuple(to_tell(mine, have))
             if told:
                 effects.append(self._sharing.send(link, messages.Have(told, None)))
         for row in have.rows:
             link.note_size(row.log, row.size)
+            if row in same:
+                continue
             log = self._store.log(row.log)
             if log is None:
                 # Request even an empty log: a fork at its first entry has a proof.

@@ -96,7 +96,9 @@ class Admission:
         self._new_author: bytes | None = None  # whose attestation was kept last, if it was new
 
     def admits(self, journal: str, author: bytes) -> bool:
-        node = self._store.vouched_by(author) or author
+        return self.admits_node(journal, self._store.vouched_by(author) or author)
+
+    def admits_node(self, journal: str, node: bytes) -> bool:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def claim_log(self, author: bytes) -> Full | None:

@@ -6,8 +6,10 @@ entries are sent along a tree (`push_tree.py`) immediately.
 
 import hashlib
 import math
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache
 from typing import Final
 
 from sync.journal import messages
@@ -38,6 +40,7 @@ PROBES_MAX: Final = 128  # leaves sent to one peer in BUDGET_S
 # all rows four times. Further messages are ignored, as if they were lost.
 LOOKED_MAX: Final = 16_384
 LOOK_ROWS: Final = 64  # the fixed cost of one comparison, in rows
+CHANGED_MAX: Final = 256  # changed logs that are left for the next comparison to read
 FIRST_LOG = bytes(LOG_ID_BYTES)
 LAST_LOG = b"\xff" * LOG_ID_BYTES
 
@@ -51,6 +54,28 @@ class Sharing:
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
+        # All logs in order of id, each with journal, author and the author's node. A peer can
+        # create 16,384 logs, and to read so many from the database takes 0.15 s.
+        self._ids: list[bytes] = []
+        self._logs: list[tuple[Row, str, bytes, bytes]] = []
+        store.watch_states()
+        self.refresh()
+
+    def refresh(self, *, beyond: int = 0) -> None:
+        """Read the logs that have changed, if there are more than `beyond`."""
+        if len(self._store.changed) <= beyond:
+            return
+        for key, state in sorted(self._store.changed_states().items()):
+            place = self._between(key, key)
+            if state is None:
+                del self._ids[place], self._logs[place]
+            else:
+                row, node = Row(key, state.size, tag(state)), state.vouched_by or state.author
+                self._ids[place] = [key]
+                self._logs[place] = [(row, state.journal, state.author, node)]
+
+    def _between(self, first: bytes, last: bytes) -> slice:
+        return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))
 
     def names(self, peer: bytes, also: Iterable[str] = ()) -> tuple[str, ...]:
         """Return the journals to announce to the peer, at most as many as fit one message."""
@@ -69,15 +94,13 @@ class Sharing:
 
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
         """Return the rows of `rows` between two log ids, both inclusive."""
-        admitted: dict[tuple[str, bytes], bool] = {}
-        rows = []
-        for state in self._store.states(link.shared, first, last):
-            key = (state.journal, state.author)
-            if key not in admitted:
-                admitted[key] = key not in link.refused and self.admission.admits(*key)
-            if admitted[key]:
-                rows.append(Row(state.id, state.size, tag(state)))
-        return rows
+        self.refresh()
+        shared, refused, admits = link.shared, link.refused, cache(self.admission.admits_node)
+        return [
+            row
+            for row, journal, author, node in self._logs[self._between(first, last)]
+            if journal in shared and (journal, author) not in refused and admits(journal, node)
+        ]
 
     def is_shared(self, link: "JournalLink", name: LogName) -> bool:
         key = (name.journal, name.author)

@@ -3,11 +3,10 @@
 Storing an entry inserts into two B-trees: its log (with its bytes) and the index by time.
 `sync.search` indexes words and ids later.
 
-The engine keeps no copy of these rows, so a rollback needs no cleanup in memory. Every method runs
-in the caller's transaction.
+Every method runs in the caller's transaction. The engine keeps one copy in memory, the states that
+nodes compare; `changed_states` keeps it true, also after a rollback.
 """
 
-import json
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass
@@ -129,6 +128,7 @@ class LogState:
     previous: Previous | None
     frozen_at: int | None
     disputed: bool
+    vouched_by: bytes | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,6 +184,9 @@ class JournalStore:
     def __init__(self, database: SqlConnection, *, network: str) -> None:
         self._db = database
         self._network = network
+        self.changed: set[bytes] = set()  # logs that the next `changed_states` returns
+        self._uncommitted: set[bytes] = set()  # returned logs that a rollback may change again
+        self._commits = 0  # of the database, when these were returned
 
     # --- logs ---------------------------------------------------------------------------------
 
@@ -240,23 +243,40 @@ class JournalStore:
             " 0, ?, ?, ?, ?, 0, 0)",
             (name.id, name.journal, name.author, name.epoch, Frontier().root, *before, run),
         )
-        return self._known(name.id)
+        return self._written(name.id)
 
-    def states(self, journals: Collection[str], first: bytes, last: bytes) -> Iterator[LogState]:
-        """Return the logs with an id from `first` to `last`, both inclusive, in order of id."""
-        rows = self._db.rows(
-            "SELECT l.key, n.name, l.author, l.size, l.root, l.frozen_at, l.disputed,"
+    def watch_states(self) -> None:
+        """Make the next `changed_states` return all logs, and later ones follow rollbacks."""
+        self.changed.update(key for (key,) in self._db.rows("SELECT key FROM journal_logs"))
+        self._db.after_rollback.append(lambda: self.changed.update(self._uncommitted))
+
+    def changed_states(self) -> dict[bytes, LogState | None]:
+        """Return the logs that have changed since the last call; None for one that is gone."""
+        states = {key: self._state(key) for key in self.changed}
+        if self._commits != self._db.commits:
+            self._commits, self._uncommitted = self._db.commits, set()
+        if self._db.in_transaction:
+            self._uncommitted |= self.changed
+        self.changed.clear()
+        return states
+
+    def _state(self, key: bytes) -> LogState | None:
+        row = self._db.row(
+            "SELECT n.name, l.author, l.size, l.root, l.frozen_at, l.disputed, a.node,"
             " l.previous_epoch, l.previous_size, l.previous_root"
             " FROM journal_logs l JOIN journal_names n ON n.id = l.journal"
-            " WHERE n.name IN (SELECT value FROM json_each(?)) AND l.key BETWEEN ? AND ?"
-            " ORDER BY l.key",
-            (json.dumps(sorted(journals)), first, last),
+            " LEFT JOIN journal_attestations a ON a.author = l.author WHERE l.key = ?",
+            (key,),
         )
-        for key, name, author, size, head, frozen_at, disputed, *previous in rows:
-            before = None if previous[0] is None else Previous(*previous)
-            yield LogState(key, name, author, size, head, before, frozen_at, bool(disputed))
+        if row is None:
+            return None
+        name, author, size, head, frozen_at, disputed, node, *previous = row
+        before = None if previous[0] is None else Previous(*previous)
+        return LogState(key, name, author, size, head, before, frozen_at, bool(disputed), node)
 
-    def _known(self, log_id: bytes) -> Log:
+    def _written(self, log_id: bytes) -> Log:
+        """Note that a log has changed, and return it."""
+        self.changed.add(log_id)
         log = self.log(log_id)
         assert log is not None
         return log
@@ -286,7 +306,7 @@ class JournalStore:
             self._show(log.name.journal, log.name.author)
         else:
             self._db.execute("UPDATE journal_logs SET visible = size WHERE id = ?", (log.row,))
-        return self._known(log.id)
+        return self._written(log.id)
 
     def _insert(self, log: Log, journal: int, batch: Batch) -> None:
         # Entries after a fork are moved aside, not deleted, and are never mixed with the common
@@ -433,7 +453,7 @@ class JournalStore:
             (proof.index, not holds_common, size, bytes(edge), edge.root, total, log.row),
         )
         self._show(log.name.journal, author)
-        return self._known(log.id)
+        return self._written(log.id)
 
     def has_open_fork(self, log: Log) -> bool:
         """Return whether a fork of this log is known that the operator has not accepted."""
@@ -525,6 +545,9 @@ class JournalStore:
         return bool(self._db.value(sql, (author,)))
 
     def keep_attestation(self, author: bytes, node: bytes, data: bytes, *, is_mutual: bool) -> None:
+        if self.vouched_by(author) != node:
+            logs = self._db.rows("SELECT key FROM journal_logs WHERE author = ?", (author,))
+            self.changed.update(key for (key,) in logs)
         self._db.execute(
             "INSERT OR REPLACE INTO journal_attestations (author, node, data, mutual)"
             " VALUES (?, ?, ?, ?)",

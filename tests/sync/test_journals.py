@@ -1,6 +1,8 @@
 """Two nodes write, part, meet again, and have the same journal."""
 
+from contextlib import suppress
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
@@ -30,6 +32,7 @@ from sync.journal.messages import (
 )
 from sync.journal.sharing import SERVED_MAX, digest
 from sync.messages import LinkRoom
+from sync.storage.database import Database
 from tests.sync.journal_mesh import NETWORK, START_MS, Mesh, Node
 
 
@@ -47,6 +50,41 @@ def shown(node: Node, to: Node) -> list[Row]:
     """What `node` has in common with `to`."""
     sharing = node.engine._sharing
     return sharing.rows(sharing.links[to.id])
+
+
+def test_a_comparison_reads_only_the_logs_that_have_changed() -> None:
+    mesh = Mesh(2)
+    one, two = mesh.nodes
+    for node in mesh.nodes:
+        with node.database.transaction():
+            for number in range(200):
+                node.store.create(LogName("notes", number.to_bytes(32), bytes(16)), None, None)
+        node.start(mesh.now)
+    one.write("news", mesh.now)
+    with (
+        patch.object(Database, "row", autospec=True, side_effect=Database.row) as row,
+        patch.object(Database, "value", autospec=True, side_effect=Database.value) as value,
+    ):
+        mesh.connect_all()
+        mesh.settle()
+    assert len(shown(two, one)) == 201
+    assert row.call_count + value.call_count < 100
+
+
+def test_a_comparison_shows_nothing_that_was_rolled_back() -> None:
+    mesh = Mesh(2)
+    one, two = mesh.nodes
+    mesh.connect_all()
+    mesh.write(one, "kept")
+    mesh.settle()
+    before = shown(one, two)
+    with suppress(InterruptedError), one.database.transaction():
+        one.write("lost", mesh.now)
+        assert shown(one, two) != before
+        one.store.create(LogName("notes", two.id, bytes(16)), None, None)
+        assert len(shown(one, two)) == 2
+        raise InterruptedError
+    assert shown(one, two) == before
 
 
 def test_repeated_journal_names_cause_no_endless_exchange() -> None:
