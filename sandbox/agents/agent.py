@@ -14,6 +14,7 @@ stopped by itself, its tasks fail with the reason.
 """
 
 import contextlib
+import math
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
@@ -55,6 +56,9 @@ from sandbox.runtimes.base import Image, Runtime, StartFailed
 # that lost its trust must end within a second, so this must be shorter.
 CANCEL_GRACE_S = 0.5
 ATTEMPTS_MAX = 3  # attempts of one task if its workers are lost
+# The pause after a start that could not be recorded. It doubles, since a start may need a compiler.
+RETRY_S = 5.0
+RETRY_S_MAX = 120.0
 
 # While tasks are short, some more wait here for each worker. So it begins the next one before the
 # last one is stored.
@@ -125,13 +129,19 @@ class AgentRecords:
         self._ports.log.note("agent.worker_lost", agent=self._name, why=why)
 
     def admitted(self, contents: str) -> None:
-        """Record that an image with these contents may run, and its capabilities."""
+        """Record that an image with these contents may run. Raises AuditUnavailable."""
         granted = " ".join(sorted(self._agent_context.spec.capabilities)) or "nothing"
-        self._record(AuditEvent.ADMITTED, code="", detail=f"{contents} may use {granted}")
+        detail = f"{contents} may use {granted}"
+        self._agent_context.note(AuditEvent.ADMITTED, code="", detail=detail, task=None)
 
     def violated(self, detail: str, why: str, task: TaskRun | None = None) -> None:
         """Record that a worker violated its jail, and stop the agent."""
-        self._record(AuditEvent.VIOLATION, code="violation", detail=detail, task=task)
+        try:
+            self._agent_context.note(
+                AuditEvent.VIOLATION, code="violation", detail=detail, task=task
+            )
+        except AuditUnavailable as unavailable:
+            self._stop(str(unavailable))
         name = task.id.hex() if task else ""
         self._ports.log.note("agent.violation", agent=self._name, task=name, why=why)
         self._stop(f"violation: a worker broke a rule of its jail ({why})")
@@ -151,14 +161,6 @@ class AgentRecords:
         except (PortRefused, AuditUnavailable) as trouble:
             # The request expires by itself; until then, approving it has no effect.
             self._ports.log.note("approval.not_withdrawn", why=str(trouble))
-
-    def _record(
-        self, event: AuditEvent, *, code: str, detail: str, task: TaskRun | None = None
-    ) -> None:
-        try:
-            self._agent_context.note(event, code=code, detail=detail, task=task)
-        except AuditUnavailable as unavailable:
-            self._stop(str(unavailable))
 
 
 class Agent:
@@ -185,6 +187,8 @@ class Agent:
         self._held_hint = ""
         self.module_problem: ModuleProblem | None = None  # the reason why its component may not run
         self._node_stops = False
+        self._retry_at_s = math.inf  # finite while only an unrecorded start keeps it from running
+        self._retry_s = RETRY_S
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep a fresh worker ready while the agent may run, until cancelled.
@@ -196,7 +200,10 @@ class Agent:
             task_status.started()
             while not self._node_stops:
                 if self._rests:  # until `start` or `change`
-                    await self._changed.wait()
+                    with trio.move_on_at(self._retry_at_s):
+                        await self._changed.wait()
+                    if self._retry_at_s <= trio.current_time():
+                        self.try_again()
                 else:
                     await self._serve()
                 await self._look_at_file()
@@ -300,12 +307,14 @@ class Agent:
         if not (node_stops or self._stopped_why):
             self._records.stopped(why)
         self._stopped_why = self._stopped_why or why
+        self._retry_at_s = math.inf
         self._node_stops = self._node_stops or node_stops
         self._end_sessions(Ending.NODE_STOPS if node_stops else Ending.AGENT_STOPPED)
 
     def hold(self, why: str, *, hint: str = "") -> None:
         """Stop like `stop`, but run current and waiting tasks again after `start`."""
         self._held_why, self._held_hint = why, hint
+        self._retry_at_s = math.inf
         self._end_sessions(Ending.RESTARTED)
 
     def _refuse(self, problem: ModuleProblem) -> None:
@@ -323,7 +332,7 @@ class Agent:
             return
         if self.module_problem is not None:
             self.module_problem, self._held_why, self._held_hint = None, "", ""
-        self._stopped_why = ""
+        self._stopped_why, self._retry_at_s = "", math.inf
         self._pool.forget_failures()
         self._tell()
 
@@ -552,14 +561,24 @@ class Agent:
         Raises:
             AgentUnavailable: not approved or not recorded; the agent is held or has stopped.
         """
+        is_approved = False
         try:
             problem = self._agent_context.boundary.ports.modules.problem(self.spec, image.cid)
+            if problem is None:
+                is_approved = True
+                self._records.admitted(image.contents)
+                self._retry_s = RETRY_S
+            else:
+                self._refuse(problem)
         except AuditUnavailable as unavailable:
-            problem = ModuleProblem(str(unavailable))
-        if problem is None:
-            self._records.admitted(image.contents)
-        else:
-            self._refuse(problem)
+            if not self._rests:
+                why = f"{unavailable}; the node tries again in {self._retry_s:g} s"
+                if is_approved:
+                    self.stop(why)
+                else:
+                    self._refuse(ModuleProblem(why))
+                self._retry_at_s = trio.current_time() + self._retry_s
+                self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
         if self._rests:
             image.close()
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)

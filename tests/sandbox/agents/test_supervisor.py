@@ -244,3 +244,22 @@ async def test_files_that_go_while_an_agent_starts_stop_only_that_agent(start: .
     await world.wait_until(lambda: world.status("echo").condition is Condition.STOPPED)
     assert world.status("echo").why == "echo.py is gone"
     assert isinstance(await world.run("spin"), AttemptFailed), "the other agent still runs"
+
+
+async def test_an_agent_starts_by_itself_once_its_start_can_be_recorded(
+    start: ..., monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "RETRY_S", 0.01)
+    world = await start(echo())
+    agent = world.supervisor.agent("echo")
+    world.node.audit_full = True
+    agent.change(echo())
+    await world.wait_until(lambda: "tries again" in agent.status.why)
+    world.node.audit_full = False
+    await world.wait_until(lambda: agent.status.condition is Condition.READY)
+
+    world.node.audit_full = True
+    agent.change(echo())
+    await world.wait_until(lambda: "tries again" in agent.status.why)
+    agent.stop("violation")
+    assert agent._retry_at_s == float("inf"), "another reason to stop does not end by itself"
