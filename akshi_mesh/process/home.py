@@ -127,15 +127,17 @@ class LockHolder:
         """Signal the process. Return False if it has ended or cannot be identified."""
         if sys.platform != "linux":
             return False
+        from sandbox.worker import libc
+
         try:
-            descriptor = os.pidfd_open(self.pid)
+            descriptor = libc.pidfd_open(self.pid)
         except ProcessLookupError:
             return False
         try:
             # While the pidfd is open, the kernel does not reuse the PID. So check the record now.
             if not self.is_running:
                 return False
-            signal.pidfd_send_signal(descriptor, number)
+            libc.pidfd_send_signal(descriptor, number)
         except ProcessLookupError:
             return False
         finally:

@@ -239,7 +239,7 @@ def _outlive(
     With `memory`, `child` and all below it may use `policy.memory_bytes` together.
     """
     is_over = False
-    ended = os.pidfd_open(child)
+    ended = libc.pidfd_open(child)
     waiting = select.poll()
     waiting.register(ended, select.POLLIN)
     waiting.register(lifeline, select.POLLIN)
@@ -247,7 +247,7 @@ def _outlive(
         if is_over := memory.is_over(child, policy.memory_bytes):
             break
     with contextlib.suppress(ProcessLookupError):
-        signal.pidfd_send_signal(ended, signal.SIGKILL)
+        libc.pidfd_send_signal(ended, signal.SIGKILL)
     _, how = os.waitpid(child, 0)
     if kill_orphans:
         _kill_below(os.getpid())

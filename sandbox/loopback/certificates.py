@@ -13,6 +13,8 @@ from typing import Final
 
 from nacl.signing import SigningKey
 
+from sandbox.worker import libc
+
 CONTEXTS_MAX: Final = 256  # for each agent; then the oldest are made anew
 _DAY_S: Final = 86_400
 _VALID_S: Final = 3_650 * _DAY_S  # the key lives only as long as the node runs
@@ -60,7 +62,7 @@ class Authority:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["http/1.1"])
         # OpenSSL reads keys only from files; this one is in memory.
-        descriptor = os.memfd_create("certificate", os.MFD_CLOEXEC)
+        descriptor = libc.memfd_create("certificate")
         try:
             os.write(descriptor, text.encode())
             context.load_cert_chain(f"/proc/self/fd/{descriptor}")

@@ -9,6 +9,8 @@ from typing import Self
 
 import trio
 
+from sandbox.worker import libc
+
 
 class Memfile:
     """A sealed anonymous file. Close it, or use it in a `with` block."""
@@ -16,17 +18,14 @@ class Memfile:
     def __init__(self, data: bytes) -> None:
         self.bytes = len(data)
         if sys.platform == "linux":
-            self.descriptor = os.memfd_create("akshi", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+            self.descriptor = libc.memfd_create("akshi")
         else:
             with tempfile.TemporaryFile() as unnamed:
                 self.descriptor = os.dup(unnamed.fileno())
         try:
             _write_whole(self.descriptor, data)
             if sys.platform == "linux":
-                seals = (
-                    fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_SEAL
-                )
-                fcntl.fcntl(self.descriptor, fcntl.F_ADD_SEALS, seals)
+                fcntl.fcntl(self.descriptor, libc.F_ADD_SEALS, libc.ALL_SEALS)
         except BaseException:
             os.close(self.descriptor)
             raise

@@ -21,6 +21,7 @@ from sandbox import jail as _jail
 from sandbox.errors import JailMissing, ProgramNotStarted
 from sandbox.jail.policy import JailPolicy
 from sandbox.runtimes.memfile import Memfile
+from sandbox.worker import libc
 
 Level = Literal["full", "no-namespaces"]
 
@@ -85,7 +86,7 @@ class Program:
         self._process = process
         self._lifeline = lifeline
         self._closing = threading.Lock()
-        self._pidfd = os.pidfd_open(process.pid)
+        self._pidfd = libc.pidfd_open(process.pid)
 
     async def wait(self) -> int:
         """Wait until all its processes have ended; return its exit code, or 128 plus the signal."""

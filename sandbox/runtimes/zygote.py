@@ -23,6 +23,7 @@ from sandbox.errors import JailMissing, WorkerLost, ZygoteLost
 from sandbox.hostcall import Frame, FrameKind, Parser, encode
 from sandbox.prompt_stream import PromptStream
 from sandbox.runtimes.base import Exit, StartFailed
+from sandbox.worker import libc
 from sandbox.worker.control import REPORT_BYTES, ChildEvent, ChildReport, Purpose, SpawnOrder
 
 log = structlog.get_logger()
@@ -115,7 +116,7 @@ class WorkerProcess:
             if self._exit is None:
                 # The process is dead already, and the zygote will report it.
                 with contextlib.suppress(ProcessLookupError):
-                    signal.pidfd_send_signal(self._pidfd, number)
+                    libc.pidfd_send_signal(self._pidfd, number)
 
     @property
     def has_ended(self) -> bool:

@@ -1,4 +1,7 @@
-"""System calls for which Python has no function."""
+"""System calls for which Python has no function.
+
+Builds for old C libraries, such as those of conda and uv, also lack those for memfds and pidfds.
+"""
 
 import ctypes
 import os
@@ -21,13 +24,36 @@ PR_CAP_AMBIENT_CLEAR_ALL = 4
 _ADDRESS_BYTES = 16  # of a struct sockaddr_in
 
 # The same number on every architecture.
+SYS_PIDFD_SEND_SIGNAL = 424
+SYS_PIDFD_OPEN = 434
 SYS_CLOSE_RANGE = 436
+F_ADD_SEALS = 1033
+ALL_SEALS = 0xF  # F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE
+_MEMFD_FLAGS = 0x3  # MFD_CLOEXEC and MFD_ALLOW_SEALING
 
 
 def syscall(number: int, *arguments: int | ctypes.Array[ctypes.c_char] | bytes | None) -> int:
     """Make one system call; numbers are passed as 64-bit values. Raises OSError."""
     plain = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
-    result = int(_libc.syscall(ctypes.c_long(number), *plain))
+    return _checked(_libc.syscall(ctypes.c_long(number), *plain))
+
+
+def memfd_create(name: str) -> int:
+    """Return the descriptor of a new file in memory, which can be sealed. Raises OSError."""
+    return _checked(_libc.memfd_create(name.encode(), _MEMFD_FLAGS))
+
+
+def pidfd_open(pid: int) -> int:
+    """Return a descriptor of a process. Raises OSError."""
+    return syscall(SYS_PIDFD_OPEN, pid, 0)
+
+
+def pidfd_send_signal(descriptor: int, number: int) -> None:
+    """Send a signal to the process of a descriptor. Raises OSError."""
+    syscall(SYS_PIDFD_SEND_SIGNAL, descriptor, number, None, 0)
+
+
+def _checked(result: int) -> int:
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))

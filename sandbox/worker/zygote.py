@@ -116,7 +116,7 @@ class ZygoteProcess:
                     database.serve(birth)
                 child.compile_component(birth, compile_)
             # The pid is still this child, because only we reap it, later.
-            pidfd = os.pidfd_open(pid)
+            pidfd = libc.pidfd_open(pid)
             self._children[pidfd] = (pid, order.number)
             self._poll.register(pidfd, select.POLLIN)
             self._report(ChildEvent.SPAWNED, order.number, pid, theirs.fileno(), pidfd)
