@@ -207,14 +207,14 @@ def test_names_are_bounded_and_a_stranger_to_a_journal_learns_nothing() -> None:
 def test_full_comparisons_are_limited(message: Message, monkeypatch: pytest.MonkeyPatch) -> None:
     mesh, one, two = linked()
     looks = 0
-    states = two.store.states
+    rows_within = two.engine._sharing.rows_within
 
     def counted(*bounds: Any) -> Any:
         nonlocal looks
         looks += 1
-        return states(*bounds)
+        return rows_within(*bounds)
 
-    monkeypatch.setattr(two.store, "states", counted)
+    monkeypatch.setattr(two.engine._sharing, "rows_within", counted)
     answers = [tell(mesh, two, one, message) for _ in range(2_000)]
     most = LOOKED_MAX // LOOK_ROWS + 1
     assert looks <= most

@@ -71,6 +71,21 @@ def test_a_comparison_reads_only_the_logs_that_have_changed() -> None:
     assert row.call_count + value.call_count < 100
 
 
+def test_a_comparison_follows_an_author_to_the_node_that_vouches_for_it() -> None:
+    mesh, agent = Mesh(2), bytes(32)
+    one, two = mesh.nodes
+    mesh.connect_all()
+    mesh.settle()
+    with (
+        patch.object(one.policy, "author_admitted", return_value=False),
+        one.database.transaction(),
+    ):
+        one.store.create(LogName("notes", agent, bytes(16)), None, None)
+        for node, count in ((two, 0), (one, 1), (two, 0)):
+            one.store.keep_attestation(agent, node.id, b"", is_mutual=True)
+            assert len(shown(one, two)) == count
+
+
 def test_a_comparison_shows_nothing_that_was_rolled_back() -> None:
     mesh = Mesh(2)
     one, two = mesh.nodes
