@@ -39,7 +39,7 @@ def main(plan: MachinePlan) -> int:
 
     relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), told=answer)
     launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
-    ended = os.pidfd_open(launcher)
+    ended = libc.pidfd_open(launcher)
     relay.readers[ended] = report_exit
     if sockets:  # else the launcher has failed, and says why
         names, way_in, *relay.listeners = sockets
