@@ -23,7 +23,8 @@ LAYERS = Path("/dev/shm")
 PATIENCE_S = 120.0
 # pip would compile thousands of modules; Python compiles the few that a node needs, once.
 # (`no` is how this option is turned on by the environment.)
-QUICK = {"PIP_NO_COMPILE": "no", "PYTHONPYCACHEPREFIX": "/tmp/compiled"}
+OF_ROOT = {"PIP_NO_COMPILE": "no"}
+OF_USER = {"PYTHONPYCACHEPREFIX": "/tmp/compiled"}
 
 
 @dataclass
@@ -43,7 +44,8 @@ class Stage:
     def typed(self, words: list[str], user: str) -> list[str]:
         """Return the command that runs `words` in the image; the environment has no other words."""
         kept = {name: value for name, value in os.environ.items() if name.startswith("PIP_")}
-        given = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", **kept, **QUICK, **self.environment}
+        quick = OF_ROOT if user == "root" else OF_USER
+        given = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", **kept, **quick, **self.environment}
         settings = [f"{name}={value}" for name, value in given.items()]
         return [
             "chroot",
@@ -128,7 +130,7 @@ def main() -> None:
     while image.run(["/bin/sh", "-c", image.health], user=image.user).returncode:
         assert node.poll() is None, "the node has ended"
         assert time.monotonic() < until, "the node does not become healthy"
-        time.sleep(0.2)
+        time.sleep(2)  # each check starts Python
     owner = image.run(["/bin/sh", "-c", "stat -c %U /data/node.db"])
     children = Path(f"/proc/{node.pid}/task/{node.pid}/children").read_text().split()
     os.kill(int(children[0]), signal.SIGTERM)  # as `docker stop` does
