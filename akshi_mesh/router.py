@@ -250,12 +250,15 @@ class MessageRouter:
         if messages[0][0] == HELLO:  # the first message on each link
             with suppress(MalformedCbor):
                 self._links.note_epoch(peer, unpack_hello(messages[0][1]).epoch)
+        # The engine does not time the handlers of `on_message`, so such a message ends the turn.
+        ends = (at for at, (kind, _) in enumerate(messages, 1) if kind in self.on_message)
+        turn = messages[: next(ends, None)] if messages[0][0] >= SYNC else messages
         handled = 0
         # The link gives its peer no new credit until the engine has the messages.
         while not handled:
             try:
                 self._deliver_deferred()
-                handled = await self._take(peer, messages)
+                handled = await self._take(peer, turn)
             except StorageUnavailable as failure:
                 self._note_trouble(failure)
                 await self._writable.wait()

@@ -5,6 +5,7 @@ names and the network, and a root directory that consists of the granted paths. 
 in that mount namespace and are invisible outside.
 """
 
+import contextlib
 import os
 import stat
 import struct
@@ -131,9 +132,6 @@ def _make_root(of: Table, granted: list[PathGrant], policy: JailPolicy) -> None:
         if not is_covered(grant, shown):
             _show(of, grant)
             shown.append(grant)
-    for grant in granted:
-        for link in grant.links:
-            _link(link, grant.path)
     for number, (path, text) in enumerate(own_files(policy).items()):
         _place(of, path, text, kept_as=f"{_STAGE}/.file{number}")
     old = f"{_STAGE}/.old"
@@ -142,6 +140,10 @@ def _make_root(of: Table, granted: list[PathGrant], policy: JailPolicy) -> None:
     os.chdir("/")
     libc.syscall(calls.number_of("umount2", of), b"/.old", _MNT_DETACH)
     os.rmdir("/.old")
+    # Only now: the author of the program chose these names, and ".." would lead to the host.
+    for grant in granted:
+        for link in grant.links:
+            _link(link, grant.path)
     read_only = _MS_REMOUNT | _MS_BIND | _MS_RDONLY | fresh
     libc.syscall(mount, None, b"/", None, read_only, None)
 
@@ -208,7 +210,6 @@ def _copy_device(path: str, copy: str) -> bool:
 
 
 def _link(name: str, real: str) -> None:
-    where = _STAGE + name
-    if not os.path.lexists(where):  # the path may lie inside another mounted one
-        os.makedirs(os.path.dirname(where), mode=0o755, exist_ok=True)
-        os.symlink(real, where)
+    with contextlib.suppress(OSError):  # the name may lie inside a mounted path
+        os.makedirs(os.path.dirname(name), mode=0o755, exist_ok=True)
+        os.symlink(real, name)

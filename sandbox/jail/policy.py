@@ -161,9 +161,7 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
     for path, rights in asked:
         if _passes_through(path, writable):
             continue
-        real = os.path.realpath(path)
-        if not os.path.exists(real):
-            raise CannotJail(f"nothing at {path}")
+        real = _resolve(path)
         if any(_is_below(real, secret) or _is_below(secret, real) for secret in hidden):
             raise CannotJail(f"{path} would open what belongs to the node")
         before = found.get(real, PathGrant(real, 0, ()))
@@ -174,6 +172,25 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
             real, both | (before.rights if both != landlock.CHANGE else 0), links
         )
     return sorted(found.values(), key=lambda grant: (grant.path.count("/"), grant.path))
+
+
+def _resolve(path: str) -> str:
+    """Return the real path of what the node, too, finds at `path`. Raises CannotJail.
+
+    `os.path.realpath` also finds something behind `missing/..`, and behind `/proc/self/cwd`.
+    """
+    if not os.path.exists(path):
+        raise CannotJail(f"nothing at {path}")
+    real, names = "/", path.split("/")
+    while names:
+        real = os.path.normpath(os.path.join(real, names.pop(0)))
+        if os.path.islink(real):
+            if _is_below(real, "/proc"):
+                raise CannotJail(f"{path} leads through {real}; name the real path")
+            target = os.readlink(real)
+            real = "/" if os.path.isabs(target) else os.path.dirname(real)
+            names[:0] = target.split("/")
+    return real
 
 
 def _passes_through(path: str, writable: list[str]) -> bool:

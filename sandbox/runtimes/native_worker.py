@@ -17,6 +17,7 @@ import socket
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
@@ -209,11 +210,13 @@ class NativeWorker:
         ours, theirs = socket.socketpair()
         try:
             with ours, theirs:
-                policy = image.policy(
+                make_policy = partial(
+                    image.policy,
                     loopback=theirs.fileno(),
                     memory_bytes=self._memory_bytes,
                     hidden=self._jailer.hidden,
                 )
+                policy = await trio.to_thread.run_sync(make_policy)  # it follows hostile links
                 async with running(policy, "full", command=self._jailer.command) as program:
                     self._program = program
                     if self._is_killed:

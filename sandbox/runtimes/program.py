@@ -12,6 +12,7 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final, Literal
 
@@ -35,6 +36,8 @@ COMMAND: Final = (sys.executable, "-I", "-S", str(LAUNCHER))
 _LIBRARIES: Final = ("lib", "lib64")
 _LINKS_MAX: Final = 40  # the limit of the kernel
 _SHEBANG_BYTES_MAX: Final = 256  # the part that the kernel reads
+_SETTINGS_BYTES_MAX: Final = 8_192  # of pyvenv.cfg, which begins with `home`
+_PROGRAMS_MAX: Final = 8  # a script, its Python, and the installation of that one make three
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,25 +209,33 @@ def files_of(program: str) -> tuple[str, ...]:
     expose a home directory that contains the program, so a policy must name all other paths.
 
     Whoever wrote the program chose the names in its files, and its links. So they lead only to
-    programs, and to libraries that lie in the installation itself.
+    binaries, and to libraries that lie in the installation itself.
     """
     found: list[Path] = []
     waiting = [Path(program)]
-    while waiting:
-        executable = waiting.pop()
+    for executable in islice(waiting, _PROGRAMS_MAX):  # the list grows meanwhile
         if executable in found:
             continue
         found += _names(executable)
         named = [*_interpreter(executable), *_home_of(executable)]
-        waiting += [path for path in named if _may_be_program(path)]
+        waiting += [path for path in named if _is_binary(path)]
         for path in {executable, executable.resolve()}:
             found += _libraries(path)
     return tuple(dict.fromkeys(str(path) for path in found))
 
 
-def _may_be_program(path: Path) -> bool:
-    """Return whether `path` can be executed, or does not exist: the launcher reports that."""
-    return not os.access(path, os.F_OK) or (os.access(path, os.X_OK) and path.is_file())
+def _is_binary(path: Path) -> bool:
+    """Return whether `path` is a compiled program. Scripts of the user may hold passwords."""
+    return path.is_absolute() and _start_of(path, 4) == b"\x7fELF" and os.access(path, os.X_OK)
+
+
+def _start_of(path: Path, count: int) -> bytes:
+    """Return the first bytes of a regular file; nothing if there is none to read."""
+    with contextlib.suppress(OSError):
+        if path.is_file() and path.stat().st_size:  # /proc/kmsg has no size, and no end
+            with path.open("rb") as file:
+                return file.read(count)
+    return b""
 
 
 def _names(executable: Path) -> list[Path]:
@@ -258,9 +269,9 @@ def _libraries(executable: Path) -> list[Path]:
 def _home_of(executable: Path) -> list[Path]:
     """Return the Python of which `executable` is a virtual environment."""
     settings = executable.parent.parent / "pyvenv.cfg"
-    if executable.parent.name != "bin" or not settings.is_file():
+    if executable.parent.name != "bin":
         return []
-    for line in settings.read_text(errors="replace").splitlines():
+    for line in _start_of(settings, _SETTINGS_BYTES_MAX).decode(errors="replace").splitlines():
         key, _, value = line.partition("=")
         if key.strip() == "home":
             return [Path(value.strip()) / executable.resolve().name]
@@ -269,11 +280,7 @@ def _home_of(executable: Path) -> list[Path]:
 
 def _interpreter(executable: Path) -> list[Path]:
     """Return the interpreter in the first line of a script."""
-    try:
-        with executable.open("rb") as script:
-            start = script.read(_SHEBANG_BYTES_MAX)
-    except OSError:  # missing or unreadable: the launcher reports that
-        return []
+    start = _start_of(executable, _SHEBANG_BYTES_MAX)
     if not start.startswith(b"#!"):
         return []
     words = start[2:].split(b"\n", 1)[0].split()

@@ -4,6 +4,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import cast
 
 import pytest
@@ -12,7 +13,7 @@ import trio
 
 from akshi_mesh.router import LINES_BURST, TURN_S, MessageRouter, TaskRunner
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.wire import ENVELOPE
+from akshi_mesh.transport.wire import BLOB, ENVELOPE
 from identity.envelope import NETWORK, Envelope, Kind, open_envelope, seal
 from identity.keys import SigningKey
 from sync.engine import SyncEngine
@@ -77,6 +78,16 @@ async def test_messages_to_the_node_itself_are_handled_in_turns(
             await trio.lowlevel.checkpoint()
         nursery.cancel_scope.cancel()
     assert max(turns.values()) == 2
+
+
+async def test_a_turn_serves_one_request_for_a_blob() -> None:
+    """A request has 100 bytes, and its answer 48 KiB."""
+    router, served = MessageRouter(me=ME), list[bytes]()
+    engine = SimpleNamespace(messages=lambda _, messages, **__: len(messages))
+    router.connect(cast(SyncEngine, engine), cast(Links, None), cast(TaskRunner, None))
+    router.on_message[BLOB] = lambda _, body: served.append(body)
+    assert await router.messages(PEER, [(BLOB, b"1"), (BLOB, b"2")]) == [(BLOB, b"2")]
+    assert served == [b"1"]
 
 
 async def test_envelopes_go_to_the_handler_of_their_kind() -> None:

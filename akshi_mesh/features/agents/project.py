@@ -118,7 +118,7 @@ def _python(source: Path, folder: Path) -> tuple[str, ...]:
     has_list = (folder / "requirements.txt").exists()
     if (has_list or about.get("dependencies")) and not _first(folder, *_ENVIRONMENTS):
         what = "-r requirements.txt" if has_list else "."
-        raise _not_installed(folder, f"python3 -m venv .venv && .venv/bin/pip install {what}")
+        raise _not_installed(folder, f"python3 -I -m venv .venv && .venv/bin/pip install {what}")
     return ("python3", main.name) if main else scripts if len(scripts) == 1 else ()
 
 
@@ -142,7 +142,8 @@ def _node(source: Path, folder: Path) -> tuple[str, ...]:
 
 def _not_installed(folder: Path, command: str) -> UsageError:
     hint = f"cd {shlex.quote(str(folder))} && {command}"
-    return UsageError(f"the libraries of {folder} are not installed in it", hint=hint)
+    risk = "installing them can run the project's code without a jail, so read it first"
+    return UsageError(f"the libraries of {folder} are not installed in it; {risk}", hint=hint)
 
 
 def _words(command: str) -> tuple[str, ...]:

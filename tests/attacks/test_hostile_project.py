@@ -1,0 +1,55 @@
+"""The links and settings in a program's folder lead to nothing of the host."""
+
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from sandbox.jail.policy import CannotJail, JailPolicy, grants
+from sandbox.runtimes.program import files_of, running
+from tests.attacks.test_jailed_program import FOUND
+
+
+def project(place: Path, settings: str) -> str:
+    """Return the program of a virtual environment with these settings."""
+    (place / "venv/bin").mkdir(parents=True)
+    (place / "venv/pyvenv.cfg").write_text(settings)
+    return str(shutil.copy("/bin/true", place / "venv/bin/true"))
+
+
+@pytest.mark.parametrize("target", ["missing/../private", "private/backup.sh"])
+def test_a_project_names_no_files_of_its_user(tmp_path: Path, target: str) -> None:
+    (tmp_path / "private").mkdir()
+    (tmp_path / "private/backup.sh").write_text("#!/bin/sh\nPASSWORD=1\n")
+    (tmp_path / "private/backup.sh").chmod(0o755)
+    (tmp_path / "true").symlink_to(target)
+    run = files_of(project(tmp_path, f"home = {tmp_path}"))
+    assert not [one for one in grants(JailPolicy((), run=run)) if "/private" in one.path]
+
+
+@pytest.mark.parametrize("target", ["missing/..", "/proc/self/cwd"])
+def test_a_path_means_the_same_to_node_and_launcher(tmp_path: Path, target: str) -> None:
+    (tmp_path / "link").symlink_to(target)
+    with pytest.raises(CannotJail):
+        grants(JailPolicy((), run=(str(tmp_path / "link"),)))
+
+
+def test_only_the_start_of_its_settings_is_read(tmp_path: Path) -> None:
+    assert "/bin/true" not in files_of(project(tmp_path, "\n" * 100_000 + "home = /bin"))
+
+
+@pytest.mark.skipif(FOUND.level != "full", reason=f"no namespaces: {FOUND.why}")
+async def test_the_launcher_makes_no_link_on_the_host(tmp_path: Path) -> None:
+    """The jail is built one level below the root, so ".." in a name has two meanings."""
+    levels = len(tmp_path.parts) + 1
+    deep = tmp_path.joinpath(*"d" * levels)
+    deep.mkdir(parents=True)
+    (tmp_path / "down").symlink_to(deep)
+    decoy = tmp_path / tmp_path.relative_to("/")
+    decoy.mkdir(parents=True)
+    (decoy / "planted").symlink_to("/bin/true")
+    name = f"{tmp_path}/down{'/..' * levels}{tmp_path}/planted"
+    async with running(JailPolicy(("/bin/true",), run=(name,)), "full") as program:
+        assert await program.wait() == 0
+    assert not os.path.lexists(tmp_path / "planted")
