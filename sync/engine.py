@@ -20,6 +20,7 @@ from typing import Protocol
 
 from identity import envelope
 from identity.attestation import open_revocation
+from identity.blobs import SCHEME
 from identity.envelope import Kind
 from identity.errors import (
     BadSignature,
@@ -55,6 +56,7 @@ _ACKNOWLEDGED = {Kind.TASK, Kind.RESULT, Kind.CANCEL}
 # Approval requests and their answers, and questions of operators about the logs of other nodes.
 _PEOPLE = {Kind.APPROVAL_REQUEST, Kind.APPROVAL, Kind.RECONCILE, Kind.RECONCILED}
 _DIRECT = {Kind.TASK, Kind.RECEIPT, Kind.PROGRESS, Kind.RESULT, Kind.CANCEL} | _PEOPLE
+_BLOB = SCHEME.encode()
 
 
 class EngineOutput(Protocol):
@@ -127,6 +129,7 @@ class SyncEngine:
         self.tasks = tasks
         self.journals = journals
         # Returns True for a verified envelope of a peer that counts as lost for now (ADR 0028).
+        # It gets cancels, and envelopes that may name a blob.
         self.holds_back: Callable[[bytes, envelope.Envelope], bool] = lambda _peer, _opened: False
         self._network = network
         self._epoch = epoch
@@ -375,7 +378,7 @@ class SyncEngine:
         if kind in _PEOPLE:
             self._output.for_people(peer, opened)
             return ()
-        if self.holds_back(peer, opened):
+        if (kind is Kind.CANCEL or _BLOB in opened.body) and self.holds_back(peer, opened):
             return ()
         return (task_events.EnvelopeArrived(peer, opened),)
 

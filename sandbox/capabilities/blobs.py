@@ -41,11 +41,11 @@ class BlobPort(Protocol):
 
 
 def is_for_blobs(call: Call) -> bool:
-    """Return whether `call` is a request to ORIGIN, without parsing it.
+    """Return whether the HTTP request in `call` goes to ORIGIN, without parsing it.
 
     In strict CBOR, `url` is the first key of a request, since no other one is as short.
     """
-    request = call.arguments[0] if call.function == "http-fetch.fetch" and call.arguments else None
+    request = call.arguments[0] if call.arguments else None
     return (
         isinstance(request, bytes)
         and request[1:6] == b"\x63url\x78"

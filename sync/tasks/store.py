@@ -606,7 +606,6 @@ class SentTable:
 
         Tasks whose creator still runs are kept: otherwise a new attempt would send them again.
         """
-        self._new.clear()
         self._db.execute(
             """
             DELETE FROM tasks_sent WHERE number IN (

@@ -112,3 +112,7 @@ def test_limits_see_what_the_open_transaction_has_counted() -> None:
             store.sponsor(peer, PEERS[0])
             store.count(peer, received=1)
             assert store.with_sponsored(PEERS[0]).received == count
+        store.count(b"new", sent=1)
+        assert b"new" in store.peers()
+        store.count(b"new", sent=1)
+        assert store.all_peers().sent == 2
