@@ -90,6 +90,7 @@ class Tracer:
     def export_to(self, ended: Callable[[Span], None]) -> None:
         """Record spans from now on, and call `ended` with each."""
         self._ended = ended
+        self.is_on = True
 
     @contextmanager
     def span(

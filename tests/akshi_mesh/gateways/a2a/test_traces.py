@@ -58,9 +58,11 @@ def collecting() -> Iterator[tuple[int, Spans]]:
     with ThreadingHTTPServer(("127.0.0.1", 0), Collector) as server:
         thread = Thread(target=server.serve_forever)
         thread.start()
-        yield server.server_port, spans
-        server.shutdown()
-        thread.join()
+        try:
+            yield server.server_port, spans
+        finally:
+            server.shutdown()
+            thread.join()
 
 
 def spans_of(mark: str, spans: Spans) -> Spans:
