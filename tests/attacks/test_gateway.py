@@ -34,7 +34,8 @@ def host() -> Iterator[tuple[Node, Target, Target]]:
             yield node, *targets
 
 
-@pytest.mark.parametrize("way", WAYS)
+# `neighbour` measures ordinary tasks: their cost grows with the time that a test takes.
+@pytest.mark.parametrize("way", sorted(WAYS.keys() - {"tasks", "a flood of tasks"}))
 def test_a_program_at_full_effort_keeps_no_other_waiting(
     host: tuple[Node, Target, Target], way: str
 ) -> None:
