@@ -1,6 +1,7 @@
 """`agents dev`: run a Python agent on a real node each time its file is saved."""
 
 import os
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -88,6 +89,7 @@ def dev(
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
+    _refuse_native(session, source)
     allowed = from_here(allow or ())
     read_allowed(allowed)
     install_libraries(source)
@@ -104,6 +106,20 @@ def dev(
     except KeyboardInterrupt:
         if once:
             raise
+
+
+def _refuse_native(session: Session, source: Path) -> None:
+    """Raise `UsageError` for a native program, with the command that runs it."""
+    from akshi_mesh.features.agents.project import needs_process
+
+    why = f"{source} is a native program, and `agents dev` runs only agents of tier 1"
+    spec = next((one for one in session.last_config().agents if one.source == str(source)), None)
+    if spec and spec.command:
+        hint = f"after each change: akshi-node agents reload {spec.name} --approve"
+        raise UsageError(why, hint=hint)
+    # A single Python file may be an agent whose `answer` is not written yet.
+    if not spec and source.suffix != ".py" and needs_process(source):
+        raise UsageError(why, hint=f"akshi-node agents add {shlex.quote(str(source))}")
 
 
 class DevLoop:

@@ -247,6 +247,7 @@ RUNNING = {  # in this order
     "audit export DIRECTORY": "audit export DIRECTORY",
     "agents accept-runtime": "agents accept-runtime",
     "agents reload X": "agents reload echo",
+    "agents reload X --approve": "agents reload echo --approve",
     "invite --allow a2a:AGENT": "invite --allow a2a:echo",
     "invite list": "invite list",
     "trust remove X": f"trust remove {STRANGER}",
@@ -255,6 +256,7 @@ RUNNING = {  # in this order
 }
 ELSEWHERE = {  # tests that type it, as it is printed
     "--peer X@HOST:PORT": "tests/promises/test_waits_are_said.py",
+    "agents add X": "tests/akshi_mesh/features/agents/test_add.py",
     "agents dev FILE": "tests/akshi_mesh/features/agents/test_dev.py",
     "agents build X": "tests/akshi_mesh/features/agents/test_every_language.py",
     "agents inspect FILE.wasm -c runtime.toml --agent NAME": "tests/cli/agents_new.txt",

@@ -124,6 +124,16 @@ def test_a_file_whose_name_no_agent_may_have(name: str, node: Node, tmp_path: Pa
     assert task["text"] == "HELLO"
 
 
+def test_a_native_program_is_refused_with_the_command_for_it(node: Node, tmp_path: Path) -> None:
+    program, config = tmp_path / "clerk", tmp_path / "runtime.toml"
+    program.mkdir()
+    (program / "main.py").write_text("print(input())")
+    assert f"agents add {program}" in node.type("agents", "dev", str(program), "--once").err
+    config.write_text('[[agents]]\nname = "clerk"\ntier = 2\ncommand = ["python3", "main.py"]')
+    done = node.type("agents", "dev", str(program), "--once", "-c", str(config))
+    assert "agents reload clerk --approve" in done.err
+
+
 def test_each_save_runs_until_ctrl_c_in_a_home_that_did_not_exist(tmp_path: Path) -> None:
     with world.directory() as directory:
         clerk = tmp_path / "clerk.py"
