@@ -161,7 +161,11 @@ def add(
     allow: AllowOption = None,
     tier: Annotated[
         int | None,
-        Option("--tier", metavar="N", help="Its isolation; by default, one is proposed."),
+        Option(
+            "--tier",
+            metavar="N",
+            help="Isolation: 1 WebAssembly, 2 jailed process, 3 microVM; by default proposed.",
+        ),
     ] = None,
     command: Annotated[
         str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
@@ -220,12 +224,12 @@ def logs(
     session: Session,
     agent: Annotated[str, Argument("AGENT")],
     *,
-    follow: Annotated[bool, Option("--follow", "-f", help="Go on with new lines.")] = False,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
     task: Annotated[
         str, Option(metavar="ID", help="Only this task; the first digits are enough.")
     ] = "",
 ) -> None:
-    """Print what an agent has said and called, of what the running node still keeps.
+    """Print the newest log lines and host calls of an agent.
 
     Example: akshi-node agents logs reader --follow
     """

@@ -120,7 +120,7 @@ async def list_(
     agent: str | None = None,
     capability: str | None = None,
 ) -> list[ApprovalInfo]:
-    """List questions to people, the next to expire first; those that are over if `state` is all."""
+    """List questions to people, the next to expire first; closed ones too if `state` is all."""
     return [
         info
         for info in await approvals.views.infos(closed=state == "all")

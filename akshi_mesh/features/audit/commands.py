@@ -51,7 +51,9 @@ def register(app: click.Group) -> None:
 def tail(
     session: Session,
     *,
-    limit: Annotated[int, Option("-n", "--limit", min=1, max=10_000)] = 20,
+    limit: Annotated[
+        int, Option("-n", "--limit", min=1, max=10_000, help="Maximum number of records.")
+    ] = 20,
     agent: Annotated[
         str | None, Option(metavar="AGENT", help="Only records of this agent.")
     ] = None,

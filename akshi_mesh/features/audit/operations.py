@@ -106,7 +106,7 @@ async def tail(
 
 @operations.reads()
 async def extent(audit: "AuditService") -> AuditExtent:
-    """Return which records are there."""
+    """Return the range of records in the audit log."""
     return audit.extent()
 
 

@@ -28,7 +28,7 @@ def add(
         list[str],
         Option(
             metavar="RIGHT",
-            help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL, journal:NAME, * for any;"
+            help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL, journal:NAME (a name may be *);"
             " metrics:read; repeatable.",
         ),
     ],

@@ -53,7 +53,7 @@ async def add(
     spend: str | None = None,
     until_ms: int | None = None,
 ) -> NewClient:
-    """Let a program use this node, and return its token; with the name of a client, a new one."""
+    """Let a program use this node, and return its token; an existing name gets a new token."""
     return await client.add(name, allow=allow, caps=caps, spend=spend, until_ms=until_ms)
 
 

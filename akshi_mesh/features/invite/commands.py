@@ -35,7 +35,7 @@ def invite(
         list[str] | None,
         Option(
             metavar="HOST:PORT",
-            help="Where it reaches this node, if that is not where this node listens; repeatable.",
+            help="Address for the other node to dial, if it differs from --listen; repeatable.",
         ),
     ] = None,
     expires: Annotated[

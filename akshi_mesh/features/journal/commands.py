@@ -74,7 +74,7 @@ def accept(
 
 
 def unshare(session: Session, journal: Name, *, peer: With) -> None:
-    """Share a journal no longer with a node. Both keep the entries that they have.
+    """Stop sharing a journal with a node. Both keep the entries that they have.
 
     Example: akshi-node journal unshare notes --with bob
     """

@@ -110,7 +110,7 @@ async def accept(
 
 @operations.changes()
 async def unshare(journals: "JournalService", journal: str, peer: str) -> Done:
-    """Share a journal no longer with a node. Both keep the entries that they have."""
+    """Stop sharing a journal with a node. Both keep the entries that they have."""
     return {"note": journals.unshare(journal, peer)}
 
 

@@ -79,7 +79,7 @@ async def list_(mcp: "McpService") -> list[McpServerInfo]:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def look(mcp: "McpService", agent: str, server: str) -> list[McpToolInfo]:
-    """Ask a server for its tools now, and start it for that."""
+    """Start a server if necessary, and list its current tools."""
     try:
         await mcp.look(mcp.find(agent, server))
     except ActFailed as failed:

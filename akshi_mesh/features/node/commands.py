@@ -271,7 +271,7 @@ def _end(busy: HomeBusy, number: signal.Signals) -> bool:
 def logs(
     session: Session,
     *,
-    follow: Annotated[bool, Option("--follow", "-f", help="Go on with new lines.")] = False,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
     agent: Annotated[
         str | None, Option(metavar="NAME", help="Only what this agent says and calls.")
     ] = None,

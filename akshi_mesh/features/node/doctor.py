@@ -51,7 +51,7 @@ def microvm(
         Argument("PACKAGE", help="Debian's kernel and busybox-static; else apt fetches them."),
     ] = None,
 ) -> None:
-    """Build the image for agents of tier 3, and try how this machine can run it.
+    """Build the image for agents of tier 3, and test whether this machine can boot it.
 
     Example: akshi-node microvm
     """
@@ -179,7 +179,9 @@ def _host() -> "Finding":
     spaces = "yes" if host.user_namespaces else "no"
     kvm = "yes" if host.kvm else "no"
     system = f"{host.system} {host.kernel} {host.machine}"
-    return _good("system", f"{system}, wasmtime {host.wasmtime}, namespaces {spaces}, kvm {kvm}")
+    return _good(
+        "system", f"{system}, wasmtime {host.wasmtime}, namespaces {spaces}, /dev/kvm {kvm}"
+    )
 
 
 def _components(minimum: "Level") -> "IsolationInfo":

@@ -103,7 +103,7 @@ async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
 async def reload(node: "NodeService") -> Reloaded:
     """Apply the changed runtime.toml to the running node, whole or not at all.
 
-    Running tasks end by the rules they began with, but lose the rights that were taken away.
+    Running tasks finish under the old configuration, but lose the rights that were taken away.
 
     Example: akshi-node reload
     """

@@ -3,7 +3,7 @@
     the file ── invalid, or needs a new start ──▶ refused: nothing has changed
         └─ valid ──▶ recorded ──▶ applied in one turn of the loop ──▶ new agents start
 
-Running tasks end by the rules they began with, but never use a right that is gone: `gate.decide`.
+Running tasks finish under the old configuration, but never use a right that is gone: `gate.decide`.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping

@@ -42,12 +42,12 @@ def accept(
     name: Annotated[str | None, Option(help="Name for the node.")] = None,
     allow: Annotated[
         list[str] | None,
-        Option(metavar="RIGHT", help="a2a:AGENT or journal:NAME, * for any; repeatable."),
+        Option(metavar="RIGHT", help="a2a:AGENT, a2a:* or journal:NAME; repeatable."),
     ] = None,
 ) -> None:
     """Trust a node that wants to connect.
 
-    Example: akshi-node peers accept yvT7mK --name carol
+    Example: akshi-node peers accept 4GqeyvT7mK --name carol
     """
     accepted = session.call(operations.accept, who, name=name, allow=tuple(allow or ()))
     rights = ", ".join(accepted.allow) or "it may connect and nothing else"

@@ -59,8 +59,8 @@ async def accept(
 
 @operations.changes()
 async def ignore(peers: "PeersService", who: str) -> Done:
-    """Hide a node that wants to connect, also when it tries again. `accept` still takes it.
+    """Hide a node that wants to connect, even if it tries again. You can still accept it.
 
-    Example: akshi-node peers ignore Q3hNz8
+    Example: akshi-node peers ignore 7bWcQ3hNz8
     """
     return {"note": f"ignored: {peers.ignore(who)}"}

@@ -59,7 +59,7 @@ async def set_(
     agent: str | None = None,
     key: str | None = None,
 ) -> list[SecretInfo]:
-    """Keep a secret for one place."""
+    """Store a secret, with the endpoints to which it may be sent."""
     await secrets.prepare(name, value, key=key)
     return secrets.set(
         name,

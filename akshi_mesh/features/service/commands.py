@@ -94,7 +94,7 @@ def install(
 
 
 def remove(session: Session) -> None:
-    """Stop the node, and start it no longer with the machine. Its home stays.
+    """Stop the node, and remove its systemd unit. Its home stays.
 
     Example: akshi-node service remove
     """

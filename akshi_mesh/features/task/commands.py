@@ -30,7 +30,7 @@ TaskId = Annotated[str, Argument("ID", help="Id of the task, or its first 8 digi
 Files = Annotated[
     list[Path] | None, Option(metavar="PATH", help="Send this file, too; repeatable.")
 ]
-Save = Annotated[Path | None, Option(metavar="DIR", help="Write the files of the answer there.")]
+Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the answer in DIR.")]
 
 
 def register(app: click.Group) -> None:

@@ -259,7 +259,7 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
-    """Run a task that has ended once more, out of what it was told, and compare."""
+    """Repeat a finished task with its recorded answers, and compare the results."""
     return await tasks.replay(task_id)
 
 

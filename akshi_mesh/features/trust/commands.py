@@ -152,7 +152,7 @@ def remove(
     who: Who,
     *,
     right: Annotated[
-        str | None, Option(metavar="RIGHT", help="Take only this right, such as a2a:clerk.")
+        str | None, Option(metavar="RIGHT", help="Remove only this right, such as a2a:clerk.")
     ] = None,
 ) -> None:
     """Stop trusting a node: close its connection and cancel its tasks.

@@ -78,7 +78,7 @@ async def show(
 
 @operations.changes(offline=True)
 async def remove(trust: "TrustService", who: str, *, right: str | None = None) -> Done:
-    """Stop trusting a node: close its connection and cancel its tasks. Or take only one right."""
+    """Stop trusting a node: close its connection and cancel its tasks. Or remove one right."""
     if right is None:
         return {"note": trust.remove(who)}
     trust.take_right(who, right)
