@@ -380,6 +380,8 @@ class Agent:
             image.close()
             self.start()
         else:
+            self._pool.forget_failures()
+            self._pool.hurry()
             self._admit(image)
         return cid
 

@@ -132,6 +132,17 @@ async def test_reload_approves_exactly_one_component(start: ..., tmp_path: Path)
     assert world.node.approved["echo"] == cid
 
 
+async def test_reload_forgets_the_failures_of_the_old_file(start: ...) -> None:
+    world = await start(echo(restart_backoff_s=60.0))
+    await ready(world, "echo")
+    agent = world.supervisor.agent("echo")
+    agent._pool.count_failure("its files have changed")
+    assert agent.status.condition is Condition.BACKING_OFF
+    await agent.reload()
+    assert agent.status.why == ""
+    await ready(world, "echo")
+
+
 async def test_reload_lets_running_tasks_finish(start: ..., tmp_path: Path) -> None:
     file = tmp_path / "agent.wasm"
     shutil.copy(HOSTILE, file)
