@@ -72,8 +72,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """Use a process more than there are processors: tests wait for nodes and clocks."""
-    return (os.cpu_count() or 1) + 1
+    """Use two processes more than there are processors: tests wait for nodes and clocks."""
+    return (os.cpu_count() or 1) + 2
 
 
 def pytest_make_parametrize_id(val: object) -> str | None:
