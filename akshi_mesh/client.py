@@ -49,7 +49,7 @@ from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, BadToken, ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.errors import BadNews, UsageError
-from akshi_mesh.feature import load
+from akshi_mesh.feature import has, load
 from akshi_mesh.process.home import Home
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
 
@@ -382,7 +382,7 @@ class _Requests:
         if isinstance(content, str) and fits_inline(content):
             return {"text": content}
         kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
-        put, upload, url = load("blob", "operations").put, int.from_bytes(os.urandom(6)), ""
+        put, upload, url = _blob_operations().put, int.from_bytes(os.urandom(6)), ""
         for at in range(0, len(data), PIECE_BYTES):
             passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
             url = await self.call(put, passed)
@@ -402,7 +402,7 @@ class _Requests:
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
-        get, data = load("blob", "operations").get, bytearray()
+        get, data = _blob_operations().get, bytearray()
         for at in range(0, blob.size, PIECE_BYTES):
             data += await self.patiently(
                 partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
@@ -566,3 +566,10 @@ def _trace_headers() -> list[tuple[str, str]]:
         return []
     text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
     return [("traceparent", text)]
+
+
+def _blob_operations() -> Any:
+    """Return the operations on large parts, which are an optional feature."""
+    if not has("blob", "operations"):
+        raise UsageError("this build of akshi-node carries no large parts; send a shorter text")
+    return load("blob", "operations")

@@ -113,7 +113,8 @@ class Workbench:
             return 0, ""
         if " --detach" in typed:  # which forks, so it has a process of its own
             self._detached.append(typed.partition(" --home ")[2])
-        elif typed.startswith("akshi-node ") and not _SHELL.search(typed):
+        # A second pytest in this process would remove the signal handlers of wasmtime's traps.
+        elif re.match("akshi-node (?!agents test)", typed) and not _SHELL.search(typed):
             return _typed(shlex.split(typed)[1:])
         done = subprocess.run(
             ["bash", "-c", typed],
