@@ -11,7 +11,7 @@ Whoever has no valid token learns nothing but the cards of agents that clients m
 """
 
 import math
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AbstractContextManager, ExitStack
 from functools import lru_cache, partial
@@ -45,6 +45,8 @@ from sandbox.rate import LoopShare, TokenBucket
 CONNECTIONS_MAX: Final = 256
 AT_ONCE: Final = 64  # requests of one client; each may wait for a task, and others need a place
 TAKEN_S: Final = 3.0  # for an answer to anybody else, which is short, to leave the node
+ACTIVE_S: Final = 0.25  # a client counts as asking after a request; longer than a short task
+CLIENT_SHARE: Final = 0.15  # of the loop, for requests; their tasks cause more work elsewhere
 WRONG_TOKENS_PER_S: Final = 5.0
 WRONG_TOKENS_BURST: Final = 50.0
 REFUSED: Final = {"www-authenticate": 'Bearer realm="akshi-node"'}
@@ -201,6 +203,30 @@ class Metrics:
         return Response(self._cleaned(text), media_type="text/plain; version=0.0.4")
 
 
+class ClientShares:
+    """A share of the event loop for each client.
+
+    A client gets idle time beyond its share only while no other client asks: the loop also looks
+    idle while the task of another client waits for a worker or a commit.
+    """
+
+    def __init__(self) -> None:
+        self._shares: dict[str, LoopShare] = {}
+        self._asked_s: dict[str, float] = {}
+
+    def for_request(self, client: str) -> LoopShare:
+        """Note that `client` asks now, and return its share."""
+        if client not in self._shares:
+            is_alone = partial(self._is_alone, client)
+            self._shares[client] = LoopShare(share=CLIENT_SHARE, takes_idle_time=is_alone)
+        self._asked_s[client] = trio.current_time()
+        return self._shares[client]
+
+    def _is_alone(self, client: str) -> bool:
+        since_s = trio.current_time() - ACTIVE_S
+        return all(at_s <= since_s for other, at_s in self._asked_s.items() if other != client)
+
+
 class ClientsApp:
     """The ASGI application: finds who asks, and which protocol answers.
 
@@ -221,7 +247,7 @@ class ClientsApp:
         self._hosts = {urlsplit(origin).hostname for origin in origins}
         # Strangers have one share of the event loop together. A connection on which a client has
         # shown its token is charged to that client, so that nobody else keeps it waiting.
-        self._shares = defaultdict[str, LoopShare](partial(LoopShare, takes_idle_time=_always))
+        self._shares = ClientShares()
         self._asking: Counter[str] = Counter()  # requests that are being answered, by client
         self._wrong = TokenBucket(
             burst=WRONG_TOKENS_BURST, per_s=WRONG_TOKENS_PER_S, now_s=trio.current_time()
@@ -267,7 +293,7 @@ class ClientsApp:
             if self._wrong.take(now_s):
                 log.warning("client.refused", why="no valid token")
             return Response(status_code=401, headers=REFUSED)
-        self._shares[caller.name].take_over()
+        self._shares.for_request(caller.name).take_over()
         if protocol is None:
             return Response(status_code=404)
         if self._asking[caller.name] >= AT_ONCE:

@@ -25,7 +25,15 @@ from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.gateways.a2a.server import A2AServer
-from akshi_mesh.gateways.clients import AT_ONCE, CONNECTIONS_MAX, TAKEN_S, ClientsApp, Metrics
+from akshi_mesh.gateways.clients import (
+    ACTIVE_S,
+    AT_ONCE,
+    CONNECTIONS_MAX,
+    TAKEN_S,
+    ClientsApp,
+    ClientShares,
+    Metrics,
+)
 from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight
@@ -314,3 +322,20 @@ async def test_a_request_that_does_not_arrive_is_given_up(
     with pytest.raises(BadRequest, match="did not arrive"):
         await read_bytes(Request({"type": "http"}, receive), bytes_max=100)
     assert trio.current_time() == BODY_S
+
+
+async def test_a_client_exceeds_its_share_only_while_no_other_asks(autojump_clock: object) -> None:
+    shares = ClientShares()
+
+    async def flood_waits() -> bool:
+        share, began_s = shares.for_request("flood"), trio.current_time()
+        share.charge(1_000)
+        await share.settle()
+        return trio.current_time() - began_s > 1
+
+    assert not await flood_waits()
+    shares.for_request("neighbour")
+    assert await flood_waits()
+    shares.for_request("neighbour")
+    await trio.sleep(2 * ACTIVE_S)
+    assert not await flood_waits()
