@@ -76,6 +76,15 @@ def _clients(database: "Database") -> None:
         database.execute("ALTER TABLE tasks_sent ADD COLUMN client TEXT")
 
 
+def _progress_count(database: "Database") -> None:
+    """Format 6: sent tasks count their progress updates, which numbers their events."""
+    columns = _columns(database, "tasks_sent")
+    if columns and "progress_count" not in columns:
+        database.execute(
+            "ALTER TABLE tasks_sent ADD COLUMN progress_count INTEGER NOT NULL DEFAULT 0"
+        )
+
+
 def _columns(database: "Database", table: str) -> set[str]:
     """Return the columns of `table`; none if the table does not exist."""
     return {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
@@ -87,6 +96,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _kept_bytes,
     _titles,
     _clients,
+    _progress_count,
 )
 FORMAT: Final = len(STEPS)
 

@@ -61,6 +61,7 @@ SCHEMA = (
         result TEXT,
         progress TEXT,
         progress_ms INTEGER NOT NULL,
+        progress_count INTEGER NOT NULL DEFAULT 0,
         client TEXT
     ) STRICT
     """,
@@ -189,6 +190,7 @@ class SentTask:
     result: str | None = None  # A2A Task, JSON
     progress: str | None = None  # A2A TaskStatusUpdateEvent, JSON
     progress_ms: int = 0
+    progress_count: int = 0  # updates so far; only the latest is kept
     title: str = ""  # the start of its text
     client: str | None = None  # the program that asked for it, if one did
 
@@ -578,7 +580,8 @@ class SentTable:
         self._update(task_id, "counted = ?", counted)
 
     def set_progress(self, task_id: bytes, update: str, issued_ms: int) -> None:
-        self._update(task_id, "progress = ?, progress_ms = ?", update, issued_ms)
+        columns = "progress = ?, progress_ms = ?, progress_count = progress_count + 1"
+        self._update(task_id, columns, update, issued_ms)
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
         """Store that the task was cancelled, and the row of the request until the peer answers."""

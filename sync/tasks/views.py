@@ -39,6 +39,14 @@ class TaskView:
     client: str | None = None  # the program that asked for it, if one did
     updated_ms: int = 0
     delivery: DeliveryStatus | None = None  # of a sent task
+    progress_count: int = 0
+
+    @property
+    def step(self) -> int:
+        """Return the number of this state: submitted is 0, then working, each progress, the end."""
+        if self.state is TaskState.SUBMITTED and not self.progress_count:
+            return 0
+        return 1 + self.progress_count + self.is_ended
 
     @property
     def is_ended(self) -> bool:
@@ -229,4 +237,5 @@ def _view_sent(task: SentTask) -> TaskView:
         client=task.client,
         updated_ms=task.updated_ms,
         delivery=task.counted,
+        progress_count=task.progress_count,
     )

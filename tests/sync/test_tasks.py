@@ -278,6 +278,21 @@ def test_progress_reaches_the_sender_and_the_latest_wins(ann: Node, bob: Node) -
     assert not bob.wire
 
 
+def test_each_step_of_a_task_has_the_next_number(ann: Node, bob: Node) -> None:
+    linked(ann, bob)
+    task_id = ann.submit(bob)
+    assert ann.tasks.views.get(task_id).step == 0
+    pass_time(1, ann, bob)
+    assert ann.tasks.views.get(task_id).step == 1
+    for step, word in enumerate(("reading", "writing", "reading"), 2):
+        bob.handle(ProgressMade(task_id, word))
+        pass_time(1, ann, bob)
+        assert ann.tasks.views.get(task_id).step == step
+    bob.finish(task_id)
+    deliver(ann, bob)
+    assert ann.tasks.views.get(task_id).step == 5
+
+
 def test_older_progress_is_ignored(ann: Node, bob: Node) -> None:
     linked(ann, bob)
     task_id = ann.submit(bob)

@@ -5,7 +5,6 @@ may say anything: a second line that looks like ours, a command that grants it t
 words are quoted, on one line and cut, and never become a hint.
 """
 
-import hashlib
 import json
 import re
 from collections import Counter, deque
@@ -101,7 +100,6 @@ PAGE_MAX: Final = 100
 PAGE_CHARS: Final = 1 << 20  # of answers, which end a page: writing them takes 10 ms
 TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
 COUNTED_MAX: Final = 1_000  # tasks of a client are not counted beyond
-CURSOR_BYTES: Final = 8
 PAGE_CURSOR: Final = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 
 
@@ -521,12 +519,11 @@ class TaskService:
     async def watch(self, task_id: bytes, *, after: str) -> AsyncIterator[TaskStep]:
         """Return where the task is, unless that is what `after` says, and then every step."""
         view = self.mesh.tasks.views.get(task_id)
+        shown = (view.state, _words(view.progress)) if after == str(view.step) else None
         while True:
             text = _words(view.progress) if not view.is_ended else ""
-            said = f"{view.state.value} {text}".encode()
-            cursor = hashlib.blake2b(said, digest_size=CURSOR_BYTES).hexdigest()
-            if view.is_ended or cursor != after:
-                after = cursor
+            if view.is_ended or shown != (view.state, text):
+                shown = view.state, text
                 event: TaskEvent = {
                     "id": view.id.hex(),
                     "state": view.state.value,
@@ -535,7 +532,7 @@ class TaskService:
                     "at_ms": self.clock().wall_ms,
                     "task": self._info(view) if view.is_ended else None,
                 }
-                yield TaskStep(cursor, event)
+                yield TaskStep(str(view.step), event)
             else:  # a slow reader may have missed a change, so look before each wait
                 await self.wait_changed([view.id])
             if view.is_ended:

@@ -10,7 +10,7 @@ has sent to this agent itself; others look as if they did not exist.
 
 import hashlib
 import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
 from email.utils import formatdate
 from typing import Any, Final
@@ -253,10 +253,9 @@ class A2AServer:
                 is_told = not after
                 async for step in steps:
                     if not is_told or step.event["text"] or step.event["state"] != task["state"]:
-                        *artifacts, status = events_of(step, task["context_id"])
-                        for event in _behind(after, step.cursor, artifacts):
+                        found = events_of(step, task["context_id"])
+                        for event in _numbered(found, int(step.cursor), after=after):
                             yield event
-                        yield step.cursor, status
                     is_told = False
 
         return events()
@@ -373,10 +372,14 @@ _METHODS: Final[Mapping[str, Callable[[A2AServer, _Call], Awaitable[Any]]]] = {
 }
 
 
-def _behind(after: str, cursor: str, artifacts: list[Json]) -> list[tuple[str, Json]]:
-    """Return the artifacts of the last step that come behind the event `after`, with their ids."""
-    ids = [*(f"{cursor}.{number}" for number in range(len(artifacts))), cursor]
-    return list(zip(ids, artifacts, strict=False))[ids.index(after) + 1 if after in ids else 0 :]
+def _numbered(events: Iterable[Json], first: int, *, after: str) -> list[tuple[str, Json]]:
+    """Number the events of a step; return its artifacts behind the event `after`, and its status.
+
+    Only the last step has artifacts, so no later step needs their numbers.
+    """
+    numbered = [(str(number), event) for number, event in enumerate(events, first)]
+    seen = next((at for at, (id, _) in enumerate(numbered, 1) if id == after), 0)
+    return numbered[seen:] or numbered[-1:]
 
 
 def _method_of(verb: str, path: str) -> tuple[str, Json]:

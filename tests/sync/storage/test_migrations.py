@@ -171,6 +171,7 @@ def test_tasks_of_an_older_store_have_no_titles_and_are_found_by_their_maker(
     for statement in (
         "DROP TABLE store_tables",
         "ALTER TABLE tasks_sent DROP COLUMN title",
+        "ALTER TABLE tasks_sent DROP COLUMN progress_count",
         "ALTER TABLE tasks_received DROP COLUMN title",
         "DROP INDEX tasks_sent_made",
         "CREATE INDEX tasks_sent_made ON tasks_sent (origin_task)"
@@ -186,4 +187,5 @@ def test_tasks_of_an_older_store_have_no_titles_and_are_found_by_their_maker(
     )
     index = database.value("SELECT sql FROM sqlite_schema WHERE name = 'tasks_sent_made'")
     assert "ended_ms" not in index
+    assert database.rows("SELECT progress_count FROM tasks_sent") == []
     database.close()

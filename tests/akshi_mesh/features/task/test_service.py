@@ -64,7 +64,7 @@ async def test_a_slow_reader_misses_no_step(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(TaskService, "_info", lambda _, view: view.id)
     view = {"id": bytes(32), "state": TaskState.WORKING, "progress": None, "is_ended": False}
     mesh: Any = SimpleNamespace(
-        tasks=SimpleNamespace(views=SimpleNamespace(get=lambda _: SimpleNamespace(**view)))
+        tasks=SimpleNamespace(views=SimpleNamespace(get=lambda _: SimpleNamespace(step=1, **view)))
     )
     others = SERVICES | {
         "wait_changed": lambda _: trio.sleep_forever(),

@@ -244,4 +244,5 @@ def test_a_cut_stream_goes_on_behind_the_last_event(gateway: Gateway) -> None:
     assert "task" in first[0][1]
     artifact, status = events(**{"last-event-id": "an earlier one"})
     assert (set(artifact[1]), set(status[1])) == ({"artifactUpdate"}, {"statusUpdate"})
+    assert (artifact[0], status[0]) == ("2", "3")
     assert events(**{"last-event-id": artifact[0]}) == [status]
