@@ -571,5 +571,5 @@ def _trace_headers() -> list[tuple[str, str]]:
 def _blob_operations() -> Any:
     """Return the operations on large parts, which are an optional feature."""
     if not has("blob", "operations"):
-        raise UsageError("this build of akshi-node carries no large parts; send a shorter text")
+        raise UsageError("this installation does not support large parts; send a shorter text")
     return load("blob", "operations")
