@@ -2,7 +2,6 @@
 
 import sys
 import threading
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,9 +19,8 @@ from tests.testnet.pair import Pair, Site, is_linked, resume_what_waits, wait_un
 
 DIES_AFTER = Path(__file__).with_name("dies_after.py")
 TOGETHER = 6  # tasks at a time, so that they share commits
-QUIET_S = 0.2  # after a burst; then nothing more is said about it
-# The node dies after so many messages; a burst has more than the last but one, and not a thousand.
-AFTER = (1, 2, 3, 5, 8, 13, 21, 1_000)
+AFTER = (1, 2, 3, 5, 8, 13, 21)  # the node dies after so many messages
+ROUNDS_MAX = 10  # to find a faulty node: a death shows nothing if its next transaction had begun
 BURST_S = 300.0
 ALL = 10_000
 
@@ -137,23 +135,22 @@ def _pair(tmp_path: Path, victim: str, *options: str) -> tuple[Pair, Site, Path]
     return pair, site, order
 
 
-def _dies(pair: Pair, site: Site, order: Path, bursts: list[Burst], after: int) -> bool:
-    """Run a burst in which the node dies `after` so many messages; False if it says fewer."""
+def _kill(pair: Pair, site: Site, order: Path, bursts: list[Burst], after: int) -> None:
+    """Run bursts until the node dies, `after` so many messages."""
     draft = order.with_suffix(".new")  # the node must never find the order empty
     draft.write_text(str(after))
     draft.rename(order)
-    burst = Burst(pair.a, f"burst {len(bursts)}")
-    bursts.append(burst)
-    wait_until(lambda: site.node.has_ended or burst.is_over, BURST_S, "end of the burst")
-    if not site.node.has_ended:
-        time.sleep(QUIET_S)
+    # The number of messages in a burst depends on how many tasks meet in a commit.
+    for _ in range(after):
+        bursts.append(Burst(pair.a, f"burst {len(bursts)}"))
+        wait_until(lambda: site.node.has_ended or bursts[-1].is_over, BURST_S, "end of the burst")
+        if site.node.has_ended:
+            break
+    wait_until(lambda: site.node.has_ended, BURST_S, "death of the node")
     order.unlink()
-    if not site.node.has_ended:
-        return False
     # What the dead node had sent is taken in before the end of the link is.
     other = pair.b if site is pair.a else pair.a
     wait_until(lambda: not is_linked(other.node), BURST_S, "end of the link")
-    return True
 
 
 def _start_again(pair: Pair, site: Site) -> None:
@@ -170,12 +167,12 @@ def test_nothing_that_was_said_is_lost(victim: str, tmp_path: Path) -> None:
     bursts: list[Burst] = []
     with pair.running():
         for after in AFTER:
-            is_dead = _dies(pair, site, order, bursts, after)
-            assert is_dead == (after < AFTER[-1])
-            if is_dead:
-                assert lost(bursts, pair) == {}
-                _start_again(pair, site)
+            _kill(pair, site, order, bursts, after)
+            assert lost(bursts, pair) == {}
+            _start_again(pair, site)
+        bursts.append(Burst(pair.a, "last burst"))
         wait_until(lambda: all(burst.is_over for burst in bursts), BURST_S, "all answers")
+        assert len(bursts[-1].ended) == TOGETHER
 
 
 @pytest.mark.parametrize("victim", ["a", "b"])
@@ -183,8 +180,9 @@ def test_a_node_that_answers_before_its_commit_is_found_out(victim: str, tmp_pat
     pair, site, order = _pair(tmp_path, victim, "--speaks-early")
     bursts: list[Burst] = []
     with pair.running():
-        for after in AFTER:
-            assert _dies(pair, site, order, bursts, after)
+        for after in AFTER * ROUNDS_MAX:
+            _kill(pair, site, order, bursts, after)
             if lost(bursts, pair):
                 return
             _start_again(pair, site)
+    pytest.fail("no death lost anything")
