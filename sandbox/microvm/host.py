@@ -101,7 +101,7 @@ class HostEnd:
 
     def __init__(self, plan: MachinePlan, channel: int, *, pipes: tuple[int, int, int]) -> None:
         self.console = b""
-        self.relay = StreamRelay(channel, is_guest=False, ports=plan.ports, told=self._told)
+        self.relay = StreamRelay(channel, is_guest=False, ports=plan.ports, told=self._take_frame)
         for number, descriptor in enumerate(pipes):
             self.relay.add_pipe(number, descriptor, reads=number == 0)
         self.names = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
@@ -133,7 +133,7 @@ class HostEnd:
             self.relay.turn(self._deadline - time.monotonic())
         return self._code
 
-    def _told(self, kind: Opcode, number: int, payload: bytes) -> None:
+    def _take_frame(self, kind: Opcode, number: int, payload: bytes) -> None:
         if kind is Opcode.NAME:
             self._ask(number, payload)
         elif kind is Opcode.EXIT:

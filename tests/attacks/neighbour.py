@@ -1,4 +1,4 @@
-"""How long the tasks of a client take at a gateway that is attacked, and at an idle one beside it.
+"""Time the tasks of a client at a gateway that is attacked, and at an idle one beside it.
 
     python -m tests.attacks.neighbour [--seconds 4] [WORD …]     ways whose name has a WORD
 

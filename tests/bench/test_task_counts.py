@@ -1,4 +1,4 @@
-"""What a task costs two whole nodes, to the last statement: with receipts, recording and audit.
+"""Count the statements of a task on two whole nodes, with receipts, recording and audit.
 
 Time passes only while nodes, link and worker all rest. So the same tasks meet in each commit on
 every machine. `python -m bench --only task_commits` counts in real time.

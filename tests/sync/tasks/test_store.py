@@ -1,4 +1,4 @@
-"""What the store keeps in memory is what its tables hold, whatever is rolled back."""
+"""The memory of the store agrees with its tables, whatever is rolled back."""
 
 from collections import Counter
 from contextlib import suppress

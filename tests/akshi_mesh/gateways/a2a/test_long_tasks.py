@@ -59,7 +59,7 @@ def added(node: Node, name: str) -> dict[str, Any]:
     return node.must("client", "add", name, "--allow", "a2a:ada/mirror", "--json").objects[0]
 
 
-def wait_told(gateway: Gateway, ids: set[str]) -> None:
+def wait_pushed(gateway: Gateway, ids: set[str]) -> None:
     """Wait for the push notifications about the ends of these tasks."""
     while ids:
         _, body = gateway.told.get(timeout=world.WAIT_S)
@@ -97,7 +97,7 @@ def test_the_client_for_python_drops_resumes_cancels_and_is_told(
             assert end.status_update.status.state == a2a.TASK_STATE_COMPLETED
             return second
 
-    wait_told(gateway, {asyncio.run(use())})
+    wait_pushed(gateway, {asyncio.run(use())})
 
 
 if stock.IS_THERE:
@@ -113,7 +113,7 @@ if stock.IS_THERE:
             timeout=2 * world.WAIT_S,
         )
         assert (done.returncode, len(done.stdout.split())) == (0, len(BINDINGS)), done.stderr
-        wait_told(gateway, set(done.stdout.split()))
+        wait_pushed(gateway, set(done.stdout.split()))
 
 
 def test_a_file_of_megabytes_goes_there_and_another_comes_back(gateway: Gateway) -> None:
