@@ -7,7 +7,7 @@ each use (`sync/clock.py`).
 """
 
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable
 from functools import partial
 from typing import NoReturn
 
@@ -16,16 +16,14 @@ import trio
 
 from akshi_mesh.features.agents.service import file_cid
 from akshi_mesh.features.journal.service import JournalSearch
-from akshi_mesh.process.machine_clock import CLOCK, now_with_sleep
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import CLOCK, now_with_sleep, wall_ms
 from identity.attestation import attest
-from identity.keys import SigningKey
-from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
 from sandbox.ticks import wait_tick
 from sync.clock import StepWatch
-from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
-from sync.storage.database import WAL_BYTES_KEPT, Database
+from sync.storage.database import WAL_BYTES_KEPT
 
 log = structlog.get_logger()
 TICK_S = 1.0
@@ -36,34 +34,16 @@ ATTESTED_MS = 365 * DAY_MS  # peers accept an agent's entries this long after th
 
 
 class Maintenance:
-    """The service that does this work; start it with ``await nursery.start(maintenance.run)``."""
+    """The service that does this work; the constructor adds it to the node."""
 
-    def __init__(
-        self,
-        database: Database,
-        mesh: SyncEngine,
-        journal_search: JournalSearch,
-        agents: Collection[AgentSpec],
-        *,
-        key: SigningKey,
-        agent_keys: Mapping[str, SigningKey],
-        network: str,
-        nonce: Callable[[], bytes],
-        wall_ms: Callable[[], int],
-    ) -> None:
-        self._database = database
-        self._mesh = mesh
-        self._finder = journal_search
-        self._agents = agents
-        self._key = key
-        self._agent_keys = agent_keys
-        self._network = network
-        self._nonce = nonce
-        self._wall_ms = wall_ms
+    def __init__(self, node: NodeContext, journal_search: JournalSearch) -> None:
+        self._node = node
+        self._journal_search = journal_search
         self._checkpoint_at = COMMITS_A_CHECKPOINT
         self._written = 0  # the number of written rows at the last tick
         self._is_idle = False
         self._is_attested = False
+        node.runs.append(self.run)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -87,10 +67,11 @@ class Maintenance:
         self._is_attested = False
 
     async def _tick(self) -> None:
-        database, before, self._written = self._database, self._written, self._database.written
+        database = self._node.database
+        before, self._written = self._written, database.written
         self._is_idle = is_idle = self._written == before
         if not is_idle:
-            self._finder.wake()
+            self._journal_search.wake()
         # An idle node does this, too: a long reader may have held back the last checkpoint.
         if database.commits >= self._checkpoint_at or (
             is_idle and database.log_bytes > WAL_BYTES_KEPT
@@ -100,28 +81,27 @@ class Maintenance:
 
     async def _attest_agents(self) -> None:
         """Sign an attestation of each agent's key, so that peers accept the agent's entries."""
-        for spec in tuple(self._agents):
+        node = self._node
+        for spec in tuple(node.agents.values()):
             try:
                 cid = await trio.to_thread.run_sync(partial(file_cid, spec))
             except (OSError, InvalidAgent) as failure:
                 log.warning("agent.unread", agent=spec.name, why=str(failure))
                 continue
-            key, now_ms = self._agent_keys[spec.name], self._wall_ms()
+            key, now_ms = node.agent_keys[spec.name], wall_ms()
             data = attest(
-                self._key,
+                node.key,
                 key,
                 name=spec.name,
                 wasm_cid=cid,
                 capabilities=[str(capability) for capability in spec.capabilities],
-                network=self._network,
-                nonce=self._nonce(),
+                network=node.network,
+                nonce=node.nonce(),
                 issued_ms=now_ms,
                 until_ms=now_ms + ATTESTED_MS,
             )
-            with self._mesh.transaction():
-                self._mesh.journals.introduce(
-                    key.public_key, node=self._key.public_key, attestation=data
-                )
+            with node.mesh.transaction():
+                node.mesh.journals.introduce(key.public_key, node=node.me, attestation=data)
 
 
 class ClockSteps:
@@ -129,15 +109,13 @@ class ClockSteps:
 
     Args:
         stored_ms: the highest wall clock time that earlier runs have stored.
-        warnings: the warnings of `status`; at most one of them is about the clock.
         on_step: called after each step.
     """
 
-    def __init__(self, *, stored_ms: int, warnings: list[str], on_step: Callable[[], None]) -> None:
+    def __init__(self, *, stored_ms: int, on_step: Callable[[], None]) -> None:
         self._watch = StepWatch(now_with_sleep(), stored_ms=stored_ms)
-        self._warnings = warnings
         self._on_step = on_step
-        self._said = ""
+        self.warnings: list[str] = []  # at most one
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -145,7 +123,7 @@ class ClockSteps:
         """Check the clock once a second until cancelled."""
         task_status.started()
         if CLOCK.is_impossible:
-            self._say("the clock of this machine is wrong; set it: timedatectl set-ntp true")
+            self.warnings = ["the clock of this machine is wrong; set it: timedatectl set-ntp true"]
             log.warning("clock.impossible", hint="timedatectl set-ntp true")
         while True:
             by_ms = self._watch.step_ms(now_with_sleep())
@@ -154,15 +132,16 @@ class ClockSteps:
                 way = "ahead" if by_ms < 0 else "behind"
                 why = f"the clock was {_lasted(abs(by_ms) // 1_000)} {way} until {at}"
                 log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
-                self._say(why)
+                self.warnings = [why]
                 self._on_step()
             await wait_tick()
 
-    def _say(self, line: str) -> None:
-        if self._said in self._warnings:
-            self._warnings.remove(self._said)
-        self._said = line
-        self._warnings.append(line)
+
+def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
+    """Let a running node report the steps of its clock."""
+    steps = ClockSteps(stored_ms=node.tasks.clock_high_ms(), on_step=on_step)
+    node.runs.append(steps.run)
+    node.warnings.insert(0, lambda: steps.warnings)  # a wrong clock explains other warnings
 
 
 def _lasted(seconds: int) -> str:

@@ -1,42 +1,41 @@
 """Give the features of a running node what they need, and collect what they add to it.
 
-A feature whose `service.py` has a function `build` constructs its own service:
+Each feature constructs its own service, with a function in its `service.py`:
 
-    def build(node: "NodeContext") -> NotifyService: ...
+    def build(node: NodeContext) -> NotifyService: ...
 
-`build` passes to the service only what it needs, and adds it to the lists below. So the node knows
-no such feature by name. Features reach each other through the protocols of `sandbox.ports`.
+`build` passes to the service only what it needs, and adds it to the lists of the context. Features
+reach each other through the protocols here and in `sandbox.ports`.
 """
 
-from collections.abc import (
-    AsyncGenerator,
-    Awaitable,
-    Callable,
-    Collection,
-    Iterable,
-    Mapping,
-    Sequence,
-)
-from dataclasses import dataclass, field
+import secrets
+from abc import ABC, abstractmethod
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import go_on_from, now, now_with_sleep, wall_ms
 from akshi_mesh.router import LinkObserver, MessageRouter
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.links import Links
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.envelope import Author
-from identity.keys import Did, SigningKey
+from identity.keys import SigningKey
+from sandbox.agent_spec import AgentSpec
 from sandbox.http.fetcher import Fetcher
 from sandbox.ports import Ports, SecretsPort
 from sandbox.rules.budget import Money, SpendPolicy
+from sync.clock import SettledClock
 from sync.engine import SyncEngine
 from sync.storage.database import Database
-from sync.tasks.running import RunningTasks
 from sync.tasks.store import TaskStore
+
+AGENT_GENERATION = 0  # the number of an agent's key; a rotation would increase it
+NONCE_BYTES = 16
 
 Run = Callable[..., Awaitable[object]]
 SpentToday = tuple[bool, Sequence[tuple[str, Money]]]
@@ -54,88 +53,105 @@ class Waiting:
     is_open: bool
 
 
-@dataclass(eq=False, repr=False)
-class NodeContext:
-    """The parts of a running node for its features. Each feature may add to the lists.
+class NodeContext(ABC):
+    """The parts of a running node for its features. Each feature may add to the lists."""
 
-    Attributes:
-        config: as at the start; `follow` tells about later ones.
-        author: seals envelopes with the key of the node.
-        agents: the names of the node's agents, always up to date.
-        reached_at: returns the addresses at which other nodes may reach this one.
-        passed_ms: a wall clock that also counts the time while the node is stopped.
-        cleaned: removes secrets from a text.
-        cleaned_for_others: the same for a text that goes to somebody other than the owner.
-        status: returns the state of the node; not yet during `build`.
-        find_agent: resolves ``bob/reader`` to ``did:key:…/reader``; not yet during `build`.
-        may_share: returns True if a new peer may share a journal without `journal share`.
-        waiting: returns what waits for a person now, then each change.
-        wait_changed: returns at the next change of a task, by id, or a journal, by name.
-        ports: what agents can reach; a feature sets the port that it implements.
-        schedules: returns the schedule of each agent that has one; `str` gives its rule.
-        model_routes: the names of the configured routes to models.
-        spent_today: returns whether payments are stopped, and what each agent has spent.
-        budget_of_client: returns the budget of a program with a token, such as `client.editor`.
-        starts: called before the node serves anybody.
-        runs: services that run as long as the node.
-        listening: services that begin when the node listens for peers.
-        observers: services that send messages to peers when links change.
-        looks_around: True if something looks for the addresses of peers.
-        gateways: services that need the API, which they get as their argument.
-        agent_stopped: called with the name of an agent that was stopped.
-        client_removed: called with the name of a program whose token was taken back.
-        warnings: return lines for `akshi-node status`.
-    """
-
-    home: Home
-    config: Config
-    key: SigningKey
-    author: Author
-    agents: Collection[str]
-    agent_keys: Mapping[str, SigningKey]
-    database: Database
-    reserve: DiskReserve
+    # The core sets these in this order, before any optional feature is constructed.
+    cleaned: Callable[[str], str]  # removes secrets from a text
+    cleaned_for_others: Callable[[str], str]  # the same, for somebody other than the owner
     audit: AuditLog
-    mesh: SyncEngine
-    trust: TrustedNodes
-    router: MessageRouter
-    links: Links
-    addresses: AddressBook
-    reached_at: Callable[[], tuple[Address, ...]]
-    tasks: TaskStore
-    running: RunningTasks
-    passed_ms: Callable[[], int]
     secrets: SecretsPort
-    cleaned: Callable[[str], str]
-    cleaned_for_others: Callable[[str], str]
-    status: Callable[[], NodeStatus]
-    find_agent: Callable[[str], str | None]
-    may_share: Callable[[str], bool]
-    waiting: Callable[[], AsyncGenerator[Waiting]]
-    wait_changed: Callable[[Iterable[bytes | str]], Awaitable[None]]
+    trust: TrustedNodes
+    mesh: SyncEngine
+    links: Links
+    may_share: Callable[[str], bool]  # True if a new peer may share a journal at once
+    waiting: Callable[[], AsyncGenerator[Waiting]]  # yields what waits for a person, then changes
     http: Fetcher
-    ports: Ports
-    # Features set or extend the rest. Each default is right for a node without that feature.
-    schedules: Callable[[], Mapping[str, object]] = dict
-    model_routes: Sequence[str] = ()
-    spent_today: Callable[[], SpentToday] = lambda: (False, ())
-    budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
-    starts: list[Callable[[], None]] = field(default_factory=list)
-    runs: list[Run] = field(default_factory=list)
-    listening: list[Callable[[], Awaitable[object]]] = field(default_factory=list)
-    observers: list[LinkObserver] = field(default_factory=list)
-    looks_around: bool = False
-    gateways: list[Run] = field(default_factory=list)
-    agent_stopped: list[Callable[[str], None]] = field(default_factory=list)
-    client_removed: list[Callable[[str], None]] = field(default_factory=list)
-    warnings: list[Callable[[], Iterable[str]]] = field(default_factory=list)
-    followers: list[UseConfig] = field(default_factory=list)
-    late_followers: list[UseConfig] = field(default_factory=list)
+    ports: Ports  # what agents can reach; a feature sets the port that it implements
 
-    @property
-    def did(self) -> Did:
-        return self.key.did
+    def __init__(self, home: Home, config: Config, database: Database, key: SigningKey) -> None:
+        self.home = home
+        self.config = config  # the one in force; `follow` tells about changes
+        self.database = database
+        self.key = key
+        self.did = key.did
+        self.me = key.public_key
+        self.network = config.mesh.network
+        self.reserve = DiskReserve(home.reserve_path)
+        self.router = MessageRouter(me=self.me)
+        self.addresses = AddressBook()
+        self.tasks = TaskStore(database)
+        go_on_from(self.tasks.clock_high_ms())
+        # A wall clock that also counts the time while the node is stopped: a new day has its new
+        # budget at once, and a scheduled task that was missed starts at once.
+        start_ms = max(wall_ms(), self.tasks.clock_high_ms())
+        self.passed_ms = SettledClock(now_with_sleep, start_ms=start_ms).ms
+        self.started = now()
+        self.author = Author(key, network=self.network, nonce=self.nonce)  # seals envelopes
+
+        # These three grow when an agent is added to a running node.
+        self.agents: dict[str, AgentSpec] = {}
+        self.agent_keys: dict[str, SigningKey] = {}
+        self.authors = {self.me: self.author}  # the node and its agents, by public key
+        for spec in config.agents:
+            self.add_agent(spec)
+
+        # Features replace these. Each default is right for a node without that feature.
+        self.schedules: Callable[[], Mapping[str, object]] = dict  # by agent; `str` gives the rule
+        self.model_routes: Sequence[str] = ()  # the names of the routes to models
+        # Returns True if payments are stopped, and what each agent has spent.
+        self.spent_today: Callable[[], SpentToday] = lambda: (False, ())
+        # Returns the budget of a program with a token, such as `client.editor`.
+        self.budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
+        self.looks_around = False  # True if something looks for the addresses of peers
+
+        # Features add to these; the node uses the first five in this order when it starts.
+        self.starts: list[Callable[[], None]] = []  # called before the node serves anybody
+        self.early_runs: list[Run] = []  # services that run before the engine starts any task
+        self.runs: list[Run] = []  # other services that run as long as the node
+        self.listening: list[Run] = []  # services that begin when the node listens for peers
+        self.gateways: list[Run] = []  # services that get the API as their argument
+        self.observers: list[LinkObserver] = []  # services that send messages when links change
+        self.agent_stopped: list[Callable[[str], None]] = []  # called with its name
+        self.client_removed: list[Callable[[str], None]] = []  # called with its name
+        self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
+        self.followers: list[UseConfig] = []
+        self.late_followers: list[UseConfig] = []
 
     def follow(self, use: UseConfig, *, after_agents: bool = False) -> None:
         """Call `use` with each later configuration; `after_agents`: when its agents run."""
         (self.late_followers if after_agents else self.followers).append(use)
+
+    def add_agent(self, spec: AgentSpec) -> None:
+        """Give a new agent its key, or replace the rules of a known one."""
+        if spec.name not in self.agent_keys:
+            key = self.agent_keys[spec.name] = self.agent_key(spec.name)
+            self.authors[key.public_key] = Author(key, network=self.network, nonce=self.nonce)
+        self.agents[spec.name] = spec
+
+    def agent_key(self, name: str) -> SigningKey:
+        """Derive the key of the agent `name` from that of the node."""
+        return self.key.derive_agent(name, AGENT_GENERATION)
+
+    def name_of(self, public_key: bytes) -> str:
+        """Return the name of a node for people: `self`, its petname, or its DID."""
+        return "self" if public_key == self.me else self.trust.store.name_of(public_key)
+
+    @staticmethod
+    def nonce() -> bytes:
+        """Return the random bytes that make an envelope unique."""
+        return secrets.token_bytes(NONCE_BYTES)
+
+    # The services that answer these are constructed last, so `build` must not call them.
+
+    @abstractmethod
+    def status(self) -> NodeStatus:
+        """Return the state of the node."""
+
+    @abstractmethod
+    def find_agent(self, name: str) -> str | None:
+        """Resolve ``bob/reader`` to ``did:key:…/reader``."""
+
+    @abstractmethod
+    def reached_at(self) -> tuple[Address, ...]:
+        """Return the addresses at which other nodes may reach this one."""

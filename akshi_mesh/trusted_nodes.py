@@ -22,6 +22,9 @@ class TrustedNodes(Protocol):
 
     def is_trusted(self, public_key: bytes) -> bool: ...
 
+    def has_entry(self, public_key: bytes) -> bool:
+        """Return True if the trust file has a valid entry for a node; a grant does not count."""
+
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
     def sponsor_of(self, public_key: bytes) -> bytes:

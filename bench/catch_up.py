@@ -28,6 +28,7 @@ from identity.files import load_node_key
 from sync.clock import Moment
 from sync.journal.engine import JournalEngine
 from sync.journal.store import JournalStore as JournalTables
+from sync.journal.view import JournalView
 from sync.storage.database import Database
 from testnet.processes import NodeProcess, mesh_journal
 
@@ -135,7 +136,7 @@ async def _seconds(here: NodeProcess, there: NodeProcess) -> tuple[float, float]
 
 
 def _entries_here(services: NodeServices) -> int:
-    return sum(log.visible for log in services.view.logs(JOURNAL))
+    return sum(log.visible for log in JournalView(services.database).logs(JOURNAL))
 
 
 RATE = Promise(

@@ -14,6 +14,7 @@ import trio
 from wasmtime import wat2wasm
 
 from akshi_mesh.node_services import NodeServices
+from akshi_mesh.process import machine_clock
 from bench.figure import Promise, Sample
 from bench.local_node import WAIT_S, local_node, temporary_directory
 from sandbox.ports import AttemptCompleted, TaskRun
@@ -37,7 +38,7 @@ async def _median_us(node: NodeProcess) -> float:
 
 
 async def _one_call_us(services: NodeServices, number: int) -> float:
-    me, now = str(services.did), services.clock()
+    me, now = str(services.did), machine_clock.now()
     task = TaskRun(
         id=number.to_bytes(32, "big"),
         agent="calls",

@@ -15,6 +15,7 @@ import httpx
 import trio
 
 from akshi_mesh.node_services import NodeServices
+from akshi_mesh.process.machine_clock import now
 from bench.figure import Promise, Sample
 from bench.local_node import WAIT_S, local_node, temporary_directory
 from bench.web_server import web_server
@@ -76,7 +77,7 @@ def _attempt(services: NodeServices, origin: str) -> Attempt:
         originator=me,
         chain=(),
         message_json='{"messageId":"m","role":"ROLE_USER","parts":[{"text":""}]}',
-        expires_ms=services.clock().wall_ms + 60_000,
+        expires_ms=now().wall_ms + 60_000,
     )
     # Only the supervisor has access to the boundary, so the benchmark reads a private attribute.
     return Attempt(services.supervisor._boundary.agent_context(spec), task)

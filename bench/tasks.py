@@ -18,6 +18,7 @@ import trio
 
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.node_services import NodeServices
+from akshi_mesh.process.machine_clock import now
 from bench.figure import Promise, Sample
 from bench.local_node import WAIT_S, add_trust, local_node, temporary_directory, wait_linked
 from identity.keys import Did
@@ -44,7 +45,7 @@ class Driver:
         task_id = await services.router.commit(self._submit)
         while True:
             await services.router.wait_changed([task_id])
-            task = services.tables.sent.get(task_id)
+            task = services.tasks.sent.get(task_id)
             assert task is not None, "what was submitted is stored"
             if task.ended_ms is not None:
                 assert task.answered, f"the task failed: {task.reason}"
@@ -52,7 +53,7 @@ class Driver:
 
     def _submit(self) -> bytes:
         mesh = self._services.mesh
-        task_id, effects = mesh.tasks.submit(self._order, self._services.clock())
+        task_id, effects = mesh.tasks.submit(self._order, now())
         mesh.say(effects)
         return task_id
 

@@ -12,7 +12,7 @@ PACKAGES = ("identity", "sync", "sandbox", "akshi_mesh", "testnet")
 # Every folder uses them, so they are no layer.
 SHARED = {
     *("akshi_mesh.errors", "akshi_mesh.escape", "sandbox.errors", "sync.errors"),
-    *("akshi_mesh.node_context", "akshi_mesh.trusted_nodes"),
+    *("akshi_mesh.node_context", "akshi_mesh.stopped_node", "akshi_mesh.trusted_nodes"),
 }
 LOOSE = {
     "sync": "engine, clocks",

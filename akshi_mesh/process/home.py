@@ -276,6 +276,10 @@ class Home:
         return self.path / "agents"
 
     @property
+    def reserve_path(self) -> Path:
+        return self.path / "reserve"
+
+    @property
     def staged_path(self) -> Path:
         """Return the directory that exists only while a backup is being restored."""
         return self.path / "restoring"

@@ -4,20 +4,18 @@ import re
 import sys
 from pathlib import Path
 
-from akshi_mesh.feature import FEATURES
+from akshi_mesh.feature import CORE, FEATURES
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from identity.keys import SigningKey
 from testnet.processes import NodeProcess, agent
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/architecture.md").read_text()
-CORE = re.findall(r"\w+", PAGE.partition("no node can do without:")[2].partition("\n")[0])
-OPTIONAL = sorted(set(FEATURES) - set(CORE))
+OPTIONAL = sorted(set(FEATURES) - CORE)
 # `akshi-node`, in which an import of an optional feature fails as if its folder were deleted.
 ONLY_THE_CORE = f"""
 import sys, akshi_mesh.feature as feature
-feature.FEATURES = tuple(name for name in feature.FEATURES if name in {CORE})
+feature.FEATURES = tuple(name for name in feature.FEATURES if name in feature.CORE)
 sys.modules.update(("akshi_mesh.features." + name, None) for name in {OPTIONAL})
 from akshi_mesh.cli.main import main
 sys.exit(main())

@@ -45,7 +45,7 @@ async def cost_of(
         async with trio.open_nursery() as nursery:
             for number in range(tasks):
                 nursery.start_soon(ask, a, b, f"{trio.current_time()} {number}")
-            while nursery.child_tasks or b.tables.peer(a.me).owed:
+            while nursery.child_tasks or b.tasks.peer(a.me).owed:
                 await trio.testing.wait_all_tasks_blocked(0.001)
                 if bytes_under_way(a, b) <= at_rest and not b.supervisor.agent("echo").is_busy:
                     clock.jump(STEP_S)

@@ -16,6 +16,7 @@ from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.agents.operations import AgentBuild, AgentCaps, LogLine
 from akshi_mesh.features.agents.rights import read_allowed, spec_of
+from akshi_mesh.process.machine_clock import wall_ms
 from identity.cid import wasm_cid
 from identity.keys import Did
 from identity.trust import Capability
@@ -34,6 +35,7 @@ from sync.storage.database import Database
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
     from akshi_mesh.features.agents.agent_log import AgentLog
+    from akshi_mesh.stopped_node import StoppedNode
     from sandbox.agents.agent import AgentStatus, Supervisor
 
 TABLES: Final = (
@@ -532,3 +534,9 @@ class AgentService(StoppedAgents):
             "calls_refused": dict(sorted(usage.refused.items())),
             "log_lines_left_out": usage.unlogged,
         }
+
+
+def build_offline(node: "StoppedNode") -> StoppedAgents:
+    """Construct the service of a stopped node; `host.py` constructs that of a running one."""
+    specs = {spec.name: spec for spec in node.config.agents}
+    return StoppedAgents(specs, ApprovedComponents(node.database, node.audit, wall_ms=wall_ms))

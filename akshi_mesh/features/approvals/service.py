@@ -5,9 +5,12 @@ agents ──▶ LocalApprovals ──▶ OperatorNotifier ──▶ operators' 
 this node's operator ──▶ RemoteApprovals ◀── questions of other nodes
 """
 
+import secrets
 from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
+from pathlib import Path
 from typing import NoReturn
 
 import trio
@@ -32,6 +35,8 @@ from akshi_mesh.features.approvals.remote import (
     RemoteApprovals,
 )
 from akshi_mesh.features.approvals.rules import RuleFile
+from akshi_mesh.node_context import NodeContext, Waiting
+from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
 from identity.keys import Did, SigningKey
 from sandbox.errors import AuditUnavailable, SandboxError
@@ -452,3 +457,39 @@ class ApprovalService:
             expires_ms=min(expires_ms, issued_ms + APPROVAL_LIFE_MS_MAX),
             audience=peer,
         )[1]
+
+
+def build(node: NodeContext) -> ApprovalService:
+    """Construct the service of a running node."""
+
+    async def waiting() -> AsyncGenerator[Waiting]:
+        async with aclosing(service.watch(None)) as changes:
+            async for change in changes:
+                asked = change.question
+                is_open = asked["state"] == "pending" and asked["answer"] is None
+                yield Waiting(asked["id"], asked["agent"], asked["name"], asked["summary"], is_open)
+
+    service = ApprovalService(
+        node.database,
+        node.audit,
+        node.config.approval,
+        key=node.key,
+        network=node.network,
+        is_trusted=node.trust.has_entry,
+        send=node.router.send,
+        clock=now,
+        stored_ms=node.tasks.clock_high_ms(),
+        settled_ms=settled_ms,
+        nonce=node.nonce,
+        draw=secrets.token_bytes,
+        name_of=node.name_of,
+        key_of=node.trust.find,
+        client_of=node.tasks.sent.client_of,
+        rules=RuleFile(Path(node.config.source or node.home.config_path)),
+    )
+    node.waiting = waiting
+    node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
+    node.observers.append(service)
+    node.runs.append(service.run)
+    node.follow(lambda config: service.change(config.approval))
+    return service

@@ -1,6 +1,7 @@
 """Sign, prune and read the audit log of a running node."""
 
 import math
+import secrets
 from collections.abc import Callable, Collection, Sequence
 from contextlib import closing
 from dataclasses import KW_ONLY, dataclass, field
@@ -12,6 +13,7 @@ import trio
 from akshi_mesh import audit_log
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.audit_log import AuditLog, as_store_error
+from akshi_mesh.config.model import Config
 from akshi_mesh.features.audit import receipts
 from akshi_mesh.features.audit.export import shown
 from akshi_mesh.features.audit.operations import (
@@ -31,8 +33,10 @@ from akshi_mesh.features.audit.reader import (
 )
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.reconcile import Reconciler
+from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.disk_reserve import DiskReserve
-from identity.envelope import ID_BYTES
+from akshi_mesh.process.machine_clock import settled_ms, wall_ms
+from identity.envelope import ID_BYTES, Kind
 from identity.keys import Did, SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
@@ -336,3 +340,49 @@ class AuditMaintenance:
             log.error("audit.changed", why=str(changed), hint=changed.hint)
         except (StoreError, AuditUnavailable) as trouble:
             log.error("audit.unavailable", why=str(trouble))
+
+
+def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
+    """Construct the log of a running node, and the store of receipts that the engine fills."""
+
+    def peer_of(who: str) -> bytes | None:
+        peer = node.trust.find(who)
+        return None if peer == node.me else peer
+
+    def use(config: Config) -> None:
+        retention.days = config.identity.audit_retention_days
+
+    database = node.database
+    signer = CheckpointSigner(database, node.key, wall_ms=wall_ms)
+    service = AuditService(
+        database,
+        signer=signer,
+        reconciler=lambda: reconciler,
+        peer_of=peer_of,
+        agents=node.agent_keys,
+        draw=secrets.token_bytes,
+        wall_ms=wall_ms,
+        reserve=node.reserve,
+        cleaned=node.cleaned,
+    )
+    store = ReceiptStore(database, service, me=node.me, wall_ms=wall_ms)
+    reconciler: Reconciler = Reconciler(
+        node.key,
+        database,
+        store,
+        node.router.send,
+        network=node.network,
+        nonce=node.nonce,
+        wall_ms=wall_ms,
+    )
+    days = node.config.identity.audit_retention_days
+    retention = Retention(database, service, days=days, settled_ms=settled_ms)
+    maintenance = AuditMaintenance(
+        service, signer, retention, node.reserve, store, did=str(node.did)
+    )
+    node.audit = service
+    node.router.handle(Kind.RECONCILE, Kind.RECONCILED, by=reconciler.take)
+    node.router.on_fork = service.note_fork
+    node.early_runs.append(maintenance.run)
+    node.follow(use)
+    return service, store

@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import KW_ONLY, dataclass
-from typing import Final, Literal, Protocol
+from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 import structlog
 
@@ -12,6 +12,7 @@ from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.errors import GrantsFull
 from akshi_mesh.features.grant.operations import GrantInfo
 from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.errors import GrantRefused, IdentityError
 from identity.grants import LIFE_MS_MAX, Grant, make_grant, open_grant
@@ -23,6 +24,10 @@ from sandbox.rate import TokenBucket
 from sandbox.rules.permissions import read_scope
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.stopped_node import StoppedNode
 
 log = structlog.get_logger()
 
@@ -509,4 +514,27 @@ def _info(kept: StoredGrant) -> GrantInfo:
         until_ms=grant.until_ms,
         state=kept.why_not or "in force",
         text=str(grant),
+    )
+
+
+def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantStore:
+    """Read the grants of a node; a stopped node, which only withdraws them, needs no `me`."""
+    store = GrantStore(node.database, me=me, network=node.config.mesh.network, reserve=node.reserve)
+    store.load()
+    return store
+
+
+def build(
+    node: "NodeContext", store: GrantStore, *, effects: Callable[[], Effects]
+) -> GrantService:
+    """Construct the service of a running node."""
+    return GrantService(
+        node.key,
+        store,
+        node.trust,
+        effects,
+        node.audit,
+        network=node.network,
+        nonce=node.nonce,
+        wall_ms=wall_ms,
     )

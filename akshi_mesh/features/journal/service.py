@@ -29,7 +29,9 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
-from akshi_mesh.config.model import JournalConfig, Scope
+from akshi_mesh.config.model import Config, JournalConfig, Scope
+from akshi_mesh.features.journal.config import EmbeddingsConfig
+from akshi_mesh.features.journal.embeddings import embedder_of
 from akshi_mesh.features.journal.operations import (
     EntryInfo,
     EntryPage,
@@ -37,6 +39,7 @@ from akshi_mesh.features.journal.operations import (
     SharedJournal,
     WriterInfo,
 )
+from akshi_mesh.process.machine_clock import now
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.attestation import open_attestation
 from identity.errors import IdentityError
@@ -49,11 +52,13 @@ from sync.journal.entry import check_name, due_until, wall_of
 from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.store import JournalStore as JournalTables
 from sync.journal.view import JournalView, ViewedEntry
-from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
-from sync.storage.database import Database
+from sync.search import WHOLE, HashingEmbedder, Part, Ranking, SearchHit, SearchIndex, fused
+from sync.storage.database import MEMORY, Database
 from sync.tasks.messages import AGENT
 
 if TYPE_CHECKING:
+    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.stopped_node import StoppedNode
     from sync.engine import SyncEngine
 
 log = structlog.get_logger()
@@ -527,6 +532,19 @@ class JournalService:
             "frozen": 0,
         }
 
+    async def why(self, nonce: bytes) -> list[dict[str, object]]:
+        """Return all facts about the entries with this id, also about hidden ones."""
+        places = await self.journal_search.places(nonce)
+        return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
+
+    def may_share(self, journal: str) -> bool:
+        """Return whether a node that is joined may share `journal` at once.
+
+        If it is private, its owner decides that with `journal share`.
+        """
+        scope = self._scopes.get(journal)
+        return scope == "mesh" or (scope is None and not self.why_private(journal))
+
     def share(self, journal: str, who: str) -> SharedJournal:
         """Give a trusted node the right to share `journal`, and offer it.
 
@@ -671,3 +689,53 @@ class JournalService:
             me=str(Did(self.mesh.me)),
             name_of=self.name_of,
         )
+
+
+def build(node: "NodeContext") -> JournalService:
+    """Construct the service of a running node."""
+
+    def author_name(public_key: bytes) -> str:
+        """Return the name of a node, or of an agent here, whose key may not be attested yet."""
+        for name, key in node.agent_keys.items():
+            if key.public_key == public_key:
+                return f"self/{name}"
+        return node.name_of(public_key)
+
+    def use(config: Config) -> None:
+        service.journals = config.journals
+
+    embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
+    search = JournalSearch(node.database, SearchIndex.at(node.home.cache_path, embedder))
+    service = JournalService(
+        node.database,
+        search,
+        node.config.journals,
+        network=node.network,
+        clock=now,
+        name_of=author_name,
+        mesh=node.mesh,
+        trust=node.trust,
+        agents=node.agents,
+    )
+    node.may_share = service.may_share
+    node.runs.append(search.run)
+    node.follow(use)
+    return service
+
+
+def build_offline(node: "StoppedNode") -> JournalService:
+    """Construct the service of a stopped node; it finds by meaning only what was embedded."""
+    database, cache = node.database, node.home.cache_path
+    if not database.value("SELECT 1 FROM sqlite_master WHERE name = 'journal_names'"):
+        # No node ever ran here. A reader must not create tables, so use an empty database.
+        database = Database.open(MEMORY, schemas=TABLES)
+    is_there = cache.is_dir() and not database.in_memory
+    index = SearchIndex.at(cache if is_there else None, HashingEmbedder(), embeds=False)
+    return JournalService(
+        database,
+        JournalSearch(database, index),
+        node.config.journals,
+        network=node.config.mesh.network,
+        clock=now,
+        name_of=node.name_of,
+    )

@@ -1,10 +1,11 @@
 """Tell the status of a running node and of the links to its peers, check its files, and stop it."""
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from importlib import metadata
-from typing import Final, Literal
+from typing import Final, Literal, Protocol
 
 import structlog
 import trio
@@ -26,9 +27,11 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.reload import ConfigReload
+from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import dropped_lines
 from akshi_mesh.process.loop_monitor import HeldTurns
+from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.base import LinkInfo, LinkState
 from akshi_mesh.transport.errors import DialFailed, no_address
@@ -37,6 +40,7 @@ from akshi_mesh.transport.links import Links
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import Trusted
+from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
 from sync.clock import Moment
@@ -341,3 +345,90 @@ class NodeService:
             if finding["remedy"] == REPAIR:
                 finding["remedy"] = f"akshi-node stop, then: {REPAIR}"
         return findings
+
+
+class RunningAgents(Protocol):
+    """The agents of the node, for its status and for a changed configuration."""
+
+    def all(self) -> list[AgentInfo]: ...
+
+    def of_file(self) -> tuple[AgentSpec, ...]: ...
+
+    async def change(self, agents: Sequence[AgentSpec]) -> None: ...
+
+
+def build(
+    node: NodeContext,
+    agents: RunningAgents,
+    supervisor: Supervisor,
+    databases: Databases,
+    *,
+    isolation: SandboxInfo,
+    journals: Callable[[], list[JournalInfo]],
+    approvals_waiting: Callable[[], int],
+    read_config: Callable[[], Config],
+    check_config: Callable[[Config], None],
+    stopping: Callable[[], None],
+) -> NodeService:
+    """Construct the service of a running node, after all other features."""
+
+    def in_force() -> Config:
+        return replace(node.config, agents=agents.of_file())  # `agents reload` may have changed one
+
+    def use(config: Config) -> None:
+        service.config = config
+
+    apply = partial(_apply, node, agents)
+    peers = Peers(
+        node.links,
+        node.addresses,
+        node.trust,
+        node.mesh,
+        clock=now,
+        name_of=node.name_of,
+        looks_around=node.looks_around,
+    )
+    service = NodeService(
+        node.home,
+        node.did,
+        node.config,
+        isolation=isolation,
+        database=node.database,
+        mesh=node.mesh,
+        peers=peers,
+        supervisor=supervisor,
+        databases=databases,
+        running=node.tasks.running,
+        agents=agents.all,
+        journals=journals,
+        approvals_waiting=approvals_waiting,
+        refusals=node.router.refusals,
+        warnings=partial(_warnings, node),
+        reload=ConfigReload(read_config, in_force, check_config, apply, node.audit),
+        started=node.started,
+        clock=now,
+        stopping=stopping,
+    )
+    node.follow(use)
+    return service
+
+
+async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> None:
+    """Give each service its part of another configuration.
+
+    Until the new agents start, nothing here waits: no task meets a half of it.
+    """
+    node.config = config
+    for use in node.followers:
+        use(config)
+    await agents.change(config.agents)
+    for use in node.late_followers:
+        use(config)
+
+
+def _warnings(node: NodeContext) -> Iterator[str]:
+    yield from map(str, node.config.notes)
+    for warnings in node.warnings:
+        yield from warnings()
+    if trouble := node.router.trouble:
+        yield f"{trouble} ({trouble.hint})"

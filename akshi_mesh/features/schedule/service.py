@@ -332,8 +332,8 @@ def build(node: NodeContext) -> ScheduleService:
         author_of=lambda name: node.agent_keys[name].public_key,
         clock=now,
         settled_ms=node.passed_ms,
-        why_held=node.running.why_held,
-        wait_grown=node.wait_changed,
+        why_held=node.tasks.running.why_held,
+        wait_grown=node.router.wait_changed,
     )
     node.schedules = lambda: service.schedules
     node.runs.append(service.run)

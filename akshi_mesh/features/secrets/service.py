@@ -11,10 +11,20 @@ from typing import TYPE_CHECKING, Literal
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
-from akshi_mesh.features.secrets.known import TABLES, Broker, Held, Revocation, judge
+from akshi_mesh.features.secrets.known import (
+    TABLES,
+    Broker,
+    Held,
+    KnownSecrets,
+    Revocation,
+    SecretRevocations,
+    judge,
+    open_secrets,
+)
 from akshi_mesh.features.secrets.operations import SecretInfo
 from akshi_mesh.features.secrets.vault import LIST, KeyKind
 from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.process.machine_clock import wall_ms
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
 from sandbox.ports import AuditPort
@@ -30,6 +40,10 @@ from sync.storage.database import Database
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
+
+    from akshi_mesh.config.model import Config
+    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.stopped_node import StoppedNode
 
 __all__ = ["TABLES", "SecretsService"]
 
@@ -313,3 +327,37 @@ def _kind(key: str | None) -> KeyKind | None:
     if key not in list(KeyKind):
         raise BadRequest(f"--key wants {', '.join(KeyKind)}")
     return KeyKind(key)
+
+
+def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
+    """Construct the service of a running node."""
+
+    def use(config: "Config") -> None:
+        known.change(config.secrets)
+        service.sources = config.secrets
+
+    service = _service(node, known)
+    node.secrets = service.broker
+    node.starts.append(service.start)
+    node.runs.append(service.broker.run)
+    node.warnings.append(service.warnings)
+    node.follow(use)
+    return service
+
+
+def build_offline(node: "StoppedNode") -> SecretsService:
+    """Construct the service of a stopped node; this may ask for a passphrase."""
+    known = open_secrets(node.home, node.config)
+    node.cleaned = known.cleaned
+    return _service(node, known)
+
+
+def _service(node: "NodeContext | StoppedNode", known: KnownSecrets) -> SecretsService:
+    return SecretsService(
+        Broker(known, SecretRevocations(node.database), audit=node.audit, now_ms=wall_ms),
+        sources=node.config.secrets,
+        audit=node.audit,
+        database=node.database,
+        now_ms=wall_ms,
+        reserve=node.reserve,
+    )

@@ -38,6 +38,8 @@ from akshi_mesh.features.task.operations import (
     TaskStep,
     Why,
 )
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import SharedCommit
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.trusted_nodes import TrustedNodes
@@ -788,3 +790,36 @@ def artifact_text(task: dict[str, Any] | None) -> str:
 
 def _words(update: str | None) -> str:
     return words_of(update) if update else ""
+
+
+def build(
+    node: NodeContext,
+    supervisor: Supervisor,
+    recordings: Recordings,
+    *,
+    questions: Callable[[bytes], Sequence[Approval]],
+    entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]],
+) -> TaskService:
+    """Construct the service of a running node, after the optional features have set their ports."""
+    service = TaskService(
+        node.database,
+        node.mesh,
+        supervisor,
+        node.tasks.running,
+        recordings,
+        trust=node.trust,
+        did=node.did,
+        agents=node.agents,
+        operators=lambda: node.config.approval.operators,
+        questions=questions,
+        links=node.links.links,
+        entries=entries,
+        blobs=node.ports.blobs,
+        wait_changed=node.router.wait_changed,
+        commit=node.router.commit,
+        name_of=node.name_of,
+        clock=now,
+        tracer=node.ports.tracer,
+    )
+    node.client_removed.insert(0, service.release)
+    return service

@@ -5,7 +5,7 @@ the disk cannot be written; the other changes are then written as soon as it can
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import NoReturn
@@ -13,9 +13,13 @@ from typing import NoReturn
 import structlog
 import trio
 
-from akshi_mesh.features.trust.permissions import Grants, TrustManager
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.trust.permissions import Grants, PeerPolicy, TrustManager
 from akshi_mesh.features.trust.service import keep
-from akshi_mesh.transport.address import Address, AddressBook
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import settled_ms
+from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.links import Links
 from identity.keys import Did, twin
 from identity.trust import TrustStore
@@ -23,6 +27,7 @@ from sandbox.ticks import wait_tick
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
 from sync.journal.messages import PolicyChanged
+from sync.journal.view import JournalView
 from sync.messages import ENVELOPE
 from sync.storage.database import Database
 from sync.tasks.events import RightsChanged, TrustLost
@@ -55,6 +60,7 @@ class TrustEffects:
     def __post_init__(self) -> None:
         self._expired: set[bytes] = set()
         self._owed: deque[Callable[[], object]] = deque()
+        self._configured: tuple[PeerAddress, ...] = ()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -92,6 +98,36 @@ class TrustEffects:
             known = Address.parse(address) if address else None
             self.addresses.suggest(key, known, source="trust")
             self.links.keep(key)
+
+    def keep_all(self, config: Config) -> None:
+        """Hold links to the trusted nodes, at the start of the node.
+
+        Raises:
+            Denied: as `check_peers`.
+        """
+        for trusted in self.trust.store:
+            self.keep(trusted.public_key, trusted.address)
+        self.check_peers(config)
+        self.take_addresses(config)
+
+    def check_peers(self, config: Config) -> None:
+        """Raise Denied if a configured peer was never trusted: connecting never adds trust."""
+        for wanted in config.mesh.peers:
+            key = wanted.peer.public_key
+            # A peer that revokes its key, or a wrong clock, must not keep this node from starting.
+            if self.trust.lookup(key) is None and not self.trust.store.is_on_file(key):
+                hint = f"akshi-node trust add {wanted.peer}"
+                raise Denied(f"not trusted: {wanted.peer}", hint=hint)
+
+    def take_addresses(self, config: Config) -> None:
+        """Use the addresses of the peers in `config` instead of those of an earlier one."""
+        for before in self._configured:
+            self.addresses.suggest(before.peer.public_key, None, source="configuration")
+        self._configured = config.mesh.peers
+        for wanted in self._configured:
+            if wanted.address is not None:
+                key = wanted.peer.public_key
+                self.addresses.suggest(key, wanted.address, source="configuration")
 
     def journals_changed(self) -> None:
         """Tell peers which journals this node shares now."""
@@ -260,3 +296,44 @@ class Revocations:
     def _holds(self, author: bytes) -> bool:
         found = self.database.value("SELECT 1 FROM revocations WHERE author = ?", (author,))
         return found is not None
+
+
+def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) -> TrustEffects:
+    """Construct what applies changes of trust to the engine and the links of a running node."""
+    effects = TrustEffects(
+        me=node.me,
+        mesh=node.mesh,
+        links=node.links,
+        addresses=node.addresses,
+        trust=trust,
+        settled_ms=settled_ms,
+    )
+    revocations = Revocations(
+        node.database,
+        trust,
+        tell=node.router.send,
+        linked=node.router.is_linked,
+        is_author=JournalView(node.database).is_author,
+    )
+
+    def start() -> None:
+        revocations.restore()  # before anybody is linked
+        trust.listen(effects.changed)
+
+    def use(config: Config) -> None:
+        effects.take_addresses(config)
+        policy.share(config.journals)
+        effects.journals_changed()
+
+    def warnings() -> Iterator[str]:
+        for wanted in node.config.mesh.peers:
+            if trust.lookup(wanted.peer.public_key) is None:
+                yield f"a configured peer is not trusted any more: {wanted.peer}"
+
+    node.router.on_revocation = revocations.take
+    node.observers.append(revocations)
+    node.starts.append(start)
+    node.runs.append(effects.run)
+    node.warnings.append(warnings)
+    node.follow(use)
+    return effects

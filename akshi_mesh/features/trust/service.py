@@ -1,13 +1,16 @@
 """Add, change and remove trust, whether the node runs or not."""
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import cache, partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.audit_log import AuditLog, as_store_error
+from akshi_mesh.feature import has, load
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.permissions import Grants, TrustManager
+from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address
 from identity.attestation import open_revocation
 from identity.keys import Did
@@ -15,6 +18,10 @@ from identity.trust import Right, Trusted, TrustStore
 from sandbox.audit import AuditEvent
 from sandbox.rules.permissions import read_scope
 from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.stopped_node import StoppedNode
 
 _REVOCATIONS = """
 CREATE TABLE IF NOT EXISTS revocations (
@@ -203,3 +210,84 @@ def noting(audit: AuditLog) -> Callable[[TrustStore, TrustStore], None]:
                 audit.note(AuditEvent.TRUST, subject=did, code=code, facts=facts)
 
     return note
+
+
+def build(
+    node: "NodeContext", grants: Grants, *, withdraw: Callable[[bytes], bool]
+) -> TrustService:
+    """Construct the service of a running node; `effects.py` applies its changes."""
+    service = TrustService(
+        node.home.path,
+        now_ms=wall_ms,
+        stored_ms=node.tasks.clock_high_ms(),
+        network=lambda: node.network,
+        withdraw=withdraw,
+        pass_on=node.router.revoked,
+        has_forked=partial(_has_forked, node.database),
+        me=node.me,
+        grants=grants,
+    )
+    service.reserve = node.reserve
+    service.precede(partial(_withdraw_of_removed, node, grants.withdraw_key))
+    service.precede(noting(node.audit))
+    node.trust = service
+    return service
+
+
+def build_offline(node: "StoppedNode") -> TrustService:
+    """Construct the service of a stopped node, which reads the changes at its next start."""
+    database = node.database
+    grants = cache(lambda: load("grant", "service").open_store(node))  # few commands need them
+
+    def withdraw(key: bytes) -> bool:
+        return bool(grants().withdraw_key(key))
+
+    def keep_proof(author: bytes, proof: bytes) -> None:
+        database.create(TABLES)
+        keep(database, author, proof)
+
+    def note(before: TrustStore, after: TrustStore) -> None:
+        noting(node.audit)(before, after)  # not earlier: a command that only reads has no log
+
+    def accept_forks(before: TrustStore, after: TrustStore) -> None:
+        from sync.journal.store import JournalStore
+
+        journals = JournalStore(database, network="")  # the name is for signatures
+        with database.transaction():
+            for author in after.accepted_forks - before.accepted_forks:
+                journals.accept_forks(author)
+
+    service = TrustService(
+        node.home.path,
+        now_ms=wall_ms,
+        network=lambda: node.config.mesh.network,
+        withdraw=withdraw,
+        pass_on=keep_proof,
+        has_forked=partial(_has_forked, database),
+    )
+    service.reserve = node.reserve
+    service.precede(partial(_withdraw_of_removed, node, withdraw))
+    service.precede(note)
+    service.listen(accept_forks)
+    return service
+
+
+def _withdraw_of_removed(
+    node: "NodeContext | StoppedNode",
+    withdraw: Callable[[bytes], bool],
+    before: TrustStore,
+    after: TrustStore,
+) -> None:
+    """Withdraw the grants and invitations of removed peers, which would let them in again."""
+    for trusted in before:
+        if after.get(trusted.public_key) is None:
+            withdraw(trusted.public_key)
+            if has("invite", "service"):
+                forget_peer = load("invite", "service").forget_peer
+                forget_peer(node.database, trusted.public_key, node.reserve)
+
+
+def _has_forked(database: Database, author: bytes) -> bool:
+    from sync.journal.store import has_forked  # slow to import, and few commands need it
+
+    return has_forked(database, author)

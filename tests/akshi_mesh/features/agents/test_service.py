@@ -22,7 +22,7 @@ from akshi_mesh.features.agents.service import (
     problems_at_rest,
 )
 from akshi_mesh.process.home import Home
-from akshi_mesh.services import call_at_rest
+from akshi_mesh.stopped_node import call_at_rest
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ModuleRefused, UnknownAgent
 from sandbox.runtimes.python import source

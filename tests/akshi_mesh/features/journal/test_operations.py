@@ -11,7 +11,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.home import Home
-from akshi_mesh.services import call_at_rest
+from akshi_mesh.stopped_node import call_at_rest
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.world import journal_service, journal_with
 

@@ -16,7 +16,7 @@ from akshi_mesh.features.trust.effects import Revocations
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.service import TrustService
 from akshi_mesh.process.home import Home
-from akshi_mesh.services import call_at_rest
+from akshi_mesh.stopped_node import call_at_rest
 from identity.attestation import seal_revocation
 from identity.files import load_trust
 from identity.grants import make_grant

@@ -1,0 +1,236 @@
+"""Construct all that runs agents in a node: their ports, their runtimes and their supervisor.
+
+This is not in `service.py`, which the commands of a stopped node load.
+"""
+
+import hashlib
+import os
+from collections.abc import Awaitable, Callable
+from secrets import token_bytes
+from typing import Protocol
+
+import trio
+
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.agents.agent_log import AgentLog
+from akshi_mesh.features.agents.attempts import (
+    Attempts,
+    CallLog,
+    DeadlockCheck,
+    EntrySearch,
+    JournalAdapter,
+    SecretCleaner,
+    TaskAdapter,
+)
+from akshi_mesh.features.agents.rights import ConfiguredAgents
+from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.home import shared_cache
+from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
+from identity.trust import Scope
+from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent import Supervisor
+from sandbox.agents.databases import Databases
+from sandbox.agents.task_context import Boundary
+from sandbox.audit import AuditEvent
+from sandbox.http.fetcher import Fetcher
+from sandbox.ports import ApprovalPort, BoundsPort, Ports
+from sandbox.runtimes.microvm import MicrovmHost
+from sandbox.runtimes.native import NativeRuntime
+from sandbox.runtimes.tiered import TieredRuntime
+from sandbox.runtimes.wasm import Compiler, WasmRuntime
+from sandbox.runtimes.zygote import Zygote
+from sandbox.spans import Tracer
+from sync.tasks.events import AgentReady
+from sync.tasks.running import Recordings
+
+CACHE_KEY = b"akshi-mesh aot 1"
+
+
+class TaskPermissions(BoundsPort, Protocol):
+    """The permissions of a task, which follow from those who sent it."""
+
+    def scope_of(
+        self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
+    ) -> Scope | None: ...
+
+
+class KnownValues(SecretCleaner, Protocol):
+    """The secrets of the node."""
+
+    def is_in(self, data: bytes) -> bool: ...
+
+
+class AgentHost:
+    """Runs the agents of a node. The constructor sets `ports` and `http` of the node.
+
+    Args:
+        node: the running node.
+        zygote: the process that starts workers.
+        start_zygote: starts it if it does not run.
+        refusal: the reason why no agent may start here, or None.
+        secrets: finds secrets in results and recordings.
+        permissions: limits what a task may use.
+        search: finds journal entries.
+        approvals: asks a person.
+        note_past: writes an audit record, and raises no error if it cannot.
+        on_added: called when an agent is new or has other rights.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        zygote: Zygote,
+        *,
+        start_zygote: Callable[[], Awaitable[object]],
+        refusal: str | None,
+        secrets: KnownValues,
+        permissions: TaskPermissions,
+        search: EntrySearch,
+        approvals: ApprovalPort,
+        note_past: Callable[..., None],
+        on_added: Callable[[], None],
+    ) -> None:
+        def note_database(agent: str, why: str) -> None:
+            note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
+
+        self._node = node
+        self._zygote = zygote
+        self._start_zygote = start_zygote
+        self._on_added = on_added
+        self._adding = trio.Lock()  # one agent at a time
+        self._log = AgentLog()
+        self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
+        self.databases = Databases(
+            node.home.databases_path,
+            zygote,
+            durability=node.config.mesh.durability,
+            refusal=refusal,
+            on_trouble=note_database,
+        )
+        node.http = Fetcher(node.secrets)
+        node.ports = self._ports(permissions, search, approvals)
+        node.early_runs.append(node.http.run)
+        self.supervisor = Supervisor(
+            node.config.agents, boundary=self._boundary(), runtime=self._runtime(), refusal=refusal
+        )
+        self.recordings = Recordings(
+            node.database, are_kept=node.config.telemetry.traces, has_secret=secrets.is_in
+        )
+        self.attempts = Attempts(
+            node.mesh,
+            self.supervisor,
+            self.databases,
+            self.recordings,
+            node.tasks.running,
+            clock=now,
+            secrets=secrets,
+            commit=node.router.commit,
+            tracer=node.ports.tracer,
+        )
+        node.early_runs += self.supervisor.run, self.attempts.run
+        self.service = self._service()
+
+    def _ports(
+        self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
+    ) -> Ports:
+        """Return what agents can reach; optional features add the ports that they implement."""
+        node, tracer = self._node, Tracer()
+
+        def workers_of(agent: str) -> int:
+            return node.agents[agent].workers if agent in node.agents else 0
+
+        return Ports(
+            memory=CallLog(node.mesh, node.tasks.running),
+            tasks=TaskAdapter(
+                node.mesh,
+                node.tasks,
+                node.router,
+                now,
+                DeadlockCheck(workers_of),
+                scope_of=permissions.scope_of,
+                tracer=tracer,
+            ),
+            journals=JournalAdapter(node.mesh, search, node.agent_keys, now),
+            audit=node.audit,
+            log=self._log,
+            modules=self._components,
+            approvals=approvals,
+            http=node.http,
+            secrets=node.secrets,
+            bounds=permissions,
+            databases=self.databases,
+            tracer=tracer,
+        )
+
+    def _boundary(self) -> Boundary:
+        node = self._node
+
+        def resolve(petname: str) -> str | None:
+            trusted = node.trust.store.by_petname(petname)
+            return str(trusted.did) if trusted else None
+
+        def use(config: Config) -> None:
+            if config.risks.items() != boundary.risks.items():
+                boundary.risks = config.risks
+
+        boundary = Boundary(
+            node.ports,
+            me=str(node.did),
+            resolve=resolve,
+            wall_ms=wall_ms,
+            settled_ms=settled_ms,
+            random_bytes=token_bytes,
+            risks=node.config.risks,
+            did_of=lambda name: str(node.agent_key(name).did),
+            hidden=[str(node.home.path)],
+        )
+        node.follow(use)
+        return boundary
+
+    def _runtime(self) -> TieredRuntime:
+        node, shared = self._node, shared_cache(os.environ)
+        cache_key = hashlib.blake2b(CACHE_KEY, key=node.key.seed, digest_size=32).digest()
+        compiler = Compiler(
+            self._zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
+        )
+        native = NativeRuntime(
+            microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
+            lines=self._log,
+            hidden=[str(node.home.path)],
+            routes=lambda: node.model_routes,
+        )
+        node.early_runs.append(native.run)
+        return TieredRuntime(WasmRuntime(self._zygote, compiler), native)
+
+    def _service(self) -> AgentService:
+        node = self._node
+
+        def on_stop(name: str) -> None:
+            for tell in node.agent_stopped:
+                tell(name)
+
+        return AgentService(
+            node.agents,
+            self._components,
+            self.supervisor,
+            self._log,
+            did_of=lambda name: node.agent_keys[name].did,
+            audit=node.audit,
+            unfinished=node.tasks.received.unfinished,
+            on_stop=on_stop,
+            schedules=lambda: node.schedules(),  # noqa: PLW0108 - may be set later
+            configured=ConfiguredAgents(lambda: node.config, node.home).find,
+            run_agent=self._run_agent,
+            cleaned=node.cleaned,
+        )
+
+    async def _run_agent(self, spec: AgentSpec) -> None:
+        """Run an agent that is new or has other rights, while the node runs."""
+        async with self._adding:
+            if not self._zygote.is_running:  # no agent was configured
+                await self._start_zygote()
+            self._node.add_agent(spec)
+            await self.supervisor.add(spec)
+            self._node.mesh.tell_tasks(AgentReady(spec.name))
+            self._on_added()

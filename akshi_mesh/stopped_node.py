@@ -1,0 +1,101 @@
+"""Run an operation on the files of a node that does not run.
+
+The feature of the operation constructs its service, with `build_offline` in its `service.py`.
+Imports stand inside functions, so that a command loads only the modules that it needs.
+"""
+
+import secrets
+from collections.abc import Callable, Mapping
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from akshi_mesh.api.operation import OWNER, Operation
+from akshi_mesh.feature import load
+from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.process.home import Home
+from akshi_mesh.process.machine_clock import wall_ms
+from sync.storage.database import MEMORY, Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.audit_log import AuditLog
+    from akshi_mesh.config.model import Config
+    from identity.trust import TrustStore
+
+ResultT = TypeVar("ResultT")
+
+
+class StoppedNode:
+    """The parts of a stopped node for its features. Each is read at its first use.
+
+    Args:
+        home: the home directory of the node.
+        read_config: returns the configuration; called only if a service needs it.
+        database: the node's database, open for reading; or for writing, if the caller holds the
+            home's lock.
+    """
+
+    def __init__(self, home: Home, read_config: "Callable[[], Config]", database: Database) -> None:
+        self.home = home
+        self.database = database
+        self.reserve = DiskReserve(home.reserve_path)
+        # Removes secrets from a text; a feature that decrypts any replaces it.
+        self.cleaned: Callable[[str], str] = lambda text: text
+        self._read_config = read_config
+
+    @cached_property
+    def config(self) -> "Config":
+        return self._read_config()
+
+    @cached_property
+    def audit(self) -> "AuditLog":
+        from akshi_mesh.audit_log import SCHEMA, AuditLog
+
+        self.database.create(SCHEMA)
+        return AuditLog(
+            self.database,
+            draw=secrets.token_bytes,
+            wall_ms=wall_ms,
+            reserve=self.reserve,
+            cleaned=lambda text: self.cleaned(text),  # noqa: PLW0108 - may be set later
+        )
+
+    def name_of(self, public_key: bytes) -> str:
+        """Return the name of a node for people: `self`, its petname, or its DID."""
+        me, trusted = self._names
+        return "self" if public_key == me else trusted.name_of(public_key)
+
+    @cached_property
+    def _names(self) -> "tuple[bytes, TrustStore]":
+        from akshi_mesh.cli.init import did_of
+        from identity.files import load_trust
+
+        return did_of(self.home).public_key, load_trust(self.home.path)
+
+
+def call_at_rest(
+    home: Home,
+    read_config: "Callable[[], Config]",
+    operation: Operation[..., ResultT],
+    arguments: Mapping[str, Any],
+) -> ResultT:
+    """Run `operation` on the database of a stopped node, and return its result.
+
+    The caller holds the lock of `home` if the operation changes anything.
+    """
+    import trio
+
+    assert operation.offline, f"{operation.name} needs a running node"
+    path = str(home.database_path)
+    if operation.changes:
+        database = Database.open(path, schemas=(), durability="power")
+    elif home.database_path.exists():
+        database = Database.read_only(path)
+    else:
+        database = Database.open(MEMORY, schemas=())
+    try:
+        node = StoppedNode(home, read_config, database)
+        service = load(operation.feature, "service").build_offline(node)
+        result: ResultT = trio.run(operation.run, service, OWNER, arguments)
+        return result
+    finally:
+        database.close()
