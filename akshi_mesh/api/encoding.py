@@ -29,9 +29,7 @@ _WANTED: Final[Mapping[Any, str]] = {
 
 def encode(value: object) -> str:
     """Return `value` as JSON."""
-    return json.dumps(
-        value, default=plain, ensure_ascii=False, allow_nan=False, separators=(",", ":")
-    )
+    return _ENCODER.encode(value)
 
 
 def plain(value: Any) -> object:
@@ -44,6 +42,11 @@ def plain(value: Any) -> object:
         return str(value)
     assert is_dataclass(value), f"{type(value)} has no form in JSON"
     return {field.name: getattr(value, field.name) for field in fields(value)}
+
+
+_ENCODER: Final = json.JSONEncoder(
+    default=plain, ensure_ascii=False, allow_nan=False, separators=(",", ":")
+)
 
 
 def decode(data: Any, kind: Any) -> Any:

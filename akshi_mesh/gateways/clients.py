@@ -10,10 +10,9 @@
 Whoever has no valid token learns nothing but the cards of agents that clients may use.
 """
 
-import math
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import AbstractContextManager
 from functools import lru_cache, partial
 from importlib import metadata
 from ipaddress import ip_address
@@ -254,14 +253,29 @@ class ClientsApp:
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        request, response = Request(scope, receive), None
+        request = Request(scope, receive)
+        first, _, path = scope["path"].lstrip("/").partition("/")
+        protocol = self._protocols.get(first)
+        caller = self._clients.caller(_token(request))
+        short = self._public(caller, protocol, path, request)
+        short = short or self._refusal(caller, protocol, request)
+        if short is None:
+            assert caller is not None, "else the request is refused"
+            assert protocol is not None, "likewise"
+            if await self._serve(caller, protocol, path, request, send):
+                return
+            short = Response(status_code=401, headers=REFUSED)
         # Whoever reads no answers would else keep a place for ever, without a token.
-        with trio.move_on_after(TAKEN_S) as patience, ExitStack() as asking:
-            response = await self._answer(request, asking, patience)
-            await response(scope, receive, send)
-        if response is None:  # its token was taken back meanwhile
-            with trio.move_on_after(TAKEN_S):
-                await Response(status_code=401, headers=REFUSED)(scope, receive, send)
+        with trio.move_on_after(TAKEN_S):
+            await short(scope, receive, send)
+
+    def _public(
+        self, caller: Caller | None, protocol: ClientProtocol | None, path: str, request: Request
+    ) -> Response | None:
+        """Return the answer to a request that needs no token, or None."""
+        if protocol is None or request.method != "GET":
+            return None
+        return protocol.public(path, request) if caller or self._is_for_us(request) else None
 
     def _is_for_us(self, request: Request) -> bool:
         """Return False for a name that a web page may have pointed at us (DNS rebinding)."""
@@ -271,26 +285,14 @@ class ClientsApp:
         except ValueError:
             return False
 
-    async def _answer(
-        self, request: Request, asking: ExitStack, patience: trio.CancelScope
-    ) -> Response:
-        """Return the answer. A client counts as asking until `asking` is closed, and has time."""
-        first, _, path = request.scope["path"].lstrip("/").partition("/")
-        protocol = self._protocols.get(first)
-        caller = self._clients.caller(_token(request))
-        if (
-            protocol is not None
-            and request.method == "GET"
-            and (caller or self._is_for_us(request))
-        ):
-            public = protocol.public(path, request)
-            if public is not None:
-                return public
+    def _refusal(
+        self, caller: Caller | None, protocol: ClientProtocol | None, request: Request
+    ) -> Response | None:
+        """Return the answer to a request that is not served, or None."""
         if request.headers.get("origin") not in self._origins:
             return Response(status_code=403)
         if caller is None:
-            now_s = trio.current_time()
-            if self._wrong.take(now_s):
+            if self._wrong.take(trio.current_time()):
                 log.warning("client.refused", why="no valid token")
             return Response(status_code=401, headers=REFUSED)
         self._shares.for_request(caller.name).take_over()
@@ -298,11 +300,21 @@ class ClientsApp:
             return Response(status_code=404)
         if self._asking[caller.name] >= AT_ONCE:
             return Response(status_code=429, headers={"retry-after": "1"})
+        return None
+
+    async def _serve(
+        self, caller: Caller, protocol: ClientProtocol, path: str, request: Request, send: Send
+    ) -> bool:
+        """Answer a client; return False if its token was taken back before the answer began."""
+        response = None
         self._asking[caller.name] += 1
-        asking.callback(self._asking.subtract, [caller.name])
-        patience.deadline = math.inf
-        asking.enter_context(self._clients.serving(caller.name, patience))
-        return await protocol.answer(caller, path, request)
+        try:
+            with trio.CancelScope() as valid, self._clients.serving(caller.name, valid):
+                response = await protocol.answer(caller, path, request)
+                await response(request.scope, request.receive, send)
+        finally:
+            self._asking[caller.name] -= 1
+        return response is not None
 
 
 def _token(request: Request) -> str:
