@@ -2,9 +2,13 @@
 
 import re
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from akshi_mesh.feature import CORE, FEATURES
+from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from identity.keys import SigningKey
@@ -12,20 +16,25 @@ from testnet.processes import NodeProcess, agent
 
 ROOT = Path(__file__).parents[2]
 OPTIONAL = sorted(set(FEATURES) - CORE)
-# `akshi-node`, in which an import of an optional feature fails as if its folder were deleted.
-ONLY_THE_CORE = f"""
+NAMED = re.compile(r'(?:import akshi_mesh\.features\.|from akshi_mesh\.features\.|load\(")(\w+)')
+
+
+def command_with(features: frozenset[str]) -> tuple[str, ...]:
+    """Return `akshi-node`, in which the import of another feature fails as if it were deleted."""
+    removed = sorted(set(FEATURES) - features)
+    program = f"""
 import sys, akshi_mesh.feature as feature
-feature.FEATURES = tuple(name for name in feature.FEATURES if name in feature.CORE)
-sys.modules.update(("akshi_mesh.features." + name, None) for name in {OPTIONAL})
+feature.FEATURES = tuple(name for name in feature.FEATURES if name not in {removed})
+sys.modules.update(("akshi_mesh.features." + name, None) for name in {removed})
 from akshi_mesh.cli.main import main
 sys.exit(main())
 """
-NAMED = re.compile(r'(?:import akshi_mesh\.features\.|from akshi_mesh\.features\.|load\(")(\w+)')
+    return sys.executable, "-c", program
 
 
 def test_a_node_with_only_the_core_runs_a_task_and_changes_trust(tmp_path: Path) -> None:
     node = NodeProcess.create("n", tmp_path / "n", agent("echo"))
-    node.command = (sys.executable, "-c", ONLY_THE_CORE)
+    node.command = command_with(CORE)
     node.launch()
     try:
         node.wait_ready()
@@ -39,7 +48,38 @@ def test_a_node_with_only_the_core_runs_a_task_and_changes_trust(tmp_path: Path)
     assert ended["state"] == "TASK_STATE_COMPLETED"
 
 
-def test_only_gateways_depend_on_an_optional_feature() -> None:
+def pages_linked_from(login: str) -> dict[str, int]:
+    """Log in, and follow every link of the dashboard; return the status of each path."""
+    url, cookie, statuses = urlsplit(login), "", dict[str, int]()
+    todo = [url.path]
+    while todo:
+        path = todo.pop()
+        if path in statuses:
+            continue
+        with closing(HTTPConnection("127.0.0.1", url.port, timeout=60)) as connection:
+            connection.request("GET", path, headers={"host": url.netloc, "cookie": cookie})
+            reply = connection.getresponse()
+            statuses[path] = reply.status
+            cookie = cookie or reply.headers["set-cookie"].partition(";")[0]
+            todo += ["/", *re.findall(r'<a [^>]*href="(/[\w/]*)"', reply.read().decode())]
+    return statuses
+
+
+def test_the_dashboard_hides_the_pages_of_removed_features(tmp_path: Path) -> None:
+    node = NodeProcess.create("n", tmp_path / "n", agent("echo"))
+    node.command = command_with(CORE | {"dashboard"})
+    node.launch()
+    try:
+        node.wait_ready()
+        statuses = pages_linked_from(node.client.call(dashboard.open_).url)
+    finally:
+        node.stop()
+    assert set(statuses.values()) == {200}
+    assert {"/", "/peers", "/agents/echo", "/audit"} <= statuses.keys()
+    assert not {"/spending", "/peers/invite"} & statuses.keys()
+
+
+def test_only_gateways_for_clients_depend_on_an_optional_feature() -> None:
     """This also finds imports inside functions, which a running node may never reach."""
     found = set()
     for path in (ROOT / "akshi_mesh").rglob("*.py"):
@@ -47,4 +87,6 @@ def test_only_gateways_depend_on_an_optional_feature() -> None:
         for name in set(NAMED.findall(text)).intersection(OPTIONAL):
             if place != ("features", name) and f'has("{name}"' not in text:
                 found.add(("/".join(place), name))
-    assert {one for one in found if not one[0].startswith("gateways/")} == set()
+    found.discard(("gateways/dashboard", "dashboard"))
+    assert all(place.startswith("gateways/") for place, _ in found)
+    assert {name for _, name in found} == {"blob", "client", "inference"}

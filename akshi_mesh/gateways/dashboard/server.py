@@ -37,10 +37,10 @@ from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.feature import has
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.gateways.dashboard import pages
 from akshi_mesh.gateways.dashboard.session import (
     LINK_S,
@@ -59,6 +59,9 @@ from akshi_mesh.gateways.dashboard.view import (
 )
 from akshi_mesh.gateways.listen import PORTS_TRIED, listening, tls_of
 from sandbox.rate import LoopShare, TokenBucket
+
+if has("peers", "operations"):
+    from akshi_mesh.features.peers import operations as peers_operations
 
 REQUEST_S: Final = 30.0  # from the head of a request to the end of its answer
 FORM_BYTES_MAX: Final = 64 * 1024
@@ -228,7 +231,8 @@ class Dashboard:
         except BadRequest as malformed:
             return PlainTextResponse(f"{malformed}\n", 400)
         here, page, path = _find(ROUTES, request.scope)
-        known = await self._api.call(CALLER, peers_operations.pending)
+        has_peers = has("peers", "operations")
+        known = await self._api.call(CALLER, peers_operations.pending) if has_peers else []
         view = View(
             path,
             query,
@@ -257,11 +261,12 @@ class Dashboard:
 
 
 def _routes() -> Iterator[tuple[Route, PageFunction]]:
-    """Yield the routes of all modules in `pages/`."""
+    """Yield the routes of all modules in `pages/`, except those of removed features."""
     for module in pkgutil.iter_modules(pages.__path__):
         for route in import_module(f"{pages.__name__}.{module.name}").ROUTES:
-            methods = ["POST" if isinstance(route, Post) else "GET"]
-            yield Route(route.path, _unused, methods=methods), route.page
+            if route.needs is None or has(route.needs, "operations"):
+                methods = ["POST" if isinstance(route, Post) else "GET"]
+                yield Route(route.path, _unused, methods=methods), route.page
 
 
 async def _unused(request: Request) -> Response:  # noqa: ARG001 - as every route

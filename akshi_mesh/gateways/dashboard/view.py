@@ -32,9 +32,12 @@ from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.escape import escape_text
-from akshi_mesh.features.peers.operations import PendingPeer
+from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.wording import capability, right, writer
+
+if has("peers", "operations"):
+    from akshi_mesh.features.peers.operations import PendingPeer
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
@@ -49,6 +52,7 @@ class Get:
 
     path: str
     page: "PageFunction"
+    needs: str | None = None  # an optional feature, without which there is no such page
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +61,7 @@ class Post:
 
     path: str
     page: "PageFunction"
+    needs: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +80,7 @@ class View:
     query: Fields
     form: Fields
     node: NodeStatus
-    knocks: Sequence[PendingPeer]
+    knocks: "Sequence[PendingPeer]"
     _: KW_ONLY
     here: str
     is_live: bool  # the page asks by itself, so the person does not see `said`

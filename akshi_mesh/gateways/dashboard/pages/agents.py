@@ -10,9 +10,9 @@ from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
-from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, ShownCall, host_calls
+from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 
 RECORDS: Final = 80  # of the audit log; a call has one to four
@@ -86,7 +86,8 @@ async def agent(view: View) -> Response:
     calls = host_calls(records)
     log = await view.call(operations.logs, name, limit=LOG_LINES)
     ended = next((one for one in await view.call(task_operations.today) if one.agent == name), None)
-    money = (await view.call(spend_operations.show)).agents
+    spent = await spent_today(view)
+    money = () if spent is None else spent.agents
     return view.page(
         "agent.j2",
         agent=info,

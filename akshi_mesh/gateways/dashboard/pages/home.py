@@ -7,15 +7,18 @@ from typing import Final
 from starlette.responses import Response
 
 from akshi_mesh.api.shapes import PeerInfo
+from akshi_mesh.feature import has
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
-from akshi_mesh.features.spend import operations as spend_operations
-from akshi_mesh.features.spend.operations import SpendInfo
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
 from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row
+from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import happening, money
+
+if has("spend", "operations"):
+    from akshi_mesh.features.spend.operations import SpendInfo
 
 HAPPENED_MAX: Final = 8
 LOOKED_AT: Final = 5_000  # records of the audit log, for what has happened lately
@@ -50,7 +53,7 @@ async def home(view: View) -> Response:
     names = {peer["did"]: peer["name"] for peer in node["peers"] if peer["name"]}
     names[node["did"]] = "this node"
     happened = [one for line in reversed(lines) if (one := happening(line, names)) is not None]
-    spent = await view.call(spend_operations.show)
+    spent = await spent_today(view)
     check = await view.call(audit_operations.last_check)
     tasks, asks = await latest(view), await waiting(view)
     asking = {one["task_id"] for one in asks}  # these wait for an answer first
@@ -91,7 +94,7 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
         yield Health("fine", "/peers", f"{len(wanted)} of {len(wanted)} peers", " linked")
 
 
-def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[Health]:
+def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> Iterator[Health]:
     agents, sandbox = view.node["agents"], view.node["sandbox"]
     ready = sum(agent["state"] in {"ready", "starting"} for agent in agents)
     if agents:
@@ -106,9 +109,9 @@ def _rest(view: View, spent: SpendInfo, check: AuditCheck | None) -> Iterator[He
         yield Health("fine", "/machine", "Agents run in a jail")
     else:
         yield Health("warn", "/machine", "No jail", f": {sandbox['why']}")
-    if spent.halted:
+    if spent is not None and spent.halted:
         yield Health("bad", "/spending", "Payments are stopped")
-    elif spent.agents:
+    elif spent is not None and spent.agents:
         sums = ", ".join(money(str(one)) for one in spent.node_spent) or "Nothing"
         yield Health("fine", "/spending", sums, " spent today")
     if check is not None and check["problems"]:

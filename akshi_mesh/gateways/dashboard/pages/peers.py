@@ -8,14 +8,19 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.api.shapes import PeerInfo
-from akshi_mesh.features.invite import operations as invite_operations
+from akshi_mesh.feature import has
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import right
+
+if has("invite", "operations"):
+    from akshi_mesh.features.invite import operations as invite_operations
+
+if has("peers", "operations"):
+    from akshi_mesh.features.peers import operations as peers_operations
 
 KNOCKS_MAX: Final = 5  # anybody can knock
 DRAWN_MAX: Final = 6  # with more peers, the table is clearer than a picture
@@ -123,7 +128,7 @@ async def peers(view: View) -> Response:
             for one in await view.call(trust_operations.list_)
             if one.state == "trusted"
         },
-        invitations=await view.call(invite_operations.list_),
+        invitations=await view.call(invite_operations.list_) if has("invite", "operations") else [],
         **_choices(view),
     )
 
@@ -261,14 +266,14 @@ ROUTES = (
     Get("/peers", peers),
     Post("/peers/{did}/dial", dial),
     Post("/peers/{did}/remove", remove),
-    Post("/peers/{did}/accept", accept),
+    Post("/peers/{did}/accept", accept, needs="peers"),
     Post("/peers/{did}/allow", allow),
     Post("/peers/{did}/right", take_right),
-    Post("/peers/{did}/ignore", ignore),
+    Post("/peers/{did}/ignore", ignore, needs="peers"),
     Post("/peers/{did}/journal", accept_journal),
-    Get("/peers/invite", invite),
-    Post("/peers/invite", make_invitation),
-    Post("/peers/invite/{id}/undo", undo_invitation),
-    Post("/peers/join", join),
+    Get("/peers/invite", invite, needs="invite"),
+    Post("/peers/invite", make_invitation, needs="invite"),
+    Post("/peers/invite/{id}/undo", undo_invitation, needs="invite"),
+    Post("/peers/join", join, needs="invite"),
     Get("/peers/{did}", peer),
 )

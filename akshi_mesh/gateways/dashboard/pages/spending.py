@@ -6,10 +6,13 @@ from typing import Final
 
 from starlette.responses import Response
 
-from akshi_mesh.features.spend import operations
-from akshi_mesh.features.spend.operations import DaySpent, SpendInfo
+from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from sandbox.rules.budget import MICRO, Money
+
+if has("spend", "operations"):
+    from akshi_mesh.features.spend import operations
+    from akshi_mesh.features.spend.operations import DaySpent, SpendInfo
 
 PAGE: Final = 20
 PLOT_HEIGHT: Final = 150.0
@@ -20,6 +23,11 @@ STANDINGS: Final = {
     "released": ("fine", "not paid", "cross"),
     "aborted_unknown": ("warn", "end unknown, counted as paid", ""),
 }
+
+
+async def spent_today(view: View) -> "SpendInfo | None":
+    """Return the payments of today for other pages; None on a node without the feature."""
+    return await view.call(operations.show) if has("spend", "operations") else None
 
 
 async def spending(view: View) -> Response:
@@ -55,7 +63,7 @@ class CapUse:
         return round(min(100.0, 100 * self.spent.micro / max(1, self.cap.micro)), 1)
 
 
-def _caps(info: SpendInfo) -> Iterable[CapUse]:
+def _caps(info: "SpendInfo") -> Iterable[CapUse]:
     if info.node_daily is not None:
         yield CapUse("All agents", _in(info.node_spent, info.node_daily), info.node_daily)
     for agent in info.agents:
@@ -87,7 +95,7 @@ class SpendPlot:
     lines: Sequence[tuple[str, float]]  # amounts at the side, each with its height
 
 
-def _plots(days: Sequence[DaySpent]) -> Iterable[SpendPlot]:
+def _plots(days: "Sequence[DaySpent]") -> Iterable[SpendPlot]:
     for currency in sorted({money.currency for day in days for money in day.spent}):
         sums = [_in(day.spent, Money(0, currency)) for day in days]
         step = _step(max(money.micro for money in sums))
@@ -129,7 +137,7 @@ async def resume(view: View) -> Response:
 
 
 ROUTES = (
-    Get("/spending", spending),
-    Post("/spending/stop", stop),
-    Post("/spending/resume", resume),
+    Get("/spending", spending, needs="spend"),
+    Post("/spending/stop", stop, needs="spend"),
+    Post("/spending/resume", resume, needs="spend"),
 )
