@@ -32,8 +32,9 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import now, settled_ms, slept_s, wall_ms
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
+from akshi_mesh.transport.dialer import load_transports
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.tcp import TcpTransport, reached_at
+from akshi_mesh.transport.tcp import reached_at
 from identity.keys import SigningKey
 from sandbox.runtimes.scan import HostReport
 from sandbox.runtimes.zygote import Zygote
@@ -158,7 +159,7 @@ class NodeServices(NodeContext):
             key=self.key,
             network=self.network,
             addresses=self.addresses,
-            transports=[TcpTransport],
+            transports=load_transports(),
             is_trusted=self.trust.is_trusted,
             timestamps=HandshakeTimestamps(self.database, clock_us=lambda: time.time_ns() // 1_000),
             sink=self.router,

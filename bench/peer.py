@@ -25,8 +25,8 @@ import trio
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.authenticator import SCHEMA as TIMESTAMPS_SCHEMA
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
+from akshi_mesh.transport.dialer import load_transports
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.tcp import TcpTransport
 from akshi_mesh.transport.wire import ENVELOPE
 from identity.envelope import NETWORK, Author, Kind
 from identity.keys import SigningKey
@@ -82,7 +82,7 @@ async def running_links(
         key=key,
         network=NETWORK,
         addresses=addresses,
-        transports=[TcpTransport],
+        transports=load_transports(),
         is_trusted=lambda peer: peer == trusted,
         timestamps=HandshakeTimestamps(database, clock_us=lambda: time.time_ns() // 1_000),
         sink=sink,

@@ -67,7 +67,8 @@ ADDRESS_LENGTH_MAX: Final = 300  # a DNS name of 253 and a port
 JSON_LENGTH_MAX: Final = 16 << 20  # about 50,000 peers; at the limit the file is refused
 _VERSION: Final = 1
 _PETNAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._-]*")
-_ADDRESS: Final = re.compile(r"[A-Za-z0-9.:\[\]_%-]+")
+# Only what is safe to show; the transport that the scheme names reads the address.
+_ADDRESS: Final = re.compile(r"(?:[a-z][a-z0-9]{0,15}://)?[A-Za-z0-9.:\[\]_%-]+")
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -19,7 +19,8 @@ from identity.keys import Did
 
 HOST_LENGTH_MAX: Final = 253  # the longest DNS name
 TCP: Final = "tcp"
-SCHEMES: Final = frozenset({TCP})  # that can be written; a new transport adds its own
+# The only list of transports. Each is the module of this name here, with a `TRANSPORT`.
+SCHEMES: Final = (TCP,)
 PEERS_MAX: Final = 1_024  # in the address book, of those that discovery has found
 DIALLED_MAX: Final = 4_096  # addresses whose last dial is remembered
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")

@@ -10,7 +10,7 @@ connection or a circuit through another peer.
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Literal, NoReturn, Protocol, TypeAlias
+from typing import Literal, NoReturn, Protocol, TypeAlias
 
 import trio
 
@@ -40,8 +40,6 @@ class Connection:
 
 class Transport(Protocol):
     """A way to reach other nodes, such as TCP."""
-
-    scheme: ClassVar[str]  # the URL scheme of its addresses
 
     async def listen(
         self,

@@ -7,11 +7,12 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from importlib import import_module
 from typing import Final
 
 import trio
 
-from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.address import SCHEMES, Address
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection, Transport
 from akshi_mesh.transport.errors import DialFailed, NoAddressAnswers, NotReached, no_address
@@ -22,6 +23,13 @@ from identity.keys import Did
 
 DIRECT_S: Final = 2.0  # the time limit for all addresses of a peer, if a neighbour could relay
 RELAYS_TRIED: Final = 3  # neighbours in one dial
+
+MakeTransport = Callable[[Authenticator], Transport]
+
+
+def load_transports() -> dict[str, MakeTransport]:
+    """Return the constructor of each transport, by the scheme of its addresses."""
+    return {name: import_module(f"akshi_mesh.transport.{name}").TRANSPORT for name in SCHEMES}
 
 
 @dataclass(frozen=True, slots=True)

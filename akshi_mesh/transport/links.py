@@ -12,7 +12,7 @@ link becomes current, and `link_down` when it is retired.
 """
 
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, assert_never
@@ -30,9 +30,8 @@ from akshi_mesh.transport.base import (
     Messages,
     NoGrants,
     TimestampStore,
-    Transport,
 )
-from akshi_mesh.transport.dialer import Dialer
+from akshi_mesh.transport.dialer import Dialer, MakeTransport
 from akshi_mesh.transport.errors import (
     DialFailed,
     MalformedRecord,
@@ -96,7 +95,7 @@ class Links:
         key: the signing key of this node.
         network: the name of the network; handshakes of other networks fail.
         addresses: the known addresses of peers.
-        transports: constructors of transports, such as `TcpTransport`.
+        transports: the constructor of each transport, by the scheme of its addresses.
         is_trusted: returns True if a public key is trusted now.
         timestamps: the store of handshake timestamps.
         sink: receives the events and messages of all links.
@@ -116,7 +115,7 @@ class Links:
         key: SigningKey,
         network: str,
         addresses: AddressBook,
-        transports: Iterable[Callable[[Authenticator], Transport]],
+        transports: Mapping[str, MakeTransport],
         is_trusted: Callable[[bytes], bool],
         timestamps: TimestampStore,
         sink: LinkSink,
@@ -149,8 +148,7 @@ class Links:
             refusal=self._refusal,
             wall_ms=wall_ms,
         )
-        made = (transport(self.authenticator) for transport in transports)
-        self._transports = {one.scheme: one for one in made}
+        self._transports = {name: make(self.authenticator) for name, make in transports.items()}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
         self._dialer = Dialer(
             self._transports, self._relay, self.authenticator, self._neighbours, random

@@ -10,13 +10,14 @@ import socket
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from ipaddress import ip_address
-from typing import Any, ClassVar, Final, NoReturn
+from typing import Any, Final, NoReturn
 
 import trio
 
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
+from akshi_mesh.transport.dialer import MakeTransport
 from akshi_mesh.transport.errors import ListenRefused, NoAddressAnswers
 from sandbox.prompt_stream import PromptStream
 
@@ -64,8 +65,6 @@ def _on_this_network(wildcard: str) -> Iterator[str]:
 class TcpTransport:
     """The `Transport` for addresses such as 192.0.2.7:4820."""
 
-    scheme: ClassVar = "tcp"
-
     def __init__(self, authenticator: Authenticator) -> None:
         self._authenticator = authenticator
 
@@ -101,6 +100,9 @@ class TcpTransport:
 
     async def dial(self, peer: bytes, address: Address) -> Connection:
         return await self._authenticator.dial(peer, partial(_connect, address), str(address))
+
+
+TRANSPORT: Final[MakeTransport] = TcpTransport
 
 
 class NameLookups(trio.abc.HostnameResolver):

@@ -103,7 +103,9 @@ def test_what_is_not_trusted_cannot_be_removed_and_the_hint_says_how_to_add() ->
     assert refused.value.hint == f"akshi-node trust add {ALICE_DID}"
 
 
-@pytest.mark.parametrize("name", ["", "self", "a b", "a/b", "did:key", ".a", "-a", "a" * 65, "ä"])
+@pytest.mark.parametrize(
+    "name", ["", "self", "a b", "a/b", "://a:1", "x://a/b", "did:key", ".a", "-a", "a" * 65, "ä"]
+)
 def test_ambiguous_names_are_refused(name: str) -> None:
     assert not is_petname(name)
     with pytest.raises(MalformedTrust, match="name"):
@@ -114,6 +116,12 @@ def test_ambiguous_names_are_refused(name: str) -> None:
 def test_invalid_addresses_are_refused(address: str) -> None:
     with pytest.raises(MalformedTrust, match="address"):
         TrustStore().add(ALICE, address=address)
+
+
+def test_an_address_may_name_any_transport() -> None:
+    trusted = TrustStore().add(ALICE, address="quic://[::1]:4820").get(ALICE)
+    assert trusted is not None
+    assert trusted.address == "quic://[::1]:4820"
 
 
 def test_the_longest_address_fits() -> None:

@@ -19,9 +19,9 @@ from akshi_mesh.transport.base import (
     NoGrants,
     NoInvitations,
 )
+from akshi_mesh.transport.dialer import load_transports
 from akshi_mesh.transport.errors import NoAddressAnswers
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.tcp import TcpTransport
 from identity.keys import SigningKey
 
 NETWORK = "akshi"
@@ -194,7 +194,7 @@ class Node:
             key=self.key,
             network=NETWORK,
             addresses=self.addresses,
-            transports=[TcpTransport, in_memory],
+            transports={**load_transports(), MemoryTransport.scheme: in_memory},
             is_trusted=lambda peer: peer in self.trusted,
             timestamps=self.timestamps,
             sink=self.sink,
