@@ -136,6 +136,10 @@ class SubmitRefused(SyncError):
     """The node refuses to send this task; nothing was stored."""
 
 
+class OutboxFull(SubmitRefused):
+    """Too many tasks wait for the peer; the same task may be accepted later."""
+
+
 class TooManyCalls(SyncError):
     """The host calls of a task exceed the limits of their storage; the task fails."""
 

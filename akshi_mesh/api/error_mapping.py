@@ -1,6 +1,6 @@
 """Map errors of the packages below to exit codes and HTTP statuses."""
 
-from akshi_mesh.api.errors import BadRequest, ControlError, Damaged, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, Damaged, Denied, DeniedForNow, NotKnown
 from akshi_mesh.transport.errors import TransportError
 from identity.errors import IdentityError, TrustRefused
 from sandbox.errors import (
@@ -15,7 +15,14 @@ from sandbox.errors import (
     SandboxError,
     UnknownAgent,
 )
-from sync.errors import DatabaseDamaged, StoreError, SubmitRefused, SyncError, UnknownTask
+from sync.errors import (
+    DatabaseDamaged,
+    OutboxFull,
+    StoreError,
+    SubmitRefused,
+    SyncError,
+    UnknownTask,
+)
 
 FAMILIES = (IdentityError, SandboxError, SyncError, TransportError)
 
@@ -24,8 +31,10 @@ def told(error: IdentityError | SandboxError | SyncError | TransportError) -> Co
     """Return `error` as the `ControlError` with its exit code and HTTP status."""
     kind: type[ControlError]
     match error:
-        case TrustRefused() | AgentBusy() | SubmitRefused() | StoreError():
-            kind = Damaged if isinstance(error, DatabaseDamaged) else Denied
+        case OutboxFull() | StoreError():
+            kind = Damaged if isinstance(error, DatabaseDamaged) else DeniedForNow
+        case TrustRefused() | AgentBusy() | SubmitRefused():
+            kind = Denied
         case UnknownAgent() | UnknownTask():
             kind = NotKnown
         case ApprovalClosed() | AlreadyVoted() | OtherSubject() | RequestCut():

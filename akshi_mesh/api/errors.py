@@ -38,6 +38,10 @@ class Denied(ControlError, Refused):
     http_status = 403
 
 
+class DeniedForNow(Denied):
+    """A queue is full, or the disk fails; the same call may succeed later."""
+
+
 class BadToken(ControlError, Refused):
     """The caller did not send the token of this home."""
 

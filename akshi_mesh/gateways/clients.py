@@ -1,6 +1,7 @@
 """Serve clients: programs to which the owner has given a token.
 
     /a2a/NODE/AGENT    an agent as an A2A server
+    /.well-known/…     the card of one of them, if `[clients] card` names it
     /blobs/TASK/…      the large parts of its answers
     /mcp               an MCP server with tools to ask agents
     /v1                the models of the node, as the APIs of OpenAI and Anthropic
@@ -35,7 +36,7 @@ from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.gateways.a2a.card import agent_card, signed
 from akshi_mesh.gateways.a2a.large import BlobDownloads, with_links
 from akshi_mesh.gateways.a2a.push import PushClients, Pusher
-from akshi_mesh.gateways.a2a.server import A2AServer
+from akshi_mesh.gateways.a2a.server import A2AServer, WellKnown
 from akshi_mesh.gateways.listen import listening, tls_of
 from akshi_mesh.gateways.mcp import McpServer
 from akshi_mesh.gateways.models import ModelServer
@@ -92,8 +93,7 @@ async def serve_clients(
     with listening(config, "clients") as listeners:
         port = listeners[0].getsockname()[1]
         host = f"[{config.bind}]" if ":" in config.bind else config.bind
-        url = config.url or f"http{'' if tls is None else 's'}://{host}:{port}"
-        url = url.rstrip("/")
+        url = (config.url or f"http{'' if tls is None else 's'}://{host}:{port}").rstrip("/")
 
         def encoded(value: object) -> bytes:
             return cleaned(encode(value)).encode()
@@ -103,8 +103,10 @@ async def serve_clients(
         async with trio.open_nursery() as nursery:
             pusher = Pusher(api, clients, config.push, linked, nursery)
             card = _cards(url, clients, find, key_id=key_id, sign=sign)
+            agents = A2AServer(api, find, card, linked, pusher)
             protocols: dict[str, ClientProtocol] = {
-                "a2a": A2AServer(api, find, card, linked, pusher),
+                "a2a": agents,
+                ".well-known": WellKnown(agents, config.card or ""),
                 "blobs": BlobDownloads(api),
                 "mcp": McpServer(api, cleaned),
                 "v1": ModelServer(api, encoded),

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
 from sync.clock import Moment
-from sync.errors import MalformedTask, SubmitRefused, UnknownTask
+from sync.errors import MalformedTask, OutboxFull, SubmitRefused, UnknownTask
 from sync.tasks import messages
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
 from sync.tasks.messages import (
@@ -360,7 +360,7 @@ class TaskSender:
             or account.queued_bytes + size > share * limits.outbox_bytes_max
         ):
             waiting = f"{account.queued} tasks of {account.queued_bytes} bytes"
-            raise SubmitRefused(
+            raise OutboxFull(
                 f"{waiting} wait for this peer already",
                 hint="wait until the peer is back, or withdraw tasks: akshi-node task cancel ID",
             )

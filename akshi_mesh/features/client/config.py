@@ -6,7 +6,9 @@ from typing import Annotated, Final
 from akshi_mesh.config.listener import ListenerConfig
 from akshi_mesh.config.section import Fits
 from identity.cbor import Between
+from sandbox.capabilities.a2a import AgentAddress
 from sandbox.endpoint import EndpointRule
+from sandbox.errors import MalformedInput
 
 PORT_DEFAULT: Final = 3211
 URL_CHARACTERS_MAX: Final = 300
@@ -17,18 +19,27 @@ def _is_url(text: str) -> bool:
     return is_web and text.isascii() and text.isprintable() and len(text) <= URL_CHARACTERS_MAX
 
 
+def _is_agent(text: str) -> bool:
+    try:
+        AgentAddress.parse(text)
+    except MalformedInput:
+        return False
+    return True
+
+
 @dataclass(frozen=True, slots=True)
 class ClientsConfig(ListenerConfig):
     """[clients]: where programs with a token are answered. Without clients, nobody listens.
 
     `port = 0` takes any free port. `url` is the address by which clients find this node, if that is
     a proxy's or a name. `push` names addresses that are not public, where clients may want to be
-    told of their tasks.
+    told of their tasks. `card` is the agent whose card is at the well-known address of the server.
     """
 
     port: Annotated[int, Between(0, 65_535)] = PORT_DEFAULT
     url: Annotated[str | None, Fits(_is_url, "a URL such as https://example.org")] = None
     push: tuple[EndpointRule, ...] = ()
+    card: Annotated[str | None, Fits(_is_agent, "an agent such as self/reader")] = None
 
 
 SECTIONS: Final = {"clients": ClientsConfig}

@@ -6,8 +6,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 VERSION: Final = "1.0"
-MODES: Final = ["text/plain", "application/json", "application/octet-stream"]
-EVENT_IDS: Final = "urn:akshi:a2a:event-ids:1"
+MODES: Final = ["text/plain", "application/json", "*/*"]  # the node passes on any part
+EXTENSIONS: Final = {  # docs/spec/a2a-binding.md
+    "urn:akshi:a2a:event-ids:1": "events have ids; Last-Event-ID continues a stream behind one",
+    "urn:akshi:a2a:idempotent-send:1": "the same message, sent again, is the same task",
+}
 RPC: Final = "JSONRPC"
 REST: Final = "HTTP+JSON"
 MESH: Final = "urn:akshi:a2a:mesh:1"  # docs/spec/a2a-binding.md
@@ -27,12 +30,7 @@ def agent_card(name: str, url: str, target: str, *, release: str) -> dict[str, A
         "capabilities": {
             "streaming": True,
             "pushNotifications": True,
-            "extensions": [
-                {
-                    "uri": EVENT_IDS,
-                    "description": "events have ids; Last-Event-ID continues a stream behind one",
-                }
-            ],
+            "extensions": [{"uri": uri, "description": text} for uri, text in EXTENSIONS.items()],
         },
         "securitySchemes": {
             "token": {
@@ -42,7 +40,7 @@ def agent_card(name: str, url: str, target: str, *, release: str) -> dict[str, A
                 }
             }
         },
-        "securityRequirements": [{"schemes": {"token": {}}}],
+        "securityRequirements": [{"schemes": {"token": {"list": ["a2a"]}}}],
         "defaultInputModes": MODES,
         "defaultOutputModes": MODES,
         "skills": [{"id": "task", "name": name, "description": about, "tags": ["akshi"]}],
@@ -53,12 +51,13 @@ def signed(card: dict[str, Any], *, key_id: str, sign: Callable[[bytes], bytes])
     """Return `card` with a signature (specification 8.4): a JWS with Ed25519.
 
     Args:
-        card: without signatures, numbers and null.
+        card: without signatures, numbers and null; and without empty values, since verifiers
+            disagree about which of these are signed.
         key_id: the DID of the key, and its fragment.
         sign: signs with that key.
     """
     protected = _base64url(_canonical({"alg": "EdDSA", "kid": key_id, "typ": "JOSE"}))
-    signature = sign(protected + b"." + _base64url(_canonical(_without_empty(card))))
+    signature = sign(protected + b"." + _base64url(_canonical(card)))
     line = {"protected": protected.decode(), "signature": _base64url(signature).decode()}
     return {**card, "signatures": [line]}
 
@@ -66,16 +65,6 @@ def signed(card: dict[str, Any], *, key_id: str, sign: Callable[[bytes], bytes])
 def _canonical(value: object) -> bytes:
     """Return `value` as RFC 8785 writes it; for texts, lists and objects, Python does the same."""
     return json.dumps(value, sort_keys=True, ensure_ascii=False, separators=(",", ":")).encode()
-
-
-def _without_empty(value: Any) -> Any:
-    """Return `value` without empty texts, lists and objects, as readers compare it; or None."""
-    if type(value) is dict:
-        cleaned = {key: _without_empty(item) for key, item in value.items()}
-        return {key: item for key, item in cleaned.items() if item is not None} or None
-    if type(value) is list:
-        return [item for item in map(_without_empty, value) if item is not None] or None
-    return None if value == "" else value
 
 
 def _base64url(data: bytes) -> bytes:

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 DOMAIN: Final = "a2a-protocol.org"
 INFO: Final = "type.googleapis.com/google.rpc.ErrorInfo"
+BAD_REQUEST: Final = "type.googleapis.com/google.rpc.BadRequest"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,21 +28,23 @@ class ErrorKind:
 TASK_NOT_FOUND: Final = ErrorKind(-32001, 404, "NOT_FOUND", "TASK_NOT_FOUND")
 TASK_NOT_CANCELABLE: Final = ErrorKind(-32002, 400, "FAILED_PRECONDITION", "TASK_NOT_CANCELABLE")
 UNSUPPORTED: Final = ErrorKind(-32004, 400, "FAILED_PRECONDITION", "UNSUPPORTED_OPERATION")
-CONTENT_TYPE: Final = ErrorKind(-32005, 400, "INVALID_ARGUMENT", "CONTENT_TYPE_NOT_SUPPORTED")
+# For the type of a body, which HTTP answers with 415. Parts may have any type.
+CONTENT_TYPE: Final = ErrorKind(-32005, 415, "INVALID_ARGUMENT", "CONTENT_TYPE_NOT_SUPPORTED")
 VERSION: Final = ErrorKind(-32009, 400, "FAILED_PRECONDITION", "VERSION_NOT_SUPPORTED")
 INVALID_REQUEST: Final = ErrorKind(-32600, 400, "INVALID_ARGUMENT", "INVALID_REQUEST")
 NO_METHOD: Final = ErrorKind(-32601, 404, "NOT_FOUND", "METHOD_NOT_FOUND")
 INVALID_PARAMS: Final = ErrorKind(-32602, 400, "INVALID_ARGUMENT", "INVALID_PARAMS")
-INTERNAL: Final = ErrorKind(-32603, 500, "INTERNAL", "INTERNAL_ERROR")
+UNAVAILABLE: Final = ErrorKind(-32603, 503, "UNAVAILABLE", "INTERNAL_ERROR")
 NOT_JSON: Final = ErrorKind(-32700, 400, "INVALID_ARGUMENT", "INVALID_REQUEST")
 
 
 class A2AError(Exception):
-    """A request is answered with an error; the text is for people."""
+    """A request is answered with an error; the text is for people. `field` is the wrong one."""
 
-    def __init__(self, kind: ErrorKind, why: str) -> None:
-        super().__init__(why)
+    def __init__(self, kind: ErrorKind, why: str, *, field: str = "") -> None:
+        super().__init__(f"{field}: {why}" if field else why)
         self.kind = kind
+        self._violation = {"field": field, "description": why} if field else None
 
     def rpc(self, request_id: object) -> dict[str, Any]:
         """Return the answer of JSON-RPC."""
@@ -55,4 +58,7 @@ class A2AError(Exception):
         return {"error": {**error, "details": self._details()}}
 
     def _details(self) -> list[dict[str, Any]]:
-        return [{"@type": INFO, "reason": self.kind.reason, "domain": DOMAIN, "metadata": {}}]
+        info = {"@type": INFO, "reason": self.kind.reason, "domain": DOMAIN, "metadata": {}}
+        if self._violation is None:
+            return [info]
+        return [info, {"@type": BAD_REQUEST, "fieldViolations": [self._violation]}]

@@ -2,16 +2,24 @@
 
 Clients may use fields of later versions, so unknown fields are ignored. What remains of a message
 is checked like any other when the task is stored.
+
+A reader of ProtoJSON accepts more than a writer writes: `task_id` for `taskId`, the number of an
+enum for its name, "5" for 5, and base64 in both alphabets, with and without padding.
 """
 
+import hashlib
+import json
+import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cache
 from typing import Any, Final, TypeVar
 
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
-from akshi_mesh.gateways.a2a.errors import CONTENT_TYPE, INVALID_PARAMS, A2AError
+from akshi_mesh.gateways.a2a.errors import INVALID_PARAMS, A2AError
 
 ValueT = TypeVar("ValueT")
 Json = dict[str, Any]
@@ -20,7 +28,25 @@ PAGE_DEFAULT: Final = 50
 TEXT_MAX: Final = 2_000
 PAGE_MAX: Final = 100
 CONTENT: Final = ("text", "raw", "url", "data")
-PART: Final = (*CONTENT, "filename", "mediaType", "metadata")
+ID_CHARACTERS_MAX: Final = 128
+# The values of enums, each at the place of its number in a2a.proto.
+ROLES: Final = ("ROLE_UNSPECIFIED", "ROLE_USER", "ROLE_AGENT")
+STATES: Final = tuple(
+    f"TASK_STATE_{name}"
+    for name in (
+        *("UNSPECIFIED", "SUBMITTED", "WORKING", "COMPLETED", "FAILED", "CANCELED"),
+        *("INPUT_REQUIRED", "REJECTED", "AUTH_REQUIRED"),
+    )
+)
+_WANTED: Final = {
+    dict: "an object",
+    list: "an array",
+    str: "a string",
+    int: "an integer",
+    bool: "true or false",
+}
+_INTEGER: Final = re.compile(r"-?[0-9]{1,10}")
+_URL_SAFE: Final = str.maketrans("-_", "+/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,12 +54,15 @@ class SentMessage:
     """A message for a new task.
 
     Attributes:
+        key: the same for a message that is sent again: the same id, context and parts.
+        task_id: of the task that the message continues, or empty.
         waits: False if the client wants the task at once, before it has ended.
         push: where it wants to be told, as the client wrote it; or None.
         traceparent: the trace that it belongs to, as the client wrote it; or None.
     """
 
-    message_id: str
+    key: str
+    task_id: str
     context_id: str | None
     parts: list[Json]
     waits: bool
@@ -44,23 +73,23 @@ class SentMessage:
 def read_sent(params: Json) -> SentMessage:
     """Return the message of SendMessage or SendStreamingMessage."""
     message = _field(params, "message", dict)
-    if message.get("role") != "ROLE_USER":
+    if _enum(message, "role", ROLES) != "ROLE_USER":
         raise _wrong("message.role", "want ROLE_USER")
-    parts = _field(message, "parts", list)
+    parts = [_part(part) for part in _field(message, "parts", list)]
     if not parts:
         raise _wrong("message.parts", "want at least one")
     config = _field(params, "configuration", dict, {})
     check_history(config)
-    modes = _field(config, "acceptedOutputModes", list, [])
-    if modes and not any(_is_text(mode) for mode in modes):
-        raise A2AError(CONTENT_TYPE, "agents answer with text/plain or application/json")
+    _field(config, "acceptedOutputModes", list, [])  # only the agent knows what it will answer
     message_id = _field(message, "messageId", str)
-    if not message_id:
-        raise _wrong("message.messageId", "is empty")
+    if not 0 < len(message_id) <= ID_CHARACTERS_MAX:
+        raise _wrong("message.messageId", f"want 1 to {ID_CHARACTERS_MAX} characters")
+    context_id = _field(message, "contextId", str, "") or None
     return SentMessage(
-        message_id,
-        _field(message, "contextId", str, "") or None,
-        [_part(part) for part in parts],
+        _hash(json.dumps([message_id, context_id, parts], sort_keys=True)),
+        _field(message, "taskId", str, ""),
+        context_id,
+        parts,
         not _field(config, "returnImmediately", bool, default=False),
         _field(config, "taskPushNotificationConfig", dict, {}) or None,
         _field(message, "metadata", dict, {}).get("traceparent"),
@@ -76,9 +105,10 @@ def check_history(params: Json) -> None:
 def read_push(params: Json, task_id: str) -> Push:
     """Return the TaskPushNotificationConfig in `params` for a task."""
     login = _field(params, "authentication", dict, {})
+    url = _field(params, "url", str)
     texts = {
-        "id": _field(params, "id", str, "") or task_id,
-        "url": _field(params, "url", str),
+        "id": _field(params, "id", str, "") or _hash(url),  # a repeated request adds nothing
+        "url": url,
         "token": _field(params, "token", str, ""),
         "scheme": _field(login, "scheme", str, ""),
         "credentials": _field(login, "credentials", str, ""),
@@ -96,16 +126,22 @@ def push_of(push: Push) -> Json:
     return {**{key: text for key, text in found.items() if text}, **login}
 
 
-def _is_text(mode: object) -> bool:
-    return isinstance(mode, str) and mode.split("/")[0] in {"text", "application", "*"}
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
 
 
 def _part(part: Any) -> Json:
+    """Return a part as ProtoJSON is written. Empty contents count only if there is no other."""
     if type(part) is not dict:
         raise _wrong("message.parts", "want objects")
-    found = {key: part[key] for key in PART if part.get(key) is not None and part[key] != ""}
-    if part.get("text") == "":
-        found["text"] = ""
+    given = [key for key in CONTENT if key in part and (part[key] is not None or key == "data")]
+    found = {key: part[key] for key in given if part[key] not in (None, "")}
+    found = found or {key: part[key] for key in given[:1]}
+    if type(raw := found.get("raw")) is str:
+        found["raw"] = raw.translate(_URL_SAFE) + "=" * (-len(raw) % 4)
+    for name, kind in (("filename", str), ("mediaType", str), ("metadata", dict)):
+        if value := _field(part, name, kind, None):
+            found[name] = value
     return found
 
 
@@ -123,24 +159,18 @@ class ListRequest:
 
 def read_list(params: Json) -> ListRequest:
     """Return the parameters of ListTasks."""
-    state = _field(params, "status", str, "")
-    if state == "TASK_STATE_UNSPECIFIED":
-        state = ""
+    state = _enum(params, "status", STATES)
     limit = _field(params, "pageSize", int, PAGE_DEFAULT)
     if not 1 <= limit <= PAGE_MAX:
         raise _wrong("pageSize", f"want 1 to {PAGE_MAX}")
     check_history(params)
     since = _field(params, "statusTimestampAfter", str, "")
-    try:
-        since_ms = round(datetime.fromisoformat(since).timestamp() * 1_000) if since else 0
-    except (ValueError, OverflowError) as malformed:
-        raise _wrong("statusTimestampAfter", "want a time of RFC 3339") from malformed
     return ListRequest(
         _field(params, "contextId", str, "") or None,
-        state,
+        "" if state == STATES[0] else state,
         limit,
         _field(params, "pageToken", str, ""),
-        max(0, since_ms),
+        max(0, _time_ms("statusTimestampAfter", since)) if since else 0,
         _field(params, "includeArtifacts", bool, default=False),
     )
 
@@ -150,25 +180,49 @@ def read_id(params: Json, name: str = "id") -> str:
     return _field(params, name, str)
 
 
+def _time_ms(name: str, text: str) -> int:
+    with suppress(ValueError, OverflowError):
+        time = datetime.fromisoformat(text)
+        if time.tzinfo is not None:  # else it would depend on the time zone of the node
+            return round(time.timestamp() * 1_000)
+    raise _wrong(name, "want a time such as 2026-01-31T12:00:00Z")
+
+
+def _enum(params: Mapping[str, Any], name: str, values: tuple[str, ...]) -> str:
+    value = params.get(name)
+    if value is None or (type(value) is int and 0 <= value < len(values)):
+        return values[value or 0]
+    if value not in values:
+        raise _wrong(name, f"want a value such as {values[1]}")
+    return str(value)
+
+
 _NEEDED: Final[Any] = object()
 
 
 def _field(
     params: Mapping[str, Any], name: str, kind: type[ValueT], default: Any = _NEEDED
 ) -> ValueT:
-    value = params.get(name)
+    value = params.get(name, params.get(_snake_case(name)))
+    if kind is int and type(value) is str and _INTEGER.fullmatch(value):
+        value = int(value)
     if value is None:
         if default is _NEEDED:
             raise _wrong(name, "is missing")
         found: ValueT = default
         return found
     if type(value) is not kind:
-        raise _wrong(name, f"wants {'an object' if kind is dict else f'a {kind.__name__}'}")
+        raise _wrong(name, f"want {_WANTED[kind]}")
     return value
 
 
+@cache  # only our own names
+def _snake_case(name: str) -> str:
+    return re.sub(r"[A-Z]", r"_\g<0>", name).lower()
+
+
 def _wrong(name: str, why: str) -> A2AError:
-    return A2AError(INVALID_PARAMS, f"{name}: {why}")
+    return A2AError(INVALID_PARAMS, why, field=name)
 
 
 # --- what clients get -----------------------------------------------------------------------------
@@ -176,13 +230,12 @@ def _wrong(name: str, why: str) -> A2AError:
 
 def task_of(info: TaskInfo) -> Json:
     """Return the A2A Task of a task, whether it has ended or not."""
-    if info["result"] is not None:
-        return info["result"]
-    return {
-        "id": info["id"],
-        "contextId": info["context_id"],
-        "status": _status(info["state"], info["updated_ms"], info, info["why"]),
-    }
+    result = info["result"]
+    if result is not None:  # with the time of this node, by which lists are sorted and filtered
+        return result | {"status": result["status"] | {"timestamp": _time(info["updated_ms"])}}
+    about = {"taskId": info["id"], "contextId": info["context_id"]}
+    status = _status(info["state"], info["updated_ms"], about, info["why"])
+    return {"id": info["id"], "contextId": info["context_id"], "status": status}
 
 
 def events_of(step: TaskStep, context_id: str) -> Iterator[Json]:
@@ -191,8 +244,7 @@ def events_of(step: TaskStep, context_id: str) -> Iterator[Json]:
     about = {"taskId": event["id"], "contextId": context_id}
     task = event["task"]
     if task is None:
-        info = {"id": event["id"], "context_id": context_id}
-        status = _status(event["state"], event["at_ms"], info, event["text"])
+        status = _status(event["state"], event["at_ms"], about, event["text"])
         yield {"statusUpdate": {**about, "status": status}}
         return
     ended = task_of(task)
@@ -201,15 +253,18 @@ def events_of(step: TaskStep, context_id: str) -> Iterator[Json]:
     yield {"statusUpdate": {**about, "status": ended["status"]}}
 
 
-def _status(state: str, at_ms: int, info: Mapping[str, Any], words: str) -> Json:
-    at = datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(timespec="milliseconds")
-    status: Json = {"state": state, "timestamp": at.replace("+00:00", "Z")}
+def _status(state: str, at_ms: int, about: Mapping[str, str], words: str) -> Json:
+    status: Json = {"state": state, "timestamp": _time(at_ms)}
     if words:
         status["message"] = {
-            "messageId": f"{info['id']}-status",
-            "taskId": info["id"],
-            "contextId": info["context_id"],
+            "messageId": _hash(f"{about['taskId']} {at_ms} {words}"),  # the same in each stream
+            **about,
             "role": "ROLE_AGENT",
             "parts": [{"text": words}],
         }
     return status
+
+
+def _time(at_ms: int) -> str:
+    at = datetime.fromtimestamp(at_ms / 1_000, UTC).isoformat(timespec="milliseconds")
+    return at.replace("+00:00", "Z")

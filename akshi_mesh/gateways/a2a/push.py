@@ -116,10 +116,10 @@ class Pusher:
         try:
             url = Url.parse(push.url)
         except MalformedInput as malformed:
-            raise A2AError(errors.INVALID_PARAMS, f"url: {malformed.why}") from malformed
+            raise A2AError(errors.INVALID_PARAMS, malformed.why, field="url") from malformed
         is_private = any(rule.covers(url, "POST") for rule in self._private)
         if url.scheme != "https" and not is_private:
-            raise A2AError(errors.INVALID_PARAMS, "url: want https")
+            raise A2AError(errors.INVALID_PARAMS, "want https", field="url")
         return url, is_private
 
     def _start(self, caller: Caller, push: Push) -> None:

@@ -9,6 +9,7 @@ has sent to this agent itself; others look as if they did not exist.
 """
 
 import hashlib
+import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
@@ -19,7 +20,7 @@ from urllib.parse import parse_qsl
 from starlette.requests import Request
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import ControlError, NotKnown
+from akshi_mesh.api.errors import ControlError, DeniedForNow, NotKnown
 from akshi_mesh.api.http_server import Stream, while_connected
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
 from akshi_mesh.api.server import Api, parse_body
@@ -27,6 +28,7 @@ from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.gateways.a2a import errors
+from akshi_mesh.gateways.a2a.card import EXTENSIONS
 from akshi_mesh.gateways.a2a.errors import A2AError
 from akshi_mesh.gateways.a2a.large import LargeBodies
 from akshi_mesh.gateways.a2a.messages import (
@@ -48,6 +50,7 @@ WAIT_S: Final = 3_600.0  # for a task, until the client is told that it goes on
 CANCEL_S: Final = 2.0  # for the end of a cancelled task; its agent has one second
 CARD_FRESH_S: Final = 300
 VERSION_PARAMETER: Final = "a2a-version"  # a header, or else a parameter of the query
+EXTENSIONS_HEADER: Final = "a2a-extensions"
 VERSIONS: Final = re.compile(r"1\.0(\.\d{1,9})?")  # a patch release changes nothing
 MEDIA_TYPES: Final = {"application/json", "application/a2a+json", ""}
 PARAMETERS_MAX: Final = 100
@@ -65,8 +68,7 @@ _REST: Final = {  # ID stands for an id
     "DELETE tasks/ID/pushNotificationConfigs/ID": "DeleteTaskPushNotificationConfig",
     "GET extendedAgentCard": "GetExtendedAgentCard",
 }
-_NUMBERS: Final = {"pageSize", "historyLength"}
-_FLAGS: Final = {"includeArtifacts"}
+_FLAGS: Final = {"includeArtifacts", "include_artifacts"}
 
 
 Events = AsyncGenerator[tuple[str, Json]]  # each with its id
@@ -126,8 +128,14 @@ class A2AServer:
         if target is None or not caller.may_send_to(target):
             return Response(status_code=404)
         if rest:
-            return await self._rest(caller, target, rest.rstrip("/"), request)
-        return await self._rpc(caller, target, request)
+            response = await self._rest(caller, target, rest.rstrip("/"), request)
+        else:
+            response = await self._rpc(caller, target, request)
+        if wanted := request.headers.getlist(EXTENSIONS_HEADER):
+            named = {uri.strip() for uri in ",".join(wanted).split(",")}
+            if used := [uri for uri in EXTENSIONS if uri in named]:
+                response.headers[EXTENSIONS_HEADER] = ",".join(used)
+        return response
 
     async def _rpc(self, caller: Caller, target: str, request: Request) -> Response:
         request_id = None
@@ -135,8 +143,9 @@ class A2AServer:
             if request.method != "POST":
                 return Response(status_code=405, headers={"allow": "POST"})
             body = await _read_object(self._bodies, caller, request)
-            if type(body.get("id")) in {str, int}:
-                request_id = body["id"]
+            if not _is_request_id(body.get("id")):
+                raise A2AError(errors.INVALID_REQUEST, "id: want a string or a number")
+            request_id = body.get("id")
             method, params = body.get("method"), body.get("params", {})
             if body.get("jsonrpc") != "2.0" or type(method) is not str:
                 raise A2AError(errors.INVALID_REQUEST, "want jsonrpc 2.0 and a method")
@@ -197,15 +206,19 @@ class A2AServer:
             found: Json | Events = await perform(self, _Call(caller, target, params, request))
         except NotKnown as unknown:
             raise A2AError(errors.TASK_NOT_FOUND, str(unknown)) from unknown
+        except DeniedForNow as refused:
+            raise A2AError(errors.UNAVAILABLE, str(refused)) from refused
         except ControlError as refused:
             raise A2AError(errors.INVALID_PARAMS, str(refused)) from refused
+        except RecursionError as deep:  # the parser had just enough room, and the writer has not
+            raise A2AError(errors.INVALID_PARAMS, "the request is nested too deeply") from deep
         return found
 
     async def _submit(self, call: "_Call", *, wait_s: float = 0.0) -> tuple[TaskInfo, bool]:
         """Store the task that the client sends; return it, and whether the client waits for it."""
         sent = read_sent(call.params)
-        if task_id := call.params["message"].get("taskId"):
-            await self._own(call, str(task_id))
+        if sent.task_id:
+            await self._own(call, sent.task_id)
             raise A2AError(errors.UNSUPPORTED, "a task takes one message; send a new one")
         if sent.push is not None:
             self._pusher.check(read_push(sent.push, ""))
@@ -216,7 +229,7 @@ class A2AServer:
                 call.target,
                 parts=sent.parts,
                 context_id=sent.context_id,
-                message_id=sent.message_id,
+                message_id=sent.key,
                 wait_s=wait_s if sent.waits and sent.push is None else 0.0,
             )
         if sent.push is not None:
@@ -345,6 +358,20 @@ class A2AServer:
         return Response(self._encoded(value), status, media_type=media)
 
 
+class WellKnown:
+    """Serves the card of one agent at the top of the server, where clients look first."""
+
+    def __init__(self, server: A2AServer, agent: str) -> None:
+        self._server = server
+        self._agent = agent
+
+    def public(self, path: str, request: Request) -> Response | None:
+        return self._server.public(f"{self._agent}/.well-known/{path}", request)
+
+    async def answer(self, caller: Caller, path: str, request: Request) -> Response:  # noqa: ARG002 - all is public
+        return Response(status_code=404)
+
+
 class _Call:
     """One call of an operation."""
 
@@ -370,6 +397,15 @@ _METHODS: Final[Mapping[str, Callable[[A2AServer, _Call], Awaitable[Any]]]] = {
     "ListTaskPushNotificationConfigs": A2AServer._list_pushes,
     "DeleteTaskPushNotificationConfig": A2AServer._drop_push,
 }
+
+
+def _is_request_id(value: object) -> bool:
+    """Return whether an answer of JSON-RPC can repeat `value` as its id."""
+    if type(value) is float:
+        return math.isfinite(value)
+    if type(value) is str:
+        return value.encode(errors="replace").decode() == value  # no lone surrogate
+    return value is None or type(value) is int
 
 
 def _numbered(events: Iterable[Json], first: int, *, after: str) -> list[tuple[str, Json]]:
@@ -419,7 +455,7 @@ async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) ->
 
 
 def _parameters(request: Request) -> Json:
-    """Return the parameters of a query; a wrong number stays a text, which is refused later.
+    """Return the parameters of a query; a wrong flag stays a text, which is refused later.
 
     Raises:
         A2AError: there are too many.
@@ -431,9 +467,7 @@ def _parameters(request: Request) -> Json:
         raise A2AError(errors.INVALID_REQUEST, "too many parameters") from malformed
     for key, text in pairs:
         found[key] = text
-        if key in _NUMBERS and text.isdecimal() and len(text) < 10:
-            found[key] = int(text)
-        elif key in _FLAGS and text in {"true", "false"}:
+        if key in _FLAGS and text in {"true", "false"}:
             found[key] = text == "true"
     return found
 

@@ -13,6 +13,7 @@ import trio
 from starlette.requests import Request
 
 from akshi_mesh.api.encoding import encode
+from akshi_mesh.api.error_mapping import told
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import Caller
@@ -38,6 +39,7 @@ from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.rate import LoopShare, settle
+from sync.errors import OutboxFull, StoreFull, SubmitRefused, SyncError
 from sync.storage.database import Database
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 
@@ -277,6 +279,7 @@ async def test_the_card_of_an_agent_that_clients_may_ask_needs_no_token() -> Non
     [
         ([SEND], -32600),
         ({**SEND, "jsonrpc": "1.0"}, -32600),
+        ({**SEND, "id": {}}, -32600),
         ({**SEND, "method": "Nothing"}, -32601),
         ({**SEND, "params": []}, -32602),
         ({**SEND, "params": {"message": {**MESSAGE, "role": "ROLE_AGENT"}}}, -32602),
@@ -295,6 +298,21 @@ async def test_a_wrong_request_gets_the_error_of_the_specification(sent: Any, co
         a2a_version="1.0",
     )
     assert reply.json()["error"]["code"] == code
+
+
+@pytest.mark.parametrize(
+    ("cause", "status"),
+    [(OutboxFull("wait"), 503), (StoreFull("node.db", "full"), 503), (SubmitRefused("long"), 400)],
+)
+async def test_a_client_learns_whether_to_try_again(cause: SyncError, status: int) -> None:
+    reply = await ask(
+        "/a2a/self/reader/message:send",
+        api=FakeApi({task_operations.send: told(cause)}),
+        post=SEND["params"],
+        authorization="Bearer secret",
+        a2a_version="1.0",
+    )
+    assert reply.status_code == status
 
 
 async def test_an_older_protocol_is_refused_by_name() -> None:

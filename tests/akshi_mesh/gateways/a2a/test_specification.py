@@ -19,6 +19,7 @@ from a2a.types import a2a_pb2 as a2a
 from google.protobuf.json_format import ParseDict
 
 from akshi_mesh.gateways.a2a.card import MESH
+from akshi_mesh.gateways.a2a.messages import ROLES, STATES
 from tests.akshi_mesh.gateways import test_clients
 from tests.akshi_mesh.gateways.a2a import test_stock_client
 from tests.promises import world
@@ -140,7 +141,7 @@ ERRORS: Final = {
     "TASK_NOT_FOUND": (-32001, 404),
     "TASK_NOT_CANCELABLE": (-32002, 400),
     "UNSUPPORTED_OPERATION": (-32004, 400),
-    "CONTENT_TYPE_NOT_SUPPORTED": (-32005, 400),
+    "CONTENT_TYPE_NOT_SUPPORTED": (-32005, 415),  # only for the type of a body (RFC 9110)
     "VERSION_NOT_SUPPORTED": (-32009, 400),
     "INVALID_PARAMS": (-32602, 400),
     "METHOD_NOT_FOUND": (-32601, 404),
@@ -162,6 +163,8 @@ SLOW: Final = """
 import akshi
 
 def answer(task):
+    if not task.text:
+        return task.parts
     if task.text == "fail":
         raise akshi.GiveUp("as you wish")
     akshi.task.wait(600_000)
@@ -181,11 +184,12 @@ def holds(*names: str) -> Callable[[TestT], TestT]:
 
 
 class Refused(Exception):
-    """The server answered with an error; `reason` is for programs."""
+    """The server answered with an error; `reason` and the wrong `fields` are for programs."""
 
-    def __init__(self, reason: str) -> None:
+    def __init__(self, reason: str, fields: list[str]) -> None:
         super().__init__(reason)
         self.reason = reason
+        self.fields = fields
 
 
 @dataclass(frozen=True, slots=True)
@@ -232,14 +236,16 @@ class Asking:
         if error is None:
             result: Json = answer["result"] if is_rpc else answer
             return result
-        (info,) = error["data" if is_rpc else "details"]
+        info, *more = error["data" if is_rpc else "details"]
         assert info["@type"] == "type.googleapis.com/google.rpc.ErrorInfo"
         assert info["domain"] == "a2a-protocol.org"
         code, http_status = ERRORS[info["reason"]]
         assert error["code"] == (code if is_rpc else http_status)
         assert is_rpc or status == http_status
         assert error["message"]
-        raise Refused(info["reason"])
+        assert all(one["@type"] == "type.googleapis.com/google.rpc.BadRequest" for one in more)
+        fields = [wrong["field"] for one in more for wrong in one["fieldViolations"]]
+        raise Refused(info["reason"], fields)
 
 
 def named(headers: dict[str, str]) -> dict[str, str]:
@@ -260,16 +266,18 @@ def refused(asking: Callable[[], object]) -> str:
 
 @pytest.fixture(scope="module")
 def urls() -> Iterator[tuple[str, str, httpx.Client]]:
-    """The URLs of two agents on a node, and a client that may ask them."""
+    """The URLs of two agents on a node, and a client that may ask them through another node."""
     limits = "wall_clock_s = 3600\nworkers = 2"
     with world.directory() as parent:
         source = parent / "slow.py"
         source.write_text(SLOW)
         agents = world.agent("echo", "echo") + world.agent("slow", source, limits=limits)
-        push = '[clients]\nport = 0\npush = ["private http://127.0.0.1:9"]\n'
-        node = world.node(parent, "ada", push + agents)
-        with world.running(node):
-            allow = ("--allow", "a2a:echo", "--allow", "a2a:slow")
+        config = '[clients]\nport = 0\npush = ["private http://127.0.0.1:9"]\ncard = "ada/echo"\n'
+        ada, node = world.node(parent, "ada", agents), world.node(parent, "bob", config)
+        with world.running(ada, node):
+            ada.trust(node, "a2a:*", address=False)
+            node.trust(ada)
+            allow = ("--allow", "a2a:ada/echo", "--allow", "a2a:ada/slow")
             (added,) = node.must("client", "add", "kit", *allow, "--json").objects
             echo, slow = added["client"]["urls"]
             headers = {"authorization": f"Bearer {added['token']}", "a2a-version": "1.0"}
@@ -414,10 +422,71 @@ def test_pages_of_tasks_go_on_until_the_last_one_says_so(echo: Asking) -> None:
         ("ListTasks", {"pageToken": "none of ours"}),
         ("ListTasks", {"status": "TASK_STATE_DONE"}),
         ("ListTasks", {"statusTimestampAfter": "yesterday"}),
+        ("ListTasks", {"statusTimestampAfter": "2026-01-31T12:00:00"}),
+        ("ListTasks", {"status": 9}),
+        ("SendMessage", message("x", messageId="x" * 129)),
+        ("SendMessage", message("x", taskId=7)),
+        ("SendMessage", message("x", role=2)),
+        ("SendMessage", message("x", parts=[{"raw": "a"}])),
     ],
 )
 def test_wrong_parameters_are_refused(echo: Asking, method: str, params: Json) -> None:
     assert refused(lambda: echo(method, params)) == "INVALID_PARAMS"
+
+
+def test_an_error_names_the_wrong_field(echo: Asking) -> None:
+    with pytest.raises(Refused) as caught:
+        echo("ListTasks", {"pageSize": 0})
+    assert caught.value.fields == ["pageSize"]
+
+
+@pytest.mark.parametrize(
+    "part",
+    ['{"text":"\\ud800"}', '{"data":NaN}', *(f'{{"data":{n * "["}{n * "]"}}}' for n in (40, 960))],
+    ids=["surrogate", "no number", "deep", "nearly too deep to parse"],
+)
+def test_a_part_that_only_python_reads_is_refused(echo: Asking, part: str) -> None:
+    sent = json.dumps(message("", parts=["PART"])).replace('"PART"', part)
+    assert echo.http.post(f"{echo.url}/message:send", content=sent).status_code == 400
+
+
+def test_every_form_of_protojson_is_read(slow: Asking) -> None:
+    context = str(uuid.uuid4())
+    parts = [{"raw": "-_8", "media_type": "image/png"}, {"raw": ""}, {"data": None}]
+    sent = {"message_id": "1", "context_id": context, "role": 1, "parts": parts}
+    config = {"accepted_output_modes": ["image/png"], "history_length": "0"}
+    task = slow("SendMessage", {"message": sent, "configuration": config})["task"]
+    written = [{"raw": "+/8=", "mediaType": "image/png"}, {"raw": ""}, {"data": None}]
+    assert task["artifacts"][0]["parts"] == written
+    page = slow("ListTasks", {"context_id": context, "page_size": "7", "include_artifacts": True})
+    assert (page["tasks"], page["pageSize"]) == ([task], 7)
+    assert refused(lambda: slow("SendMessage", message("x", task_id=UNKNOWN))) == "TASK_NOT_FOUND"
+    if slow.binding == "JSONRPC":  # else the path has the id, and a query has names of enums
+        assert slow("ListTaskPushNotificationConfigs", {"task_id": task["id"]})["configs"] == []
+        counts = [slow("ListTasks", {"contextId": context, "status": n}) for n in (3, 4)]
+        assert [page["totalSize"] for page in counts] == [1, 0]
+
+
+def test_enums_have_the_numbers_of_the_specification() -> None:
+    assert dict(enumerate(STATES)) == {number: name for name, number in a2a.TaskState.items()}
+    assert dict(enumerate(ROLES)) == {number: name for name, number in a2a.Role.items()}
+
+
+def test_only_the_same_message_is_the_same_task(echo: Asking) -> None:
+    first = message("one")
+    others = [{"parts": [{"text": "two"}]}, {"contextId": "other"}, {"messageId": "other"}]
+    sent = [first, first, *({"message": first["message"] | other} for other in others)]
+    ids = [echo("SendMessage", one)["task"]["id"] for one in sent]
+    assert ids[0] == ids[1]
+    assert len(set(ids)) == 4
+
+
+def test_an_answer_names_the_extensions_that_were_wanted_and_are_there(echo: Asking) -> None:
+    card = httpx.get(f"{echo.url}/.well-known/agent-card.json").json()
+    first, _ = (one["uri"] for one in card["capabilities"]["extensions"])
+    reply = echo.http.get(f"{echo.url}/tasks", headers={"a2a-extensions": f"urn:other, {first}"})
+    assert (reply.status_code, reply.headers["a2a-extensions"]) == (200, first)
+    assert "a2a-extensions" not in echo.http.get(f"{echo.url}/tasks").headers
 
 
 @holds("VER-SERVER-001", "VER-SERVER-002", "VER-SERVER-003", "VER-CLIENT-002")
@@ -435,7 +504,7 @@ def test_a_body_of_another_type_is_refused_by_that_name(echo: Asking, binding: s
     headers = {"content-type": "text/plain", "a2a-version": ""}
     reply = echo.http.post(url, content=b"hello", headers=headers)
     assert "CONTENT_TYPE_NOT_SUPPORTED" in reply.text
-    assert reply.status_code == (400 if binding == "HTTP+JSON" else 200)
+    assert reply.status_code == (415 if binding == "HTTP+JSON" else 200)
 
 
 @holds("PUSH-CREATE-001", "PUSH-CREATE-002", "PUSH-GET-001", "PUSH-LIST-001")
@@ -452,6 +521,10 @@ def test_a_client_keeps_the_addresses_where_it_is_told(slow: Asking) -> None:
     for _ in range(2):
         assert slow("DeleteTaskPushNotificationConfig", about) == {}
     assert refused(lambda: slow("GetTaskPushNotificationConfig", about)) == "TASK_NOT_FOUND"
+    for path in ("a", "b", "a"):  # without an id
+        about = {"taskId": task["id"], "url": f"http://127.0.0.1:9/{path}"}
+        assert slow("CreateTaskPushNotificationConfig", about)["id"]
+    assert len(slow("ListTaskPushNotificationConfigs", {"taskId": task["id"]})["configs"]) == 2
     slow("CancelTask", {"id": task["id"]})
 
 
@@ -463,6 +536,10 @@ def test_the_card_says_what_the_agent_can(echo: Asking) -> None:
     card = ParseDict(reply.json(), a2a.AgentCard())
     for field in ("name", "description", "version", "skills", "default_input_modes"):
         assert getattr(card, field), field
+    assert "*/*" in card.default_input_modes
+    top = echo.url.partition("/a2a/")[0]
+    assert httpx.get(f"{top}/.well-known/agent-card.json").json() == reply.json()
+    assert httpx.get(f"{top}/.well-known/other").status_code == 401
     served = {one.protocol_binding: one.url for one in card.supported_interfaces}
     assert served[echo.binding] == echo.url
     assert served[MESH].startswith("did:key:")

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import socket
+from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -225,6 +226,16 @@ def test_its_card_is_signed_by_the_node(gateway: Gateway) -> None:
     card.description += "!"
     with pytest.raises(Exception, match="No valid signature"):
         verify(card)
+
+
+def test_its_card_is_signed_as_it_is_served(gateway: Gateway) -> None:
+    """The SDK verifies a card without its empty values; other verifiers keep some of them."""
+    card = httpx.get(f"{gateway.url}/.well-known/agent-card.json").json()
+    (line,) = card.pop("signatures")
+    payload = json.dumps(card, sort_keys=True, separators=(",", ":")).encode()
+    signed = line["protected"].encode() + b"." + urlsafe_b64encode(payload).rstrip(b"=")
+    key = Ed25519PublicKey.from_public_bytes(Did.parse(gateway.node.did).public_key)
+    key.verify(urlsafe_b64decode(line["signature"] + "=="), signed)
 
 
 def test_a_cut_stream_goes_on_behind_the_last_event(gateway: Gateway) -> None:
