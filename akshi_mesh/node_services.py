@@ -138,7 +138,7 @@ class NodeServices(NodeContext):
         return reached_at(self.node.bound) if self.node.bound else ()
 
     def _build_mesh(self, known: KnownSecrets) -> None:
-        """Construct what talks with peers: trust, the engine and the links."""
+        """Construct the audit log, secrets and trust, then the engine and the links."""
         self.cleaned, self.cleaned_for_others = known.cleaned, known.cleaned_for_others
         self._audit, receipts = audit.build(self)
         self._services["audit"] = self._audit

@@ -1,11 +1,11 @@
 """List the tables of a node's database. A start creates them, and a repair copies them."""
 
 from akshi_mesh.feature import each
-from akshi_mesh.transport.authenticator import SCHEMA as STAMPS
+from akshi_mesh.transport.authenticator import SCHEMA as TIMESTAMPS
 from sync.tasks.store import SCHEMA as TASKS
 
 TABLES = (
     *TASKS,
-    STAMPS,
+    TIMESTAMPS,
     *(table for service in each("service") for table in service.TABLES),
 )

@@ -119,7 +119,7 @@ def _approval(number: int) -> Approval:
         asked_ms=at_ms,
         expires_ms=at_ms + 60_000,
         changed_ms=at_ms,
-        standing=ApprovalState.DENIED,
+        state=ApprovalState.DENIED,
     )
 
 

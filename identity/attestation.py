@@ -35,7 +35,7 @@ _END_OF_TIME_MS: Final = (1 << 64) - 1  # later than every time of issue
 
 
 @dataclass(frozen=True, slots=True)
-class _Body(Record):
+class _AttestationBody(Record):
     MALFORMED: ClassVar = MalformedEnvelope
 
     agent: Annotated[bytes, 1]
@@ -84,8 +84,10 @@ def attest(
         MalformedEnvelope: no name, no CID, a capability that is not text; as `envelope.seal`.
     """
     agreed = agent_key.sign_as(SignedFormat.AGENT, _agreement(node_key.public_key, network))
-    body = _Body(agent_key.public_key, name, wasm_cid, frozenset(capabilities), agreed).encode()
-    _Body.decode(body)  # do not sign a body that no reader accepts
+    body = _AttestationBody(
+        agent_key.public_key, name, wasm_cid, frozenset(capabilities), agreed
+    ).encode()
+    _AttestationBody.decode(body)  # do not sign a body that no reader accepts
     return envelope.seal(
         node_key,
         kind=envelope.Kind.ATTESTATION,
@@ -110,7 +112,7 @@ def open_attestation(
         data, network=network, me=None, now_ms=now_ms, clock_high_ms=clock_high_ms
     )
     _check_kind(opened, envelope.Kind.ATTESTATION)
-    body = _Body.decode(opened.body)
+    body = _AttestationBody.decode(opened.body)
     if body.agreed is not None:
         verify(body.agent, _agreement(opened.author, network), body.agreed)
     assert opened.expires_ms is not None, "the rule of this kind"

@@ -40,7 +40,7 @@ _TEXT_CHARS_MAX: Final = len(TEXT_PREFIX) + CHAIN_BYTES_MAX * 4 // 3 + 4
 
 
 @dataclass(frozen=True, slots=True)
-class _Body(Record):
+class _GrantBody(Record):
     BYTES_MAX: ClassVar = CHAIN_BYTES_MAX
     MALFORMED: ClassVar = MalformedGrant
 
@@ -129,7 +129,7 @@ def make_grant(
     before = parent.links if parent else ()
     if parent and parent.holder != key.public_key:
         raise GrantRefused("that grant is not this node's to hand on")
-    body = _Body(len(before) + 1, frozenset(rights), scope).encode()
+    body = _GrantBody(len(before) + 1, frozenset(rights), scope).encode()
     try:
         check_public_key(holder)
         data = envelope.seal(
@@ -256,7 +256,7 @@ def _open_link(
         raise MalformedGrant(failure.why) from failure
     except WrongAudience as failure:
         raise GrantRefused(f"link {depth} is for {failure.audience.hex()}") from failure
-    body = _Body.decode(opened.body)
+    body = _GrantBody.decode(opened.body)
     if body.depth != depth:
         raise MalformedGrant(f"link {depth} says that it is another")
     assert opened.expires_ms is not None, "a grant must expire"

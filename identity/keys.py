@@ -242,7 +242,7 @@ _VERSION: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class _Sealed(Record):
+class _SealedKey(Record):
     MALFORMED: ClassVar = MalformedKey
 
     version: Annotated[int, 1, Between(_VERSION, _VERSION)]
@@ -268,7 +268,7 @@ def sealed_pem(seed: bytes, passphrase: str, *, salt: bytes, nonce: bytes) -> by
         raise MalformedKey("the passphrase is empty")
     wrapping_key = _stretch(passphrase, salt, _PASSES, _MEMORY_BYTES)
     box = sodium.crypto_secretbox(seed, nonce, wrapping_key)
-    sealed = _Sealed(_VERSION, salt, _PASSES, _MEMORY_BYTES, nonce, box)
+    sealed = _SealedKey(_VERSION, salt, _PASSES, _MEMORY_BYTES, nonce, box)
     return _pem(_SEALED, sealed.encode())
 
 
@@ -289,7 +289,7 @@ def read_pem(data: bytes, passphrase: str | None, *, path: str) -> bytes:
     if passphrase is None:
         raise PassphraseNeeded(path)
     check_format(path, format_of(content), newest=_VERSION)
-    sealed = _Sealed.decode(content)
+    sealed = _SealedKey.decode(content)
     key = _stretch(passphrase, sealed.salt, sealed.passes, sealed.memory_bytes)
     try:
         return sodium.crypto_secretbox_open(sealed.box, sealed.nonce, key)

@@ -50,7 +50,7 @@ APPROVAL = Approval(
     asked_ms=1_000,
     expires_ms=9_000,
     changed_ms=2_000,
-    standing=ApprovalState.WITHDRAWN,
+    state=ApprovalState.WITHDRAWN,
     votes=(Vote(AGENT_DID, True, 2_000, "fine"),),
     why="the task ended",
 )

@@ -43,7 +43,7 @@ def test_modules_have_docstrings_short_functions_and_classes_of_one_name() -> No
                 lines = (node.end_lineno or 0) - node.lineno + 1
                 if lines > FUNCTION_LINES_MAX:
                     faults.append(f"{place}: {node.name} has {lines} lines")
-            elif isinstance(node, ast.ClassDef) and is_product and not node.name.startswith("_"):
+            elif isinstance(node, ast.ClassDef) and is_product:
                 classes.setdefault(node.name, []).append(place)
     assert faults == []
     assert {name: places for name, places in classes.items() if len(places) > 1} == {}

@@ -68,7 +68,7 @@ VERSIONS: Final = (1, 1)  # the lowest and the highest version of this node
 MESSAGE_BYTES_MAX: Final = 512  # both messages are below 300 bytes, without a grant
 MESSAGE_1_BYTES_MAX: Final = MESSAGE_BYTES_MAX + CHAIN_BYTES_MAX  # message 1 with a grant
 # e, s with its tag, and the payload without a grant or an invitation with its tag.
-_PLAIN_HAIL_BYTES_MAX: Final = 32 + 48 + 16 + 64
+_PLAIN_MESSAGE_1_BYTES_MAX: Final = 32 + 48 + 16 + 64
 VERSION_MAX: Final = 0xFFFF
 _Version = Annotated[int, Between(0, VERSION_MAX)]
 BAN_PAUSE_S_MAX: Final = 10.0  # between dials to a peer that has banned us; trust ends a ban
@@ -439,7 +439,7 @@ class Responder:
             on_file.extend(key for key in owners(static) if key != self._me and is_trusted(key))
             nonlocal may_look, so_far
             so_far = self._noise.handshake_hash
-            may_look = not on_file and len(message) > _PLAIN_HAIL_BYTES_MAX and asks_grant()
+            may_look = not on_file and len(message) > _PLAIN_MESSAGE_1_BYTES_MAX and asks_grant()
             if not on_file and not may_look and not asks_name(static):
                 raise Stranger(None)
 

@@ -79,7 +79,7 @@ class SourceBudgets:
 @dataclass(slots=True)
 class _HalfOpen:
     source: str | None
-    has_hailed: bool = False
+    has_message_1: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,7 +119,7 @@ class HalfOpen:
     def message_1_arrived(self, ticket: int) -> None:
         """Record that message 1 of a trusted key has arrived."""
         if ticket in self._open:
-            self._open[ticket].has_hailed = True
+            self._open[ticket].has_message_1 = True
 
     def leave(self, ticket: int) -> None:
         """Remove the connection, since its handshake has ended."""
@@ -131,7 +131,7 @@ class HalfOpen:
         So a source without a limit, such as the users of this machine, crowds out no other.
         """
         waiting = {
-            ticket: half.source for ticket, half in self._open.items() if not half.has_hailed
+            ticket: half.source for ticket, half in self._open.items() if not half.has_message_1
         }
         if not waiting:
             return next(iter(self._open))

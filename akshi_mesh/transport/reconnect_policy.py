@@ -133,7 +133,7 @@ Effect: TypeAlias = Dial | CancelDial | Adopt | CloseLink
 
 
 @dataclass(slots=True)
-class _Link:
+class _OpenLink:
     number: int
     dialled_by_us: bool
     opened_at: float
@@ -145,7 +145,7 @@ class _Peer:
     is_dialling: bool = False
     failures: int = 0
     dial_at: float = math.inf
-    link: _Link | None = None
+    link: _OpenLink | None = None
 
 
 class ReconnectPolicy:
@@ -194,7 +194,7 @@ class ReconnectPolicy:
             case PeerForgotten(peer, why):
                 return self._forget(peer, why)
             case LinkOpened(peer, link, dialled_by_us):
-                return self._open(peer, _Link(link, dialled_by_us, now))
+                return self._open(peer, _OpenLink(link, dialled_by_us, now))
             case LinkClosed(peer, link):
                 self._close(peer, link, now)
             case DialEnded(peer, pause_s):
@@ -253,7 +253,7 @@ class ReconnectPolicy:
         del self._peers[key]
         return effects
 
-    def _open(self, key: bytes, link: _Link) -> list[Effect]:
+    def _open(self, key: bytes, link: _OpenLink) -> list[Effect]:
         peer = self._peers.setdefault(key, _Peer())
         if link.dialled_by_us:
             peer.is_dialling = False

@@ -141,10 +141,6 @@ class TcpStream(PromptStream):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
         super().__init__(socket.socket(fileno=stream.socket.detach()))
 
-    @property
-    def has_no_delay(self) -> bool:
-        return self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) != 0
-
 
 async def _connect(address: Address) -> TcpStream:
     try:

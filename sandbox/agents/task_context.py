@@ -312,23 +312,23 @@ class TaskContext:
                 newer=self._newer,
             )
         self._count(capability, request.number)
-        outlook, bounds = request.call.outlook(self.task.agent, self.ports), self.bounds()
+        preview, bounds = request.call.preview(self.task.agent, self.ports), self.bounds()
         return NodeState(
             node.me,
             node.resolve,
             node.stopped,
             self.task.chain,
-            spend_halted=(outlook.cost is not None or request.may_pay) and node.spend_halted,
-            cost=outlook.cost,
-            account=self._account(outlook.cost, bounds),
+            spend_halted=(preview.cost is not None or request.may_pay) and node.spend_halted,
+            cost=preview.cost,
+            account=self._account(preview.cost, bounds),
             has_rate=self._has_rate,
-            target=outlook.target,
-            fields=outlook.fields,
-            problem=outlook.problem,
+            target=preview.target,
+            fields=preview.fields,
+            problem=preview.problem,
             bounds=bounds,
             risks=self._rules.risks,
             newer=self._newer,
-            facts=outlook.facts,
+            facts=preview.facts,
         )
 
     @property
@@ -372,7 +372,7 @@ class TaskContext:
             function=request.function.name,
             request_hash=digest_of(shown or canonical(request, target)),
             body_hash=digest_of(body) if body else b"",
-            secret_names=request.call.outlook(task.agent, self.ports).secrets,
+            secret_names=request.call.preview(task.agent, self.ports).secrets,
             originator=task.originator,
             chain=task.chain[-4:],
             policy_hash=digest_of(fingerprint(self.agent)),

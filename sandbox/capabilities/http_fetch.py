@@ -22,12 +22,12 @@ from sandbox.capabilities.host_call import (
     ARGUMENTS_BYTES_MAX,
     Allow,
     CallContext,
+    CallPreview,
     Declaration,
     Deny,
     Effect,
     HostCall,
     NodeState,
-    Outlook,
 )
 from sandbox.endpoint import METHODS, EndpointRule, Url
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
@@ -350,11 +350,11 @@ class Fetch(HostCall):
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
         return Use(Capability.HTTP_FETCH, url=self.request.url, method=self.request.method)
 
-    def outlook(self, agent: str, ports: "Ports") -> Outlook:
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:
         if ports.secrets is None:
-            return Outlook()
+            return CallPreview()
         names = ports.secrets.names_for(agent, self.request.url, self.request.method)
-        return Outlook(fields=("http_fetch.secret",) if names else (), secrets=names)
+        return CallPreview(fields=("http_fetch.secret",) if names else (), secrets=names)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         return await context.waited(self._fetch_paid(context), leaves=True)

@@ -29,12 +29,12 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.host_call import (
     Allow,
     CallContext,
+    CallPreview,
     CallWithoutTarget,
     Declaration,
     Deny,
     Effect,
     NodeState,
-    Outlook,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money
@@ -594,18 +594,18 @@ class AskModel(CallWithoutTarget):
     def risk_fields(self) -> tuple[str, ...]:
         return self.prompt.fields
 
-    def outlook(self, agent: str, ports: "Ports") -> Outlook:
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:
         if ports.models is None:
-            return Outlook()
+            return CallPreview()
         try:
             route = ports.models.route(agent, self.prompt)
         except PortRefused as refused:
-            return Outlook(problem=refused.fault)
+            return CallPreview(problem=refused.fault)
         cost = None
         if route.ceiling is not None:
             cost = Cost(route.ceiling, INFERENCE, route.origin)
         facts = (("route", f"{route.name}: {route.why}"),) if route.why else ()
-        return Outlook(cost=cost, target=route.name, fields=route.fields, facts=facts)
+        return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=facts)
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
         return Allow(state.target)

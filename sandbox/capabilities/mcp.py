@@ -16,12 +16,12 @@ from sandbox.agent_spec import SERVER_NAME, TOOL_NAME, AgentSpec
 from sandbox.capabilities.host_call import (
     Allow,
     CallContext,
+    CallPreview,
     Declaration,
     Deny,
     Effect,
     HostCall,
     NodeState,
-    Outlook,
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 
@@ -244,9 +244,9 @@ class UseTool(HostCall):
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
         return _decide(agent, self.asked.server, self.asked.tool)
 
-    def outlook(self, agent: str, ports: "Ports") -> Outlook:
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:
         problem = None if ports.tools is None else ports.tools.pin_problem(agent, self.asked)
-        return Outlook(problem=Fault(FaultCode.NOT_ALLOWED, problem) if problem else None)
+        return CallPreview(problem=Fault(FaultCode.NOT_ALLOWED, problem) if problem else None)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         async def call_tool() -> str:

@@ -13,10 +13,10 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.host_call import (
     CallContext,
+    CallPreview,
     CallWithoutTarget,
     Declaration,
     Effect,
-    Outlook,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.rules.budget import INFERENCE, PAYEE_CHARS_MAX, Account, Cost, Money, check_rail
@@ -216,8 +216,8 @@ class Pay(CallWithoutTarget):
     def target(self) -> str:
         return _named(self.charge.cost)
 
-    def outlook(self, agent: str, ports: "Ports") -> Outlook:  # noqa: ARG002 - as its base
-        return Outlook(cost=self.charge.cost)
+    def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - as its base
+        return CallPreview(cost=self.charge.cost)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         async def pay() -> str:

@@ -112,18 +112,20 @@ def read(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> Challe
     return None
 
 
-def _offers(headers: Iterable[tuple[str, str]], body: bytes) -> Iterator["_Offer"]:
+def _offers(headers: Iterable[tuple[str, str]], body: bytes) -> Iterator["_RawChallenge"]:
     yield from islice(_offers_in_headers(headers), OFFERS_MAX)
-    yield _Offer(X402, {"text": body[: guest_json.PARTS_BYTES_MAX].decode("utf-8", "replace")})
+    yield _RawChallenge(
+        X402, {"text": body[: guest_json.PARTS_BYTES_MAX].decode("utf-8", "replace")}
+    )
 
 
-def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator["_Offer"]:
+def _offers_in_headers(headers: Iterable[tuple[str, str]]) -> Iterator["_RawChallenge"]:
     for name, value in headers:
         if name.lower() == "payment-required":
-            yield _Offer(X402_2, {"text": _decoded(value)})
+            yield _RawChallenge(X402_2, {"text": _decoded(value)})
         if name.lower() == "www-authenticate" and len(value) <= 2 * OPAQUE_CHARS_MAX:
             for start in _START.finditer(value):
-                yield _Offer(start[1].lower(), _parameters(value, start.end()))
+                yield _RawChallenge(start[1].lower(), _parameters(value, start.end()))
 
 
 def _parameters(value: str, at: int) -> dict[str, str]:
@@ -140,7 +142,7 @@ def _parameters(value: str, at: int) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Offer:
+class _RawChallenge:
     """The scheme and the parameters of one challenge."""
 
     scheme: str

@@ -97,7 +97,7 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
 
 
 def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None]:
-    """Return what makes the network of the program, in its namespace."""
+    """Return the function that sets up the program's network in its namespace."""
     if policy.loopback < 0:
         return lambda: None
     from sandbox.jail.loopback import hand_out  # only agents need it: it takes time to load

@@ -18,13 +18,13 @@ class JailSockets:
     """The sockets that the launcher has made in the network of a program."""
 
     def __init__(self, channel: socket.socket) -> None:
-        """Receive them; the launcher has sent them before the program started."""
+        """Receive the sockets that the launcher has sent before the program started."""
         _, descriptors, _, _ = socket.recv_fds(channel, 1, _SOCKETS_MAX)
         made = [trio.socket.from_stdlib_socket(socket.socket(fileno=one)) for one in descriptors]
         self.names, self.way_in, *self.listeners = made
 
     def close(self) -> None:
-        """Close them, since they keep the network alive."""
+        """Close the sockets, since they keep the network alive."""
         for one in (self.names, self.way_in, *self.listeners):
             one.close()
 

@@ -108,7 +108,7 @@ async def serve_connection(
                     stream, to.context(), server_side=True, https_compatible=True
                 )
             origin = ("https" if is_tls else "http", to.host, to.port)
-            requests = _Requests(stream, origin, share)
+            requests = _RequestStream(stream, origin, share)
             await requests.serve(respond, turns)
         except* (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
             pass  # the program has hung up, or does not trust the certificate
@@ -116,7 +116,7 @@ async def serve_connection(
             await trio.aclose_forcefully(stream)
 
 
-class _Requests:
+class _RequestStream:
     """The requests on one stream, one after the other."""
 
     def __init__(

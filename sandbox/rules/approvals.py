@@ -121,25 +121,9 @@ class Risk:
         return cls(tier, min(SCORE_MAX, sum(field.weight for field in judged)), judged)
 
     def facts(self) -> tuple[tuple[str, str], ...]:
-        """Return the risk as facts of an audit record; `recomputed` reads them."""
+        """Return the risk as facts of an audit record."""
         named = tuple((f"risk.{field.field}", str(field)) for field in self.fields)
         return (("tier", self.tier.value), ("score", str(self.score)), *named)
-
-
-def recomputed(facts: Iterable[tuple[str, str]]) -> Risk:
-    """Return the risk that follows from the fields in an audit record.
-
-    Raises:
-        MalformedInput: a fact is not a tier and a weight.
-    """
-    fields: list[Judged] = []
-    for name, value in facts:
-        if name.startswith("risk."):
-            tier, _, weight = value.partition(" ")
-            if tier not in list(Tier) or not weight.isdecimal():
-                raise MalformedInput(f"{value!r} is no tier and weight", what="risk of", text=name)
-            fields.append(Judged(name.removeprefix("risk."), Tier(tier), int(weight)))
-    return Risk.of(fields)
 
 
 class RiskTable:
@@ -497,7 +481,7 @@ class Approval(Record):
     asked_ms: Annotated[int, 11]
     expires_ms: Annotated[int, 12]
     changed_ms: Annotated[int, 13]
-    standing: Annotated[ApprovalState, 14] = ApprovalState.PENDING
+    state: Annotated[ApprovalState, 14] = ApprovalState.PENDING
     votes: Annotated[tuple[Vote, ...], 15, Length(0, QUORUM_MAX)] = ()
     why: Annotated[str, 16] = ""
 
@@ -533,12 +517,12 @@ class Approval(Record):
     @property
     def is_open(self) -> bool:
         """True while the approval can still be decided or used."""
-        return self.standing in _OPEN
+        return self.state in _OPEN
 
     @property
     def decision(self) -> Decision | None:
         """The decision for the waiting agent; None while the approval is pending."""
-        match self.standing:
+        match self.state:
             case ApprovalState.PENDING:
                 return None
             case ApprovalState.APPROVED:
@@ -552,7 +536,7 @@ class Approval(Record):
             case ApprovalState.USED:
                 return ApprovalDenied("it was used before")
             case _:
-                assert_never(self.standing)
+                assert_never(self.state)
 
     def at(self, now_ms: int) -> Self:
         """Return the approval as of `now_ms`, marked as expired if it has expired."""
@@ -577,9 +561,9 @@ class Approval(Record):
             raise OtherSubject(self.id)
         if approves and self.is_cut:
             raise RequestCut(self.id)
-        standing = self.at(now_ms).standing
-        if standing is not ApprovalState.PENDING:
-            raise ApprovalClosed(self.id, state=standing.value)
+        state = self.at(now_ms).state
+        if state is not ApprovalState.PENDING:
+            raise ApprovalClosed(self.id, state=state.value)
         if approves and any(vote.operator == operator for vote in self.votes):
             raise AlreadyVoted(self.id, operator=operator)
         others = tuple(vote for vote in self.votes if vote.operator != operator)
@@ -594,7 +578,7 @@ class Approval(Record):
     def counting(self, entitled: Callable[[str], bool]) -> Self:
         """Return the approval with only the votes of operators who may vote now."""
         votes = tuple(vote for vote in self.votes if entitled(vote.operator))
-        return replace(self, votes=votes) if self.standing is ApprovalState.PENDING else self
+        return replace(self, votes=votes) if self.state is ApprovalState.PENDING else self
 
     def used(self, *, subject: bytes, now_ms: int) -> Self:
         """Return the approval as used; this is possible once.
@@ -605,9 +589,9 @@ class Approval(Record):
         """
         if subject != self.subject.hash:
             raise OtherSubject(self.id)
-        standing = self.at(now_ms).standing
-        if standing is not ApprovalState.APPROVED:
-            raise ApprovalClosed(self.id, state=standing.value)
+        state = self.at(now_ms).state
+        if state is not ApprovalState.APPROVED:
+            raise ApprovalClosed(self.id, state=state.value)
         return self._become(ApprovalState.USED, now_ms)
 
     def withdrawn(self, why: str, *, now_ms: int) -> Self:
@@ -616,8 +600,8 @@ class Approval(Record):
             return self
         return replace(self._become(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))
 
-    def _become(self, standing: ApprovalState, now_ms: int) -> Self:
-        return replace(self, standing=standing, changed_ms=max(now_ms, self.changed_ms))
+    def _become(self, state: ApprovalState, now_ms: int) -> Self:
+        return replace(self, state=state, changed_ms=max(now_ms, self.changed_ms))
 
     def check(self) -> None:
         if not ID_PATTERN.fullmatch(self.id):
@@ -631,9 +615,9 @@ class Approval(Record):
             raise MalformedApproval("it expires before it is asked")
         if len({vote.operator for vote in self.votes}) != len(self.votes):
             raise MalformedApproval("two votes of one operator")
-        if self.standing is ApprovalState.DENIED and (not self.votes or self.votes[-1].approves):
+        if self.state is ApprovalState.DENIED and (not self.votes or self.votes[-1].approves):
             raise MalformedApproval("denied by nobody")
-        if self.standing in {ApprovalState.APPROVED, ApprovalState.USED} and (
+        if self.state in {ApprovalState.APPROVED, ApprovalState.USED} and (
             len(self.votes) < self.quorum or not all(vote.approves for vote in self.votes)
         ):
             raise MalformedApproval("approved by too few")

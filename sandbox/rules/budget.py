@@ -234,7 +234,7 @@ class Reservation:
 
     day: int
     money: Money
-    standing: ReservationState = ReservationState.RESERVED
+    state: ReservationState = ReservationState.RESERVED
 
     def commit(self, actual: Money) -> tuple["Reservation", int]:
         """Settle at the cost `actual`; return the change of the day's total in micro-units.
@@ -243,31 +243,29 @@ class Reservation:
         whichever is greater.
         """
         assert actual.currency == self.money.currency, "currencies are never mixed"
-        match self.standing:
+        match self.state:
             case ReservationState.RESERVED:
-                settled = replace(self, money=actual, standing=ReservationState.COMMITTED)
+                settled = replace(self, money=actual, state=ReservationState.COMMITTED)
                 return settled, actual.micro - self.money.micro
             case ReservationState.RELEASED:  # it was paid after all, so count it
-                return replace(
-                    self, money=actual, standing=ReservationState.COMMITTED
-                ), actual.micro
+                return replace(self, money=actual, state=ReservationState.COMMITTED), actual.micro
             case ReservationState.COMMITTED | ReservationState.UNKNOWN:
                 more = max(0, actual.micro - self.money.micro)
                 return (replace(self, money=actual) if more else self), more
             case _:
-                assert_never(self.standing)
+                assert_never(self.state)
 
     def release(self) -> tuple["Reservation", int]:
         """Release the money; return the change of the day's total, zero the second time."""
-        if self.standing is not ReservationState.RESERVED:
+        if self.state is not ReservationState.RESERVED:
             return self, 0
-        return replace(self, standing=ReservationState.RELEASED), -self.money.micro
+        return replace(self, state=ReservationState.RELEASED), -self.money.micro
 
     def lose(self) -> "Reservation":
         """Mark the outcome as unknown; the money stays counted."""
-        if self.standing is not ReservationState.RESERVED:
+        if self.state is not ReservationState.RESERVED:
             return self
-        return replace(self, standing=ReservationState.UNKNOWN)
+        return replace(self, state=ReservationState.UNKNOWN)
 
 
 def day_of(wall_ms: int, highest: int) -> int:

@@ -335,7 +335,7 @@ class ProgramOutput:
             nursery.cancel_scope.cancel()
 
     async def _log_answer(self, lines: "_LogLines") -> None:
-        """Log what was written before the program asked for its task: it is no answer."""
+        """Log the output from before the program asked for its task, which is not an answer."""
         await self._queue.used.wait()
         lines.feed(bytes(self._said))
 

@@ -39,7 +39,7 @@ def serve(birth: ChildParameters) -> NoReturn:
         jail.die_with(birth.parent_pid)
         channel = socket.socket(fileno=birth.channel)
         passed_files.use(*birth.payloads)
-        requests = _Requests(birth.channel)
+        requests = _RequestReader(birth.channel)
         verb, cpu_s, memory_bytes, file_bytes, durability, forgets, idle_s = requests.next()
         assert verb == Verb.OPEN
         patience = struct.pack("@ll", idle_s, 0)
@@ -65,7 +65,7 @@ def serve(birth: ChildParameters) -> NoReturn:
 _STOPPED: Final = ActFailed(FaultCode.CANCELLED, "the statement was stopped")
 
 
-class _Requests:
+class _RequestReader:
     """Reads the requests of the node."""
 
     def __init__(self, descriptor: int) -> None:
@@ -89,7 +89,9 @@ class _Requests:
         return taken
 
 
-def _answer_all(descriptor: int, requests: _Requests, sessions: "Sessions", cpu_s: float) -> None:
+def _answer_all(
+    descriptor: int, requests: _RequestReader, sessions: "Sessions", cpu_s: float
+) -> None:
     while True:
         try:
             verb, *arguments = requests.next()
@@ -114,7 +116,7 @@ def _write(descriptor: int, data: memoryview) -> int:
         raise NodeGone from gone
 
 
-class _Session:
+class _TaskConnection:
     """One task's connection to the database."""
 
     def __init__(self, sql: GuestSql) -> None:
@@ -140,7 +142,7 @@ class Sessions:
         self._limits = limits
         self._durability = durability
         self._path = path
-        self._sessions: dict[bytes, _Session] = {}
+        self._sessions: dict[bytes, _TaskConnection] = {}
         # Kept connections, because opening one takes longer than most tasks.
         self._idle: list[GuestSql] = []
         self._running: GuestSql | None = None
@@ -224,10 +226,10 @@ class Sessions:
                 raise ActFailed(FaultCode.UNAVAILABLE, why)
         return sql.execute(statement)
 
-    def _session(self, task_id: bytes) -> _Session:
+    def _session(self, task_id: bytes) -> _TaskConnection:
         session = self._sessions.get(task_id)
         if session is None:
-            session = self._sessions[task_id] = _Session(self._connection())
+            session = self._sessions[task_id] = _TaskConnection(self._connection())
         self._running = session.sql
         return session
 

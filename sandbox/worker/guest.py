@@ -59,7 +59,7 @@ class WasmEngine:
         configuration.memory_init_cow = shares_memory
         self.engine = wasmtime.Engine(configuration)
         self._linker = component.Linker(self.engine)
-        self._attempt: _Attempt | None = None
+        self._attempt: _GuestRun | None = None
         with self._linker.root() as root:
             # This interface has only types; guests import it but call nothing.
             with root.add_instance(contract.import_name("types")):
@@ -94,7 +94,7 @@ class WasmEngine:
         contract.check(compiled, self.engine)
         return bytes(compiled.serialize())
 
-    def run(self, attempt: "_Attempt", loaded: component.Component, task: str) -> object:
+    def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> object:
         """Instantiate the component in the attempt's store, and call its `run`."""
         self._attempt = attempt
         # Clear the exception of an earlier conversion, which does not belong to this attempt.
@@ -113,7 +113,7 @@ class WasmEngine:
         return linked
 
 
-class _Attempt:
+class _GuestRun:
     """One run of a guest: its store, its host calls, and a failure in one of them."""
 
     def __init__(self, engine: WasmEngine, channel: Channel, limits: AttemptLimits) -> None:
@@ -199,7 +199,7 @@ class Guest:
         Raises:
             NodeGone, MalformedFrame, OutOfTurn, ...: a failure in a host call; the worker must end.
         """
-        attempt = _Attempt(self._engine, self._channel, order.limits)
+        attempt = _GuestRun(self._engine, self._channel, order.limits)
         try:
             # Python would keep the prefix in four times the space for one emoji of the sender.
             task = ascii_json(order.task) if self._prefix else order.task

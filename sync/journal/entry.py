@@ -295,7 +295,7 @@ class Previous(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class _Body(Record):
+class _EntryBody(Record):
     BYTES_MAX: ClassVar = BODY_BYTES_MAX
     MALFORMED: ClassVar = MalformedJournal
 
@@ -325,7 +325,7 @@ class Checkpoint:
     def body(self) -> bytes:
         """Return the body of the envelope."""
         log = self.log
-        return _Body(log.journal, log.epoch, self.size, self.root, self.previous).encode()
+        return _EntryBody(log.journal, log.epoch, self.size, self.root, self.previous).encode()
 
     def sealed(self, author: Author, now: Moment) -> Self:
         """Return the envelope of this checkpoint, signed by the log's author."""
@@ -348,7 +348,7 @@ class Checkpoint:
             raise MalformedJournal(f"an envelope of kind {opened.kind.value}")
         if opened.topic is not None or opened.in_reply_to is not None:
             raise MalformedJournal("a checkpoint has no topic and answers nothing")
-        body = _Body.decode(opened.body)
+        body = _EntryBody.decode(opened.body)
         log = LogName(body.journal, opened.author, body.epoch)
         return cls(log, body.size, body.root, body.previous, data)
 

@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from testnet.world.process import Process
 
 
-class _Undone(SandboxError):
+class _RolledBack(SandboxError):
     """Raised in a transaction to roll it back; never leaves this module."""
 
 
@@ -201,7 +201,7 @@ class SimulatedAttempt:
         if self._transaction is not None:
             transaction, self._transaction = self._transaction, None
             del self._kept[self._mark :]
-            transaction.__exit__(_Undone, _Undone(), None)
+            transaction.__exit__(_RolledBack, _RolledBack(), None)
 
     def _perform(self, request: Request, target: str) -> str:
         if isinstance(request.call, Fetch):

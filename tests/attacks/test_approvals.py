@@ -58,9 +58,7 @@ class ApprovalSetup:
     @property
     def row(self) -> Approval:
         """The one question that waits."""
-        (row,) = [
-            row for row in self.approvals.table.open() if row.standing is ApprovalState.PENDING
-        ]
+        (row,) = [row for row in self.approvals.table.open() if row.state is ApprovalState.PENDING]
         return row
 
     def say(self, row: Approval, *, approves: bool = True, who: str = HERE) -> Approval:
@@ -133,7 +131,7 @@ async def test_arguments_changed_after_approval(setup: ApprovalSetup) -> None:
     await second.call("journal.append", "tag", "another text")
     assert setup.staged == []
     assert setup.row.id != row.id
-    assert setup.row.standing is ApprovalState.PENDING
+    assert setup.row.state is ApprovalState.PENDING
     await second.killed()
 
 
@@ -311,7 +309,7 @@ async def test_forged_through_what_an_agent_can_write(setup: ApprovalSetup) -> N
     await writer.call("task.progress", answer)
     await writer.call("task.log", "info", answer)
     await settle()
-    assert setup.row.standing is ApprovalState.PENDING
+    assert setup.row.state is ApprovalState.PENDING
     assert not [one for one in writer.answers if isinstance(one, Fault)]
     assert setup.row.votes == ()
     assert waiting.answers == []

@@ -111,7 +111,7 @@ class ApprovalStore:
                 approval.number,
                 asker or subject.agent,
                 subject.capability.value,
-                approval.standing.value,
+                approval.state.value,
                 int(approval.is_open),
                 approval.expires_ms,
                 approval.changed_ms,
@@ -202,10 +202,10 @@ class ApprovalStore:
             (agent, now_ms - MEMORY_MS, capability),
         )
         denied: list[int] = []
-        for standing, changed_ms in rows:
-            if standing in {ApprovalState.APPROVED.value, ApprovalState.USED.value}:
+        for state, changed_ms in rows:
+            if state in {ApprovalState.APPROVED.value, ApprovalState.USED.value}:
                 break
-            if standing == ApprovalState.DENIED.value:
+            if state == ApprovalState.DENIED.value:
                 denied.append(changed_ms)
         return denied
 
@@ -238,7 +238,7 @@ class ApprovalStore:
         known = self._database.value("SELECT 1 FROM sqlite_schema WHERE name = 'approvals'")
         if known is None:  # the database is from an older release
             return wrong
-        for id, standing, data in self._database.execute(
+        for id, state, data in self._database.execute(
             "SELECT id, standing, record FROM approvals ORDER BY id"
         ):
             try:
@@ -246,7 +246,7 @@ class ApprovalStore:
             except MalformedApproval as malformed:
                 wrong.append(f"approval {id} cannot be read: {malformed.why}")
                 continue
-            if (approval.id, approval.standing.value) != (id, standing):
+            if (approval.id, approval.state.value) != (id, state):
                 wrong.append(f"approval {id} is not what its row says")
         return wrong
 
@@ -441,7 +441,7 @@ class LocalApprovals:
                 last = self.table.last_of_call(question.task_id, question.number)
             except MalformedApproval as malformed:
                 raise _denied(f"what was asked before cannot be read: {malformed.why}") from None
-            if last is not None and last.standing is not ApprovalState.WITHDRAWN:
+            if last is not None and last.state is not ApprovalState.WITHDRAWN:
                 if last.subject.hash == question.subject.hash:
                     return last.id
                 if last.is_open:
@@ -498,11 +498,11 @@ class LocalApprovals:
         return subject.agent if subject.originator == self.me else f"{subject.agent} for others"
 
     def _tell(self, approval: Approval) -> None:
-        if approval.standing is not ApprovalState.PENDING:
+        if approval.state is not ApprovalState.PENDING:
             waiting = self._waiting.pop(approval.id, None)
             if waiting is not None:
                 waiting.set()
-            log.info("approval.ended", approval=approval.id, state=approval.standing.value)
+            log.info("approval.ended", approval=approval.id, state=approval.state.value)
         for listener in self._listeners:
             listener(approval)
 
@@ -527,8 +527,8 @@ def _record(approval: Approval) -> AuditRecord:
     """Return the audit record of the last change of `approval`."""
     subject, risk = approval.subject, approval.risk
     facts = [("subject", approval.id), ("hash", subject.hash.hex())]
-    event, detail = _EVENTS[approval.standing], approval.summary
-    if approval.standing is ApprovalState.PENDING and approval.votes:
+    event, detail = _EVENTS[approval.state], approval.summary
+    if approval.state is ApprovalState.PENDING and approval.votes:
         event = AuditEvent.APPROVED  # one of several necessary votes
         facts.append(("votes", f"{len(approval.votes)} of {approval.quorum}"))
     if event is AuditEvent.ASKED:

@@ -222,7 +222,7 @@ class RemoteApprovals:
         if before is None and not self._has_room(peer):
             return "too many questions wait here already"
         self._keep(peer, news, before)
-        if before is None and approval.at(now_ms).standing is ApprovalState.PENDING:
+        if before is None and approval.at(now_ms).state is ApprovalState.PENDING:
             log.warning(
                 "approval.seen",
                 did=str(Did(peer)),
@@ -253,8 +253,8 @@ class RemoteApprovals:
             raise OtherSubject(id)
         if approves and approval.is_cut:
             raise RequestCut(id)
-        if approval.standing is not ApprovalState.PENDING:
-            raise ApprovalClosed(id, state=approval.standing.value)
+        if approval.state is not ApprovalState.PENDING:
+            raise ApprovalClosed(id, state=approval.state.value)
         answer = ApprovalAnswer(id, approval.subject.hash, approves, note)
         data = self.seal(peer, answer, expires_ms=approval.expires_ms)
         with self.database.transaction(fsync=True):
@@ -395,9 +395,7 @@ def _is_too_far_ahead(approval: Approval, now_ms: int) -> bool:
 def _follows(after: Approval, before: Approval) -> bool:
     """Return True if `after` can be a later state of the question `before`."""
     is_same = after.subject.hash == before.subject.hash and after.expires_ms == before.expires_ms
-    reopens = (
-        after.standing is ApprovalState.PENDING and before.standing is not ApprovalState.PENDING
-    )
+    reopens = after.state is ApprovalState.PENDING and before.state is not ApprovalState.PENDING
     revives = after.is_open and not before.is_open
     return is_same and after.changed_ms >= before.changed_ms and not (reopens or revives)
 
@@ -451,7 +449,7 @@ class OperatorNotifier:
             self.link_up(peer)
 
     def link_down(self, peer: bytes) -> None:
-        """Its link has ended."""
+        """Handle the end of the link to a peer."""
         self._linked.discard(peer)
         self._owed.pop(peer, None)
 

@@ -114,7 +114,7 @@ class ApprovalViews:
         own = self.approvals.table.open()
         rows = [row for row in own if all(vote.operator != me for vote in row.votes)]
         rows += [seen.approval for seen in self.remote.all() if seen.approves is None]
-        return sum(row.at(now_ms).standing is ApprovalState.PENDING for row in rows)
+        return sum(row.at(now_ms).state is ApprovalState.PENDING for row in rows)
 
     async def changes(self, after: int | None) -> tuple[list[ApprovalChange], int]:
         """Return the changes after the number `after`, and the number of the last change.
@@ -149,7 +149,7 @@ class ApprovalViews:
             row = self.approvals.vote(
                 whole, str(self.me), approves=approves, subject=subject, note=note
             )
-            return row.standing.value
+            return row.state.value
         self.remote.answer(peer, whole, approves=approves, subject=subject, note=note)
         return "on its way"
 
@@ -217,7 +217,7 @@ class ApprovalViews:
             "id": row.id,
             "node": str(Did(node)),
             "name": self.name_of(node),
-            "state": row.standing.value,
+            "state": row.state.value,
             "why": row.why,
             "hash": subject.hash.hex(),
             "summary": row.summary,
@@ -405,11 +405,11 @@ class ApprovalService:
         self.remote.send_answers(peer)
 
     def link_down(self, peer: bytes) -> None:
-        """Its link has ended."""
+        """Handle the end of the link to a peer."""
         self._telling.link_down(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Its link has room again."""
+        """Continue to send to a peer whose link was full."""
         self._telling.link_room(peer)
         self.remote.send_answers(peer)
 

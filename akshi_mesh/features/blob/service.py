@@ -43,7 +43,7 @@ class BlobService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Remove what nobody holds, until cancelled."""
+        """Delete the blobs that nobody holds, until cancelled."""
         task_status.started()
         await trio.sleep(SWEEP_S)  # what was uploaded before a restart may still get its task
         while True:

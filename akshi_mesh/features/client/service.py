@@ -157,7 +157,7 @@ class ClientService:
         raise AssertionError("unreachable: it runs until it is cancelled")
 
     async def _end_tokens(self) -> NoReturn:
-        """End what the programs do whose time is over."""
+        """End the work of programs whose tokens have expired."""
         while True:
             await wait_tick()
             now_ms = self._trust.now_ms()
@@ -414,5 +414,5 @@ def build(node: NodeContext) -> ClientService:
 
 
 def _hash(token: str) -> bytes:
-    """Return what is stored of a token. It is random, so a slow hash would add nothing."""
+    """Return the hash of a token. Tokens are random, so a slow hash would add nothing."""
     return hashlib.sha256(token.encode("utf-8", "replace")).digest()

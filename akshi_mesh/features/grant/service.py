@@ -114,7 +114,7 @@ class GrantStore:
         return grant
 
     def first_holder(self, holder: bytes) -> bytes:
-        """Return who got the grant of `holder` from this node, or `holder` if it has shown none."""
+        """Return the first holder of the grant that `holder` has shown, else `holder` itself."""
         grant = self.shown.get(holder)
         return holder if grant is None else grant.links[0].holder
 
@@ -203,7 +203,7 @@ class GrantStore:
         self._sides[side][name] = grant
 
     def check_room(self, side: Side, grant: Grant) -> None:
-        """Refuse one more than a node keeps.
+        """Refuse a grant if the node keeps the maximum number already.
 
         Raises:
             GrantsFull: there are too many.
@@ -357,7 +357,7 @@ class GrantService:
             self.effects().shown(peer, is_new=is_new)
 
     def _count_shown(self, grant: Grant) -> None:
-        """Refuse one more than its first holder may show, itself or through others."""
+        """Limit the rate of new grants from one first holder, also through other nodes."""
         first, now_s = grant.links[0].holder, self.clock_s()
         shows = self._shows.setdefault(
             first, TokenBucket(burst=2 * SHARE_MAX, per_s=SHOWS_PER_S, now_s=now_s)

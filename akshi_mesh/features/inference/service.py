@@ -115,7 +115,7 @@ class _Loading(_NotProcessed):
     """A model on this machine is being loaded."""
 
 
-class _Refused(Exception):
+class _ProviderRefused(Exception):
     """The provider refused the request, and did no work. `words` are those of a local model."""
 
     def __init__(self, status: int, words: str) -> None:
@@ -261,7 +261,7 @@ class Router:
                 raise ActFailed(FaultCode.CANCELLED, stopped)
             try:
                 return await self._try(spec, request, still_allowed)
-            except _Refused as refused:
+            except _ProviderRefused as refused:
                 # Cut last, so that no part of a secret remains.
                 words = (await self._without_secrets(agent, spec, refused.words))[:WORDS_CHARS_MAX]
                 is_wrong = refused.status in _WRONG_PROMPT
@@ -418,7 +418,7 @@ async def _check_status(spec: RouteSpec, response: HttpResponse) -> None:
         raise ActFailed(FaultCode.UNKNOWN, why)
     if status != HTTP_OK:
         has_words = spec.is_local and status not in _ABOUT_KEYS
-        raise _Refused(status, await _words(response) if has_words else "")
+        raise _ProviderRefused(status, await _words(response) if has_words else "")
 
 
 async def _words(response: HttpResponse) -> str:
@@ -487,7 +487,7 @@ class _Halt:
             nursery.start_soon(self._watch, nursery.cancel_scope)
             try:
                 yield
-            except (SandboxError, MalformedStream, _NotProcessed, _Refused) as raised:
+            except (SandboxError, MalformedStream, _NotProcessed, _ProviderRefused) as raised:
                 failure = raised  # unwrapped from its exception group
             nursery.cancel_scope.cancel()
         if failure is not None:

@@ -100,7 +100,7 @@ class PartialAnswer:
 
     @property
     def reasoning(self) -> str:
-        """Return what the model thought, or nothing if a prompt could hardly hold it."""
+        """Return the model's reasoning, or nothing if it is too long for a later prompt."""
         is_short = sum(map(len, self.thoughts)) <= REASONING_CHARS_MAX
         return _joined(self.thoughts) if is_short else ""
 

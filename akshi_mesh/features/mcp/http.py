@@ -93,7 +93,7 @@ class RemoteServer:
         try:
             if "method" in message and "id" in message:
                 async with self._free:
-                    await self._ask(body, headers, _Answer(self._session, message["id"]))
+                    await self._ask(body, headers, _AnswerReader(self._session, message["id"]))
             else:  # a notification or a response, which gets no reply
                 async with self._response("POST", headers, body):
                     pass
@@ -102,7 +102,7 @@ class RemoteServer:
         except RequestFailed as failure:
             raise self._failed(failure.why) from failure
 
-    async def _ask(self, body: bytes, headers: Mapping[str, str], answer: "_Answer") -> None:
+    async def _ask(self, body: bytes, headers: Mapping[str, str], answer: "_AnswerReader") -> None:
         async with self._response("POST", headers, body) as response:
             if response.status >= 400:
                 await self._refuse(response, answer)
@@ -121,7 +121,7 @@ class RemoteServer:
                     raise self._failed(f"its answer broke off: HTTP status {response.status}")
                 await answer.read(response)
 
-    async def _refuse(self, response: HttpResponse, answer: "_Answer") -> None:
+    async def _refuse(self, response: HttpResponse, answer: "_AnswerReader") -> None:
         """Have the reason heard for which a server refuses a request."""
         if response.status == 404 and self._session_id:
             await answer.hear({"error": {"message": "it has forgotten the session"}})
@@ -185,7 +185,7 @@ class RemoteServer:
         self._client.close()
 
 
-class _Answer:
+class _AnswerReader:
     """Receives the answer to one request, and the notes and questions that come before it."""
 
     def __init__(self, session: Listener, number: object) -> None:

@@ -81,7 +81,7 @@ def read_listing(
     *,
     cleaned: Callable[[str], str] = str,
 ) -> Listing:
-    """Read what a server listed; `broken` are its tools whose definition is none, with reasons.
+    """Read a server's list of tools; `broken` has those with invalid definitions, and why.
 
     A tool is refused if its name is not one the specification allows, or is one of several
     that are the same, or the same to a careless eye: then all of them are.
@@ -229,7 +229,7 @@ class Pins:
         return usable, refused
 
     def approve(self, agent: str, server: str, tool: str, pin: bytes) -> Pinned:
-        """Pin what is offered, if it is still what the person saw.
+        """Pin the offered definition, if it is still the one that the person saw.
 
         Args:
             agent: whose server it is.

@@ -58,7 +58,7 @@ _PLAIN: Final = re.compile(r"(?! |=\?)[ -~]*(?<! )")  # as a header may have it
 
 
 class McpSession:
-    """Make it with `open_session`. The transport calls `hear`, `pass_over` and `lose`."""
+    """A session from `open_session`; its transport calls `hear`, `pass_over` and `lose`."""
 
     def __init__(self, name: str, ended: Ended) -> None:
         self._name = name
@@ -95,7 +95,7 @@ class McpSession:
             await self._link.send({"jsonrpc": "2.0", "id": number, **said}, self._headers())
 
     def pass_over(self) -> None:
-        """Count what nobody asked for, and end a server that says too much of it."""
+        """Count output that nobody asked for, and end a server that sends too much of it."""
         if not self._waiting and not self._unasked.take(trio.current_time()):
             self.lose("was stopped: it sent too many messages without a request")
 
@@ -105,7 +105,7 @@ class McpSession:
         self.close(why)
 
     def close(self, why: str) -> None:
-        """Let nobody wait for an answer any more."""
+        """End all waits for an answer."""
         for question in self._waiting.values():
             question.fail(ServerFailed(self._name, why=why))
         self._waiting = {}
@@ -113,7 +113,7 @@ class McpSession:
     # --- what we say ---------------------------------------------------------------------------
 
     async def open(self, link: ServerLink) -> None:
-        """Say hello over `link`. Raises ServerFailed."""
+        """Begin the session over `link`. Raises ServerFailed."""
         self._link = link
         hello = {"protocolVersion": WITH_HELLO[-1], "capabilities": {}, "clientInfo": ABOUT_US}
         try:

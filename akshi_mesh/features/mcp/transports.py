@@ -48,7 +48,7 @@ class Listener(Protocol):
         """Take one message."""
 
     def pass_over(self) -> None:
-        """Count what is no message."""
+        """Count output that is not a message."""
 
     def lose(self, why: str) -> None:
         """End, because the server says no more."""
@@ -277,7 +277,7 @@ async def _read_complaints(program: Program, said: Said) -> None:
 
 
 async def _piece(stream: trio.abc.ReceiveStream) -> bytes:
-    """Return what a program has said; nothing at its end."""
+    """Return the next output of a program; empty at its end."""
     await settle()
     try:
         return bytes(await stream.receive_some(_READ_BYTES))

@@ -72,7 +72,7 @@ def write_backup(session: Session, file: Path) -> int:
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
         with os.fdopen(os.open(beside, flags, 0o600), "wb") as target:
-            sealed = _Sealed(target, passphrase)
+            sealed = _EncryptingFile(target, passphrase)
             with (
                 gzip.GzipFile(
                     fileobj=cast("IO[bytes]", sealed), mode="wb", compresslevel=1
@@ -352,7 +352,7 @@ def _key(passphrase: str, salt: bytes) -> bytes:
     return key
 
 
-class _Sealed:
+class _EncryptingFile:
     """A file to write to, which encrypts."""
 
     def __init__(self, file: IO[bytes], passphrase: str) -> None:

@@ -107,7 +107,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
 
 
 def _next_step(peer: "PeerInfo") -> str:
-    """Return who has to do what, so that there is a link."""
+    """Return the next step towards a link, and who has to take it."""
     if peer["hint"]:
         return peer["hint"]
     is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"

@@ -76,7 +76,7 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
 
 
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
-    """Keep what holds. The caller holds the home's lock; `now_ms` names the file put aside.
+    """Keep the intact data. The caller holds the home's lock; `now_ms` names the old file.
 
     Returns:
         What was found, and what became of it. `ok` is true: what is left now is sound.
@@ -262,7 +262,7 @@ async def check_databases(databases: Databases, home: Home) -> list[Finding]:
 
 
 def _start_empty(home: Home, agent: str) -> str:
-    """Return what helps: a copy, or the commands that put the damaged file aside."""
+    """Return the remedy: a copy, or the commands that put the damaged file aside."""
     file = shlex.quote(str(home.databases_path / f"{agent}.db"))
     names = [f"{file}*"] if any(home.databases_path.glob(f"{agent}.db*")) else []
     if (kept := home.databases_path / f"{agent}.kept").exists():

@@ -106,7 +106,7 @@ def _is_late(change: ConfigChange) -> bool:
 
 
 def changes(before: Config, after: Config) -> list[ConfigChange]:
-    """Return what differs. Of secrets it has only names and endpoints, as the file."""
+    """Return the differences. Like the file, they have only names and endpoints of secrets."""
     were, are = _subjects(before), _subjects(after)
     found: list[ConfigChange] = []
     for subject in dict.fromkeys((*were, *are)):

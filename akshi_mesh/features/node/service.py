@@ -327,7 +327,7 @@ class NodeService:
         return report
 
     async def fsck(self) -> CheckReport:
-        """Return all that is found in the node's store and in the databases of its agents.
+        """Check the node's store and the databases of its agents, and return the findings.
 
         Raises:
             DatabaseDamaged: a part of the store cannot be read. The node must end.

@@ -84,7 +84,7 @@ class PeersService:
                     self._forget(peer)
 
     def pending(self) -> list[PendingPeer]:
-        """Return all that are kept, the last one first; ignored ones at the end."""
+        """Return the pending peers, the latest first, and then the ignored ones."""
         return [
             PendingPeer(
                 str(Did(peer)),
@@ -175,5 +175,5 @@ def build(node: NodeContext) -> PeersService:
 
 
 def _bucket(source: str) -> str:
-    """Return what strangers compete in; all programs of this machine are one source."""
+    """Return the group in which a source competes for room; this machine is one group."""
     return site_of(source) or ""

@@ -419,7 +419,7 @@ class SecretUse:
 
 @dataclass(eq=False, repr=False)
 class Broker:
-    """`SecretsPort` of the running node; also a service that writes down what was folded."""
+    """The `SecretsPort` of a node, and the service that writes its merged audit records."""
 
     known: KnownSecrets
     grants: SecretRevocations
@@ -524,7 +524,7 @@ class Broker:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Write what was folded when its second is over, and the rest at the end."""
+        """Write the merged audit records after each second, and the rest at the end."""
         task_status.started()
         try:
             while True:

@@ -66,15 +66,15 @@ class SecretsService:
         self._is_on_a_loop = False  # that others wait for
 
     def start(self) -> None:
-        """Know that the node runs: what takes long is done beside its loop."""
+        """Do slow work in a thread from now on, since the node runs."""
         self._is_on_a_loop = True
 
     def warnings(self) -> list[str]:
-        """Return what keeps secrets from being used, for the owner."""
+        """Return the reasons why secrets cannot be used, for the owner."""
         return sorted({held.why for held in self.broker.held if held.value is None})
 
     async def prepare(self, name: str, value: str, *, key: str | None = None) -> None:
-        """Do what takes long before `set` or `rotate` does the rest.
+        """Do the slow part of `set` or `rotate` in advance.
 
         Raises: MalformedInput, BadRequest, BoxLocked: as `set`.
         """

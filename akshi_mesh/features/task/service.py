@@ -116,7 +116,7 @@ def quoted(name: str, words: str) -> str:
 
 
 def remedy_there(view: TaskView, *, me: Did) -> str:
-    """Return what the operator of the peer types, if it refused a task of ours for want of a right.
+    """Return the command for a peer's operator, if our task lacked a right there.
 
     The peer's words only choose between this line and none. Whether it has such an agent is
     private, so nothing is promised.
@@ -128,7 +128,7 @@ def remedy_there(view: TaskView, *, me: Did) -> str:
 
 
 def remedy_here(view: TaskView, *, agents: Collection[str]) -> str:
-    """Return what we type about a task that we refused for want of a right; `agents` are ours."""
+    """Return the command that allows a task that lacked a right here; `agents` are ours."""
     # What was turned away has no result, so the reason is ours and not an agent's.
     is_turned_away = view.role == "received" and view.is_ended and view.result is None
     if is_turned_away and view.reason.startswith(REFUSED_RIGHT):
@@ -643,7 +643,7 @@ class TaskService:
         if why := self.running.why_held(view.id):
             return f"it waits for a person: {why}", f"akshi-node task resume {view.id.hex()}"
         for asked in self.questions(view.id):
-            if asked.standing is ApprovalState.PENDING:
+            if asked.state is ApprovalState.PENDING:
                 why = f"it waits for a person: {asked.id} must be approved by {self._who(asked)}"
                 return why, f"akshi-node approvals show {asked.id}"
         agent = next((one for one in self.supervisor.status() if one.name == view.agent), None)
@@ -662,7 +662,7 @@ class TaskService:
         running = self.supervisor.agent(view.agent).sessions
         for earlier in () if view.id in running else running:
             for asked in self.questions(earlier):
-                if asked.standing is ApprovalState.PENDING:
+                if asked.state is ApprovalState.PENDING:
                     why = f"an earlier task of agent {view.agent} waits for a person: {asked.id}"
                     return why, f"akshi-node approvals show {asked.id}"
         return "", ""

@@ -65,7 +65,7 @@ class TrustEffects:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """See that what ends by itself has ended, until cancelled."""
+        """Apply the expiry of trust and of grants, until cancelled."""
         task_status.started()
         while True:
             await (wait_tick(TICK_S) if self._may_end() else wait_tick())
@@ -93,7 +93,7 @@ class TrustEffects:
         self._do(partial(self._tell_journals, after.accepted_forks - before.accepted_forks))
 
     def keep(self, key: bytes, address: str | None) -> None:
-        """Hold a link to a trusted node; without an address, it is for it to dial."""
+        """Hold a link to a trusted node; without an address, wait until that node dials."""
         if key != self.me:
             known = Address.parse(address) if address else None
             self.addresses.suggest(key, known, source="trust")
@@ -152,9 +152,9 @@ class TrustEffects:
             self.keep(issuer, address)
 
     def expire(self) -> None:
-        """Drop those whose trust, or whose grant, has ended since this was asked last.
+        """Drop the peers whose trust or grant has expired since the last call.
 
-        Who is trusted after all is linked again: the clock was ahead, and has been set right.
+        If a clock that was ahead has been set right, link the peers again that it had dropped.
         """
         for trusted in self.trust.store:
             key = trusted.public_key
@@ -279,7 +279,7 @@ class Revocations:
                 del self._told[peer]
 
     def link_down(self, peer: bytes) -> None:
-        """Its link has ended."""
+        """Handle the end of the link to a peer."""
         self._told.pop(peer, None)
 
     def _matters(self, author: bytes) -> bool:
@@ -299,7 +299,7 @@ class Revocations:
 
 
 def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) -> TrustEffects:
-    """Construct what applies changes of trust to the engine and the links of a running node."""
+    """Construct the service that applies changes of trust to the engine and the links."""
     effects = TrustEffects(
         me=node.me,
         mesh=node.mesh,

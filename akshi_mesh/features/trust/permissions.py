@@ -396,7 +396,7 @@ class WorkPermissions:
         return bounds
 
     def _givers(self, did: str, agent: str, its: Bounds) -> Iterator[Bounds]:
-        """Yield who handed on the amount that `did` may spend a day: what it pays is theirs, too.
+        """Yield the nodes that passed a daily amount on to `did`; its payments count for them.
 
         Else a holder would have its amount again for each key that it makes up.
         """

@@ -41,7 +41,7 @@ def keep(database: Database, author: bytes, data: bytes) -> None:
 
 
 class TrustService(TrustManager):
-    """A trust manager that takes what people type.
+    """The operations on trust, which take names, DIDs and rights as text.
 
     Args:
         home: of the node.
@@ -116,7 +116,7 @@ class TrustService(TrustManager):
         self.replace(self.store.without_right(self.find(who), Right.parse(right)))
 
     def remove(self, who: str) -> str:
-        """Trust it no more. Return what follows."""
+        """Stop trusting a node, and return the consequences as a sentence."""
         key = self.find(who)
         if self.store.get(key) is None and self._withdraw(key):
             return "its grants are withdrawn"
@@ -142,15 +142,15 @@ class TrustService(TrustManager):
         self.replace(self.store.with_accepted_fork(author))
 
     def listed(self) -> list[TrustedInfo]:
-        """Return all that are trusted, then all that were revoked."""
+        """Return the trusted nodes, then the revoked ones."""
         keys = [trusted.public_key for trusted in self.store]
         return [self.info(key) for key in [*keys, *sorted(self.store.revoked)]]
 
     def info(self, public_key: bytes) -> TrustedInfo:
-        """Return what the trust file says of one key.
+        """Return the entry of one key in the trust file.
 
         Raises:
-            NotKnown: nothing.
+            NotKnown: the file has no such entry.
         """
         did = str(Did(public_key))
         trusted = self.store.get(public_key)

@@ -49,7 +49,7 @@ class BrowserSession:
 
 
 @dataclass(slots=True)
-class _Link:
+class _LoginLink:
     until_s: float
     session: bytes | None = None  # the hash of the session's cookie, once the link was used
 
@@ -65,7 +65,7 @@ class BrowserSessions:
 
     draw: Callable[[int], str]
     bucket: Callable[[float], TokenBucket]
-    _links: dict[bytes, _Link] = field(default_factory=dict)
+    _links: dict[bytes, _LoginLink] = field(default_factory=dict)
     _sessions: dict[bytes, BrowserSession] = field(default_factory=dict)
 
     def make_link(self, now_s: float) -> str:
@@ -74,7 +74,7 @@ class BrowserSessions:
         while len(self._links) >= LINKS_MAX:
             del self._links[next(iter(self._links))]
         secret = self.draw(SECRET_BYTES)
-        self._links[_hashed(secret)] = _Link(now_s + LINK_S)
+        self._links[_hashed(secret)] = _LoginLink(now_s + LINK_S)
         return secret
 
     def log_in(self, secret: str, cookie: str, now_s: float) -> str:

@@ -268,7 +268,7 @@ EVENTS: Final = {
 
 
 def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
-    """Return what a record says that is about no host call."""
+    """Describe a record that is not about a host call."""
     code, facts = line["code"].replace("-", " "), line["facts"]
     subject = facts.get("subject", "")
     match line["event"]:

@@ -509,7 +509,7 @@ async def test_both_ends_of_a_tcp_link_have_no_delay() -> None:
         for node in (alice, bob):
             [live] = node.links._live.values()
             assert isinstance(live.link._stream, TcpStream)
-            assert live.link._stream.has_no_delay
+            assert live.link._stream._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
         nursery.cancel_scope.cancel()
 
 

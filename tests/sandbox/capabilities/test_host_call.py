@@ -12,8 +12,9 @@ from sandbox.capabilities.host_call import Effect
 from sandbox.capabilities.http_fetch import HEADERS_MAX
 from sandbox.endpoint import EndpointRule
 from sandbox.gate import Ask, Audit, Begin, Consult, Recall, Request, host_call
-from sandbox.rules.approvals import ApprovalRule, Approved, Tier, recomputed
+from sandbox.rules.approvals import ApprovalRule, Approved, Tier
 from tests.sandbox.fakes import asked, spec
+from tests.sandbox.rules.test_risk import recomputed
 from tests.sandbox.test_policy import STATE
 
 # Written down a second time on purpose: a function that changes its line changes what is safe.

@@ -10,7 +10,7 @@ import pytest
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.task_context import TaskContext
-from sandbox.capabilities.host_call import HostCall, Outlook
+from sandbox.capabilities.host_call import CallPreview, HostCall
 from sandbox.capabilities.http_fetch import FetchOrder
 from sandbox.capabilities.inference import ModelAnswer, Prompt, Route
 from sandbox.endpoint import EndpointRule, Url
@@ -127,9 +127,9 @@ async def test_perform_searches_the_journal_by_meaning(outside: Outside) -> None
 
 
 @pytest.mark.parametrize("name", ["http-fetch.fetch", "inference.prompt", "mcp.call-tool"])
-async def test_outlook_of_a_node_without_the_port_is_empty(name: str) -> None:
+async def test_preview_of_a_node_without_the_port_is_empty(name: str) -> None:
     call = asked(0, name, CALLS[name]).call
-    assert call.outlook("writer", context(None).ports) == Outlook()
+    assert call.preview("writer", context(None).ports) == CallPreview()
 
 
 async def test_fetch_stops_when_money_is_halted_and_follows_no_redirect_off_the_list(
@@ -171,32 +171,32 @@ async def test_a_model_that_costs_nothing_answers_while_money_is_halted(outside:
     assert outside.still_allowed() is None
 
 
-def test_outlook_says_what_only_the_node_knows(outside: Outside) -> None:
+def test_preview_says_what_only_the_node_knows(outside: Outside) -> None:
     """The price and route of a prompt, a problem of a tool, the names of secrets."""
     ports: Any = SimpleNamespace(models=outside, tools=outside, secrets=outside)
     prompt = asked(0, "inference.prompt", CALLS["inference.prompt"]).call
-    seen = prompt.outlook("writer", ports)
+    seen = prompt.preview("writer", ports)
     assert seen.cost is not None
     assert (seen.cost.money, seen.target) == (PRICE, "small")
     outside.route_price = None
-    assert prompt.outlook("writer", ports).cost is None
+    assert prompt.preview("writer", ports).cost is None
 
     def refuse(*_: object) -> Route:
         raise PortRefused(FaultCode.NOT_ALLOWED, "no such route")
 
     ports.models = SimpleNamespace(route=refuse)
     problem = Fault(FaultCode.NOT_ALLOWED, "no such route")
-    assert prompt.outlook("writer", ports).problem == problem
+    assert prompt.preview("writer", ports).problem == problem
 
     tool = asked(0, "mcp.call-tool", CALLS["mcp.call-tool"]).call
     for why in (None, "it has changed"):
         ports.tools = SimpleNamespace(pin_problem=lambda *_, why=why: why)
-        assert tool.outlook("writer", ports).problem == (why and Fault(FaultCode.NOT_ALLOWED, why))
+        assert tool.preview("writer", ports).problem == (why and Fault(FaultCode.NOT_ALLOWED, why))
 
     fetch = asked(0, "http-fetch.fetch", CALLS["http-fetch.fetch"]).call
     for names in ((), ("token",)):
         ports.secrets = SimpleNamespace(names_for=lambda *_, names=names: names)
-        seen = fetch.outlook("writer", ports)
+        seen = fetch.preview("writer", ports)
         assert (seen.secrets, seen.fields) == (names, ("http_fetch.secret",) if names else ())
 
 
@@ -204,7 +204,7 @@ async def test_an_approval_names_the_body_of_a_request_and_the_price_of_a_charge
     request = '{"url":"https://a.org/","method":"POST","body":"x"}'
     assert asked(0, "http-fetch.fetch", (request,)).call.approved_body == b"x"
     assert asked(0, "task.now", ()).call.approved_body == b""
-    cost = asked(0, "spend.charge", (CHARGE,)).call.outlook("writer", context(None).ports).cost
+    cost = asked(0, "spend.charge", (CHARGE,)).call.preview("writer", context(None).ports).cost
     assert cost is not None
     assert cost.money == PRICE
 

@@ -222,13 +222,13 @@ def test_every_outcome_has_its_fault() -> None:
 
 def test_approval_expires_at_the_exact_millisecond() -> None:
     row = asked()
-    assert row.at(END_MS - 1).standing is ApprovalState.PENDING
-    assert row.at(END_MS).standing is ApprovalState.EXPIRED
-    assert yes(row, now_ms=END_MS - 1).standing is ApprovalState.APPROVED
+    assert row.at(END_MS - 1).state is ApprovalState.PENDING
+    assert row.at(END_MS).state is ApprovalState.EXPIRED
+    assert yes(row, now_ms=END_MS - 1).state is ApprovalState.APPROVED
     with pytest.raises(ApprovalClosed, match="is expired"):
         yes(row, now_ms=END_MS)
     approved = yes(row)
-    assert approved.used(subject=row.subject.hash, now_ms=END_MS - 1).standing is ApprovalState.USED
+    assert approved.used(subject=row.subject.hash, now_ms=END_MS - 1).state is ApprovalState.USED
     with pytest.raises(ApprovalClosed, match="is expired"):
         approved.used(subject=row.subject.hash, now_ms=END_MS)
 
@@ -236,7 +236,7 @@ def test_approval_expires_at_the_exact_millisecond() -> None:
 def test_operator_can_change_a_yes_to_a_no() -> None:
     row = yes(asked(quorum=2))
     denied = no(row)
-    assert denied.standing is ApprovalState.DENIED
+    assert denied.state is ApprovalState.DENIED
     assert len(denied.votes) == 1
 
 
@@ -254,13 +254,13 @@ def test_vote_for_another_subject_does_not_count() -> None:
         yes(asked()).used(subject=WRONG, now_ms=START_MS)
 
 
-@pytest.mark.parametrize("standing", [s for s in ApprovalState if s is not ApprovalState.PENDING])
-def test_decided_approval_is_final(standing: ApprovalState) -> None:
-    row = replace(asked(), standing=standing)
+@pytest.mark.parametrize("state", [s for s in ApprovalState if s is not ApprovalState.PENDING])
+def test_decided_approval_is_final(state: ApprovalState) -> None:
+    row = replace(asked(), state=state)
     for vote in (yes, no):
         with pytest.raises(ApprovalClosed):
             vote(row, "did:key:b")
-    if standing is not ApprovalState.APPROVED:
+    if state is not ApprovalState.APPROVED:
         assert row.withdrawn("late", now_ms=START_MS) == row
         assert row.at(END_MS) == row
         with pytest.raises(ApprovalClosed):
@@ -323,7 +323,7 @@ def test_shortened_request_of_an_earlier_release_cannot_be_approved() -> None:
     with pytest.raises(RequestCut):
         yes(row)
     no = row.voted("did:key:a", approves=False, subject=row.subject.hash, now_ms=START_MS)
-    assert no.standing is ApprovalState.DENIED
+    assert no.state is ApprovalState.DENIED
 
 
 @given(st.binary(max_size=300))
@@ -353,10 +353,10 @@ def test_approval_read_notices_one_changed_byte(data: st.DataObject) -> None:
         {"quorum": 10},
         {"expires_ms": START_MS},
         {"votes": (Vote("did:key:a", approves=True, at_ms=1),) * 2},
-        {"standing": ApprovalState.DENIED},
-        {"standing": ApprovalState.DENIED, "votes": (Vote("did:key:a", approves=True, at_ms=1),)},
-        {"standing": ApprovalState.APPROVED},
-        {"standing": ApprovalState.USED, "votes": (Vote("did:key:a", approves=False, at_ms=1),)},
+        {"state": ApprovalState.DENIED},
+        {"state": ApprovalState.DENIED, "votes": (Vote("did:key:a", approves=True, at_ms=1),)},
+        {"state": ApprovalState.APPROVED},
+        {"state": ApprovalState.USED, "votes": (Vote("did:key:a", approves=False, at_ms=1),)},
         {"task_id": "text"},
     ],
 )
@@ -408,8 +408,8 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
     def _put(self, row: Approval) -> None:
         self.now[row.id] = row
         seen = self.history.setdefault(row.id, [])
-        if not seen or seen[-1] is not row.standing:
-            seen.append(row.standing)
+        if not seen or seen[-1] is not row.state:
+            seen.append(row.state)
 
     @rule(target=rows, quorum=st.integers(1, 3), timeout_s=st.integers(1, 60))
     def ask(self, quorum: int, timeout_s: int) -> str:
@@ -480,12 +480,12 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
     @invariant()
     def any_no_denies(self) -> None:
         for id in self.said_no:
-            assert self.now[id].standing is ApprovalState.DENIED
+            assert self.now[id].state is ApprovalState.DENIED
 
     @invariant()
     def approved_only_by_a_quorum_of_distinct_operators(self) -> None:
         for id, row in self.now.items():
-            if row.standing in {ApprovalState.APPROVED, ApprovalState.USED}:
+            if row.state in {ApprovalState.APPROVED, ApprovalState.USED}:
                 assert len(self.said_yes[id]) >= row.quorum
 
     @invariant()
@@ -495,13 +495,11 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
 
     @invariant()
     def nothing_leads_back(self) -> None:
-        for standings in self.history.values():
-            assert len(set(standings)) == len(standings)
-            closed = [
-                s for s in standings if s not in {ApprovalState.PENDING, ApprovalState.APPROVED}
-            ]
+        for states in self.history.values():
+            assert len(set(states)) == len(states)
+            closed = [s for s in states if s not in {ApprovalState.PENDING, ApprovalState.APPROVED}]
             assert len(closed) <= 1
-            assert not closed or standings[-1] is closed[0]
+            assert not closed or states[-1] is closed[0]
 
 
 TestAnyPeopleAndClocks = AnyPeopleAndClocks.TestCase
@@ -513,15 +511,15 @@ def test_the_hash_of_a_row_is_that_of_its_subject() -> None:
 
 def test_unknown_state_is_a_bug_and_no_approval() -> None:
     with pytest.raises(AssertionError):
-        _ = replace(asked(), standing="fine").decision
+        _ = replace(asked(), state="fine").decision
 
 
 def test_second_yes_of_one_operator_does_not_count() -> None:
     row = yes(asked(quorum=2))
-    assert row.standing is ApprovalState.PENDING
+    assert row.state is ApprovalState.PENDING
     with pytest.raises(AlreadyVoted):
         yes(row)
-    assert yes(row, "did:key:b").standing is ApprovalState.APPROVED
+    assert yes(row, "did:key:b").state is ApprovalState.APPROVED
 
 
 def test_a_vote_dates_no_step_earlier_than_the_one_before() -> None:

@@ -197,29 +197,29 @@ def test_reservation_returns_at_most_its_amount(names: list[str], actual: int) -
         assert counted >= NOW.money.micro
     if "commit" in names:
         assert counted >= actual
-    if one.standing is ReservationState.UNKNOWN:
+    if one.state is ReservationState.UNKNOWN:
         assert counted >= NOW.money.micro
-    assert counted == (0 if one.standing is ReservationState.RELEASED else one.money.micro)
+    assert counted == (0 if one.state is ReservationState.RELEASED else one.money.micro)
 
 
 def test_second_release_returns_nothing() -> None:
     released, back = NOW.release()
-    assert (back, released.standing) == (-500, ReservationState.RELEASED)
+    assert (back, released.state) == (-500, ReservationState.RELEASED)
     assert released.release() == (released, 0)
 
 
 def test_lost_reservation_stays_counted() -> None:
     lost = NOW.lose()
-    assert lost.standing is ReservationState.UNKNOWN
+    assert lost.state is ReservationState.UNKNOWN
     assert lost.release() == (lost, 0)
     assert lost.commit(Money(100, "EUR")) == (lost, 0)
     more, change = lost.commit(Money(600, "EUR"))
-    assert (more.standing, more.money.micro, change) == (ReservationState.UNKNOWN, 600, 100)
+    assert (more.state, more.money.micro, change) == (ReservationState.UNKNOWN, 600, 100)
 
 
 def test_settled_reservation_cannot_be_lost() -> None:
     committed, back = NOW.commit(Money(300, "EUR"))
-    assert (committed.standing, back) == (ReservationState.COMMITTED, -200)
+    assert (committed.state, back) == (ReservationState.COMMITTED, -200)
     assert committed.lose() == committed
     assert committed.release() == (committed, 0)
 
@@ -227,7 +227,7 @@ def test_settled_reservation_cannot_be_lost() -> None:
 def test_a_payment_after_a_release_counts_after_all() -> None:
     released, _ = NOW.release()
     paid, change = released.commit(Money(500, "EUR"))
-    assert (paid.standing, change) == (ReservationState.COMMITTED, 500)
+    assert (paid.state, change) == (ReservationState.COMMITTED, 500)
 
 
 def test_a_clock_that_is_set_back_opens_no_earlier_day() -> None:
@@ -237,7 +237,7 @@ def test_a_clock_that_is_set_back_opens_no_earlier_day() -> None:
 
 
 def test_unknown_state_is_a_bug_and_returns_nothing() -> None:
-    odd = replace(NOW, standing="odd")  # type: ignore[arg-type]
+    odd = replace(NOW, state="odd")  # type: ignore[arg-type]
     with pytest.raises(AssertionError):
         odd.commit(Money(1, "EUR"))
     assert odd.release() == (odd, 0)

@@ -17,7 +17,7 @@ if has("spend", "operations"):
 PAGE: Final = 20
 PLOT_HEIGHT: Final = 150.0
 # State, words and picture of a payment.
-STANDINGS: Final = {
+STATES: Final = {
     "reserved": ("you", "on its way", "clock"),
     "committed": ("fine", "paid", ""),
     "released": ("fine", "not paid", "cross"),
@@ -43,7 +43,7 @@ async def spending(view: View) -> Response:
         caps=list(_caps(info)),
         plots=list(_plots(days)),
         payments=payments,
-        standings=STANDINGS,
+        states=STATES,
         sum_of=_spaced,
         older=payments[-1].payment.hex() if len(payments) == PAGE else "",
     )

@@ -33,7 +33,7 @@ NEEDS: dict[str, tuple[build.Tool, ...]] = {
     "python": (build.COMPONENTIZE_PY,),
     "js": (build.NODE, build.COMPONENTIZE_QJS),
     "c": (build.ZIG, build.WASM_TOOLS),
-    "rust": (build.CARGO, build.WASM_LD),
+    "rust": (build.Tool(("cargo",), build.RUST_PACKAGES), build.WASM_LD),
 }
 TESTS = {
     "python": ("python", "-m", "unittest"),

@@ -95,7 +95,7 @@ async def test_the_service_lets_rows_expire_though_nobody_waits(
         await nursery.start(approvals.run)
         Asking(approvals, question(timeout_s=2), nursery).cancel()
         await trio.sleep(1)
-        assert [row.standing for row in approvals.table.open()] == [ApprovalState.PENDING]
+        assert [row.state for row in approvals.table.open()] == [ApprovalState.PENDING]
         world.pass_ms(2_000)
         await trio.sleep(6)
         assert approvals.table.open() == []
@@ -199,7 +199,7 @@ async def test_vote_of_another_node_does_not_count(world: World, nursery: trio.N
     yes(approvals, row, str(ALICE.did))
     world.operators.remove(str(ALICE.did))  # before the second vote
     after = yes(approvals, row, str(BOB.did))
-    assert after.standing is ApprovalState.PENDING
+    assert after.state is ApprovalState.PENDING
     yes(approvals, row)
     await settle()
     assert asking.decision == Approved(row.id)
@@ -307,7 +307,7 @@ async def test_listeners_hear_of_committed_changes_only(
 ) -> None:
     approvals = world.approvals()
     told: list[ApprovalState] = []
-    approvals.listen(lambda row: told.append(row.standing))
+    approvals.listen(lambda row: told.append(row.state))
     Asking(approvals, question(), nursery)
     await settle()
     row = only(approvals)
@@ -317,7 +317,7 @@ async def test_listeners_hear_of_committed_changes_only(
     world.audit_full = False
     yes(approvals, row)
     assert told == [ApprovalState.PENDING, ApprovalState.APPROVED]
-    assert replace(row, standing=ApprovalState.APPROVED).is_open
+    assert replace(row, state=ApprovalState.APPROVED).is_open
 
 
 async def test_late_approval_does_not_count_after_a_disk_error(
@@ -493,7 +493,7 @@ async def test_question_from_a_wrong_clock_is_asked_again(
     world.wall_ms -= 2 * 24 * 3_600_000
     await trio.sleep(PAUSE_S_MAX + 1)
     row = only(approvals)
-    assert (row.asked_ms, row.standing) == (world.wall_ms, ApprovalState.PENDING)
+    assert (row.asked_ms, row.state) == (world.wall_ms, ApprovalState.PENDING)
     yes(approvals, row)
     await settle()
     assert asking.decision == Approved(row.id)

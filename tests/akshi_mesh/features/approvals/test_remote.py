@@ -130,7 +130,7 @@ def test_ended_question_cannot_be_reopened(net: Net, alice: Site) -> None:
     one = asked()
     assert send_notice(net, one.withdrawn("over", now_ms=one.asked_ms)) is None
     assert send_notice(net, one) is None
-    assert seen(alice).approval.standing is ApprovalState.WITHDRAWN
+    assert seen(alice).approval.state is ApprovalState.WITHDRAWN
 
 
 def test_a_question_cannot_become_another_under_its_id(net: Net, alice: Site) -> None:
@@ -273,7 +273,7 @@ async def pending(net: Net, node: Site, alice: Site, nursery: trio.Nursery) -> A
 
 
 def still_pending(node: Site) -> bool:
-    return row(node).standing is ApprovalState.PENDING and not row(node).votes
+    return row(node).state is ApprovalState.PENDING and not row(node).votes
 
 
 async def test_an_answer_of_somebody_who_is_no_operator(

@@ -41,7 +41,7 @@ async def test_a_question_is_answered_from_another_node(
     assert asking.decision == Approved(row(node).id)
     assert [vote.operator for vote in row(node).votes] == [str(ALICE.did)]
     after = seen(alice)
-    assert (after.approval.standing, after.approves, after.waits) == (
+    assert (after.approval.state, after.approves, after.waits) == (
         ApprovalState.APPROVED,
         True,
         False,
@@ -102,12 +102,12 @@ async def test_quorum_of_two_needs_both_nodes(
     await settle()
     answered(alice)
     await settle()
-    assert row(node).standing is ApprovalState.PENDING
+    assert row(node).state is ApprovalState.PENDING
     assert len(seen(bob).approval.votes) == 1
     answered(bob)
     await settle()
     assert isinstance(asking.decision, Approved)
-    assert seen(alice).approval.standing is ApprovalState.APPROVED
+    assert seen(alice).approval.state is ApprovalState.APPROVED
 
 
 async def test_answer_is_stored_until_the_peer_connects(
@@ -148,7 +148,7 @@ async def test_a_full_link_is_told_when_it_has_room(
     assert alice.service.remote.all() == []
     node.room = True
     node.service.link_room(ALICE.public_key)
-    assert seen(alice).approval.standing is ApprovalState.PENDING
+    assert seen(alice).approval.state is ApprovalState.PENDING
     nursery.cancel_scope.cancel()
 
 
@@ -158,7 +158,7 @@ async def test_withdrawn_and_answered_questions_are_shown_as_such(
     Asking(node, nursery)
     await settle()
     node.service.local.withdraw(question().task_id, "the task was cancelled")
-    assert seen(alice).approval.standing is ApprovalState.WITHDRAWN
+    assert seen(alice).approval.state is ApprovalState.WITHDRAWN
     with pytest.raises(ApprovalClosed):
         answered(alice)
 

@@ -63,5 +63,5 @@ def test_spec_approvals_has_the_limits_of_the_code() -> None:
     assert f"at most {approvals.SHOWN_BYTES_MAX:,} bytes" in words
     assert f"at most {remote.PER_PEER_MAX} questions of one peer" in words
     assert f"every {remote.RETRY_S:.0f} s" in words
-    for standing in ApprovalState:
-        assert standing.value in PAGE
+    for state in ApprovalState:
+        assert state.value in PAGE
