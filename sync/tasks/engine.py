@@ -199,7 +199,7 @@ class TaskEngine:
             )
             next_ms = min((at for at in expiries if at is not None), default=None)
             self._sweep_at = self._sweep_time(now, clock_ms, next_ms)
-            if self._receiver.free():
+            if self._receiver.free() or self._store.running.free():
                 self._sweep_at = min(self._sweep_at, now.mono_s + _FREE_PAUSE_S)
         return effects + self._outbox.flush(now)
 

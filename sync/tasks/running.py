@@ -57,6 +57,7 @@ SCHEMA: Final = (
 CALLS_MAX: Final = 100_000
 ANSWER_BYTES_MAX: Final = 1 << 20  # equals the limit of a host call
 TASK_BYTES_MAX: Final = 64 << 20  # all answers of one task; beyond this: TooManyCalls
+DELETED_AT_ONCE: Final = 4_096  # answers in one turn of the loop; 3 ms
 DEATHS_MAX: Final = 2
 DIED: Final = "the node crashed twice while the task ran, and the task made no progress in between"
 STOPPED: Final = "it was running when its owner stopped the node"
@@ -87,6 +88,7 @@ class RunningTasks:
         # The stored bytes of each task, so that not every call sums them up. After a rollback the
         # number may be too high, never too low; it is computed again before a call is refused.
         self._bytes: dict[bytes, int] = {}
+        self._to_free: set[bytes] = set()  # tasks that have ended, and may still have answers
 
     def load(self) -> dict[bytes, str]:
         """Count a crash of the last run against its tasks; return the held tasks with reasons."""
@@ -110,6 +112,11 @@ class RunningTasks:
             suspects = self._db.rows(
                 "SELECT task_id FROM tasks_running WHERE deaths > 0 AND held = ''"
             )
+            ended = self._db.rows(
+                "SELECT task_id FROM task_calls"
+                " EXCEPT SELECT id FROM tasks_received WHERE finished_ms IS NULL"
+            )
+        self._to_free = {task_id for (task_id,) in ended}
         self._held = dict(found)
         self.suspects = {task_id for (task_id,) in suspects}
         return dict(self._held)
@@ -149,10 +156,30 @@ class RunningTasks:
         )
 
     def forget(self, task_id: bytes) -> None:
-        """Delete what is stored about a task that has ended."""
+        """Delete what is stored about a task that has ended; `free` deletes further answers."""
         self.release(task_id)
         self._bytes.pop(task_id, None)
-        self._db.execute("DELETE FROM task_calls WHERE task_id = ?", (task_id,))
+        self._db.execute(
+            "DELETE FROM task_calls WHERE task_id = ? AND number < ?", (task_id, DELETED_AT_ONCE)
+        )
+        if self._db.changes() == DELETED_AT_ONCE:
+            self._to_free.add(task_id)
+
+    def free(self) -> bool:
+        """Delete some answers of tasks that have ended, and return True if there may be more."""
+        while self._to_free:
+            task_id = min(self._to_free)
+            # The transaction that ended the task may have failed: then the task needs its answers.
+            self._db.execute(
+                "DELETE FROM task_calls WHERE rowid IN (SELECT rowid FROM task_calls"
+                " WHERE task_id = ?1 LIMIT ?2) AND NOT EXISTS"
+                " (SELECT 1 FROM tasks_received WHERE id = ?1 AND finished_ms IS NULL)",
+                (task_id, DELETED_AT_ONCE),
+            )
+            if self._db.changes():
+                return True
+            self._to_free.remove(task_id)
+        return False
 
     # --- held tasks -----------------------------------------------------------------------------
 

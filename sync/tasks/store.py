@@ -803,6 +803,12 @@ class OutboxTable:
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self._new = NewRows[Outgoing](database)
+        # By peer, the first and last row that `waiting` still has to make due again.
+        self._again: dict[bytes, tuple[int, int]] = {}
+        database.after_rollback.append(self._rolled_back)
+
+    def _rolled_back(self) -> None:
+        self._again = {peer: (0, last) for peer, (_, last) in self._again.items()}
 
     def _where(self, condition: str, *params: object) -> list[Outgoing]:
         sql = f"SELECT {_OUTGOING.columns} FROM tasks_outbox WHERE {condition}"
@@ -824,9 +830,20 @@ class OutboxTable:
 
     def waiting(self, peer: bytes, after: int, limit: int) -> list[Outgoing]:
         """Return the next envelopes to send to the peer, without acknowledged ones."""
-        return self._where(
-            "peer = ? AND number > ? AND kept = 0 ORDER BY number LIMIT ?", peer, after, limit
+        first, last = self._again.get(peer, (1, 0))
+        rows = self._where(
+            "peer = ? AND number > ? AND (number BETWEEN ? AND ? OR kept = 0)"
+            " ORDER BY number LIMIT ?",
+            *(peer, after, first, last, limit),
         )
+        if rows and first <= (through := min(last, rows[-1].number)):
+            self._db.execute(
+                "UPDATE tasks_outbox SET kept = 0"
+                " WHERE peer = ? AND number BETWEEN ? AND ? AND kept = 1",
+                (peer, first, through),
+            )
+            self._again[peer] = through + 1, last
+        return rows
 
     def overdue(self, before_ms: int, limit: int) -> list[Outgoing]:
         """Return expired envelopes, except tasks, which end by their own rows."""
@@ -842,10 +859,16 @@ class OutboxTable:
             "UPDATE tasks_outbox SET kept = 1 WHERE peer = ? AND number = ?", (peer, number)
         )
 
-    def offer_kept(self, peer: bytes) -> int:
-        """Make acknowledged envelopes due again, and return their number."""
-        self._db.execute("UPDATE tasks_outbox SET kept = 0 WHERE peer = ? AND kept = 1", (peer,))
-        return self._db.changes()
+    def offer_kept(self, peer: bytes) -> bool:
+        """Make acknowledged envelopes due again; return False if the peer has no envelope.
+
+        `waiting` changes the rows when it reads them, since 10,000 at once take 0.1 s. A crash in
+        between loses nothing: each start offers all of them again.
+        """
+        last = self._db.value("SELECT max(number) FROM tasks_outbox WHERE peer = ?", (peer,))
+        if last is not None:
+            self._again[peer] = 0, last
+        return last is not None
 
     def drop(self, peer: bytes, number: int) -> Outgoing | None:
         outgoing = self.get(peer, number)

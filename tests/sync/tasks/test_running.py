@@ -1,5 +1,7 @@
 """What is remembered of a task that runs: exact, bounded, and gone with the task."""
 
+from contextlib import suppress
+
 import pytest
 
 from sandbox.gate import Trace
@@ -231,3 +233,28 @@ def test_recordings_are_deleted_when_switched_off(database: Database) -> None:
     keep(off, database, 2)
     assert off.find(task_id) is None
     assert database.value("SELECT COUNT(*) FROM task_traces") == 0
+
+
+def test_answers_of_a_long_task_are_deleted_in_pieces_and_only_after_its_end(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "DELETED_AT_ONCE", 2)
+    running, left = RunningTasks(database), "SELECT count(*) FROM task_calls WHERE task_id = ?"
+    with database.transaction():
+        for number in range(7):
+            running.remember(ONE, number, b"", b"o")
+            running.remember(TWO, number, b"", b"o")
+    with suppress(InterruptedError), database.transaction():
+        running.forget(TWO)
+        raise InterruptedError
+    with database.transaction():
+        database.execute("UPDATE tasks_received SET finished_ms = 1 WHERE id = ?", (ONE,))
+        running.forget(ONE)
+        assert database.value(left, (ONE,)) == 5
+        assert running.free()
+        assert database.value(left, (ONE,)) == 3
+    running = RunningTasks(database)
+    running.load()
+    with database.transaction():
+        assert [running.free() for _ in range(3)] == [True, True, False]
+    assert [database.value(left, (task_id,)) for task_id in (ONE, TWO)] == [0, 7]

@@ -116,3 +116,28 @@ def test_limits_see_what_the_open_transaction_has_counted() -> None:
         assert b"new" in store.peers()
         store.count(b"new", sent=1)
         assert store.all_peers().sent == 2
+
+
+def test_acknowledged_envelopes_become_due_again_when_they_are_read() -> None:
+    """A peer chooses when it restarts, and may have 10,000 tasks then."""
+    database = Database.open(MEMORY, schemas=SCHEMA)
+    outbox, peer = TaskStore(database).outbox, PEERS[0]
+
+    def due(after: int, limit: int = 9) -> list[int]:
+        return [row.number for row in outbox.waiting(peer, after, limit)]
+
+    with database.transaction():
+        for number in range(1, 6):
+            id_ = bytes([number]) * 32
+            outbox.add(Outgoing(peer, number, id_, Kind.TASK, id_, b"", 0))
+            outbox.keep(peer, number)
+        assert due(0) == []
+        assert outbox.offer_kept(peer)
+    with suppress(InterruptedError), database.transaction():
+        due(0)
+        raise InterruptedError
+    with database.transaction():
+        assert due(0, 2) == [1, 2]
+        assert database.value("SELECT count(*) FROM tasks_outbox WHERE kept") == 3
+        outbox.keep(peer, 1)
+        assert due(0) == [2, 3, 4, 5], "after a new link, without what was acknowledged again"
