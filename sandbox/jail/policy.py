@@ -93,7 +93,7 @@ class CannotJail(Exception):
 
 
 # Paths that every program on this system needs, if they exist.
-_SYSTEM: Final = (
+SYSTEM: Final = (
     "/usr",
     "/bin",
     "/sbin",
@@ -141,7 +141,7 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
         CannotJail: a path does not exist, would reveal one of `policy.hidden`, or lets the program
             replace one of `policy.trusted`.
     """
-    asked = [(path, landlock.RUN) for path in _SYSTEM if os.path.exists(path)]
+    asked = [(path, landlock.RUN) for path in SYSTEM if os.path.exists(path)]
     if policy.network:
         asked += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
     devices = [path for path in _DEVICES if not (policy.is_agent and path == _ZERO)]

@@ -20,7 +20,7 @@ import trio
 
 from sandbox import jail as _jail
 from sandbox.errors import JailMissing, ProgramNotStarted
-from sandbox.jail.policy import JailPolicy
+from sandbox.jail.policy import SYSTEM, JailPolicy
 from sandbox.runtimes.memfile import Memfile
 from sandbox.worker import libc
 
@@ -222,6 +222,17 @@ def files_of(program: str) -> tuple[str, ...]:
         for path in {executable, executable.resolve()}:
             found += _libraries(path)
     return tuple(dict.fromkeys(str(path) for path in found))
+
+
+def files_outside(program: str, folder: Path) -> list[str]:
+    """Return the real paths of `files_of` that lie neither in `folder` nor in the system."""
+    covered = [Path(os.path.realpath(path)) for path in (folder, *SYSTEM)]
+    outside = []
+    for path in sorted({Path(os.path.realpath(path)) for path in files_of(program)}):
+        if not any(map(path.is_relative_to, covered)):
+            covered.append(path)
+            outside.append(str(path))
+    return outside
 
 
 def _is_binary(path: Path) -> bool:

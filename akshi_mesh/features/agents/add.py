@@ -6,7 +6,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, get_args, get_type_hints
 
@@ -19,7 +19,7 @@ from akshi_mesh.config.toml_text import decode_text
 from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.inspect import inspect
-from akshi_mesh.features.agents.libraries import read_text
+from akshi_mesh.features.agents.libraries import make_environment, read_text
 from akshi_mesh.features.agents.project import NativeProject
 from akshi_mesh.features.agents.rights import (
     COMPILED,
@@ -34,6 +34,7 @@ from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.folder import ProgramFolder
+from sandbox.runtimes.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
 
 PRIVATE: Final = 0o600
@@ -94,15 +95,30 @@ def write_program(
             raise UsageError(f"the program could read {home}; give it a folder of its own")
     if folder.resolve().is_relative_to(session.home.path.resolve()):
         raise UsageError(f"no program may see the home of the node; move {folder} out of it")
-    cid = ProgramFolder(folder).cid(project.command)
     output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
-    question = "Run it in tier 2, as a jailed process that may read this folder?"
+    what = "these files" if tell_outside(folder, project.command) else "this folder"
+    question = f"Run it in tier 2, as a jailed process that may read {what}?"
     if tier is None and not (sys.stdin.isatty() and click.confirm(question, err=True)):
         raise UsageError("it needs a jailed process instead of WebAssembly; to agree, add --tier 2")
+    if project.requirements.strip():
+        make_environment(folder, project.requirements)
+        tell_outside(folder, project.command)  # a wheel can replace the program
+    cid = ProgramFolder(folder).cid(project.command)
     allowed = _asked(folder, project.uses(), read_allowed(from_here(allow)))
     command = ", ".join(map(_quoted, project.command))
     _write(session, name, folder, allowed, f"tier = {tier or 2}", f"command = [{command}]")
     return cid
+
+
+def tell_outside(folder: Path, command: Sequence[str]) -> bool:
+    """Name the files outside its folder that a native program may read; return True if any.
+
+    Its author chooses these paths, by a link or by the interpreter of a script.
+    """
+    outside = files_outside(ProgramFolder(folder).program(command[0]), folder)
+    for path in outside:
+        output.note(f"it may also read {escape_text(path)}")
+    return bool(outside)
 
 
 def _write(session: Session, name: str, source: Path, allowed: Allowed, *native: str) -> None:

@@ -130,12 +130,15 @@ def reload(
     from akshi_mesh.client import NoNode
 
     if approve:
+        from akshi_mesh.features.agents.add import tell_outside
         from akshi_mesh.features.agents.libraries import install_libraries
         from akshi_mesh.features.agents.service import file_cid
 
         spec = _spec(session, agent)
         if spec.is_python:
             install_libraries(Path(spec.source))
+        elif spec.command:
+            tell_outside(Path(spec.source), spec.command)
         cid = file_cid(spec)
     try:
         info = session.call(operations.reload, agent, cid=cid)

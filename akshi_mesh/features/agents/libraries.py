@@ -6,6 +6,8 @@ The lock has the hash of each wheel. A library that has a wheel in pure Python i
 Others lose their native code, and are tried in the agent's runtime: many, such as PyYAML, have the
 same functions in Python.
 
+A native program gets its libraries in a virtual environment, with their native code.
+
 Nothing of an agent or a library runs outside the jail. So pip only gets names, versions and hashes:
 a URL, a path or an option could make it build a package, which runs code of its author.
 """
@@ -29,13 +31,16 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
 from sandbox.agent_spec import PYTHON_MEMORY_MB
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import read_file
+from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import LIBRARIES, NATIVE, SDK, SOURCE_BYTES_MAX
 
 REQUIREMENTS: Final = "requirements.txt"
 LOCK: Final = "requirements.lock"
+ENVIRONMENT: Final = ".venv"
 _INSTALLED: Final = ".lock"  # in `LIBRARIES`: the lock that was unpacked there
 _OURS: Final = "# locks requirements.txt "
 _PIP: Final = ("--disable-pip-version-check", "--no-input", "--only-binary", ":all:")
@@ -114,6 +119,31 @@ def install_libraries(source: Path) -> None:
         Path(work, LOCK).replace(lock)
 
 
+def make_environment(folder: Path, requirements: str) -> None:
+    """Create `.venv` in the folder of a native program, with these libraries as wheels.
+
+    Raises:
+        UsageError: a line is not a name with its versions, or a library has no wheel.
+        InvalidAgent: the system has no Python.
+    """
+    wanted, environment = _named(requirements), folder / ENVIRONMENT
+    output.note(escape_text(f"installs {', '.join(wanted)} into {environment}"))
+    try:
+        environment.mkdir()  # fails for a link, too
+    except OSError as failure:
+        raise UsageError(f"{environment}: {failure.strerror}") from failure
+    try:
+        python = ProgramFolder(environment).program("python3")  # the folder is empty: the system's
+        done = _run(python, "-I", "-m", "venv", "--without-pip", str(environment))
+        if done.returncode:
+            raise UsageError(f"{python} makes no virtual environment: {done.stderr.strip()}")
+        # Its Python runs only now, while it is empty: later, each start runs code of libraries.
+        _pip("--quiet", *wanted, python=environment / "bin" / "python3")
+    except BaseException:
+        shutil.rmtree(environment, ignore_errors=True)
+        raise
+
+
 def read_text(path: Path) -> str:
     """Return a file beside the source. Raises as `read_file`."""
     return read_file(path, bytes_max=SOURCE_BYTES_MAX).decode(errors="replace")
@@ -136,16 +166,22 @@ def resolve(requirements: str) -> list[Library]:
     Raises:
         UsageError: there are none, pip is missing, or a line is not a name with its versions.
     """
-    lines = [re.sub(r"(^|\s)#.*", "", line).strip() for line in requirements.splitlines()]
-    wanted = [line for line in lines if line]
-    for line in wanted:
-        if not _REQUIREMENT.fullmatch(line.replace(" ", "")):
-            raise UsageError(f"{REQUIREMENTS}: want a library and its versions, not {line!r}")
+    wanted = _named(requirements)
     try:
         return _resolved(*_PURE, *wanted)
     except UsageError:  # something has native code
         found = _resolved(*_ANY, *wanted)
     return sorted(_pure(one) if one.is_native else one for one in found)
+
+
+def _named(requirements: str) -> list[str]:
+    """Return the lines that name libraries. Raises UsageError for a URL, a path or an option."""
+    lines = [re.sub(r"(^|\s)#.*", "", line).strip() for line in requirements.splitlines()]
+    wanted = [line for line in lines if line]
+    for line in wanted:
+        if not _REQUIREMENT.fullmatch(line.replace(" ", "")):
+            raise UsageError(f"{REQUIREMENTS}: want a library and its versions, not {line!r}")
+    return wanted
 
 
 def _pure(library: Library) -> Library:
@@ -193,11 +229,10 @@ def unpack(locked: str, into: Path) -> None:
             path.write_bytes(b"")  # keep the name, so that a failed import can explain itself
 
 
-def _pip(*arguments: str) -> str:
-    # With -I and in another folder, as there may be a pip.py beside the agent.
-    command = (sys.executable, "-I", "-m", "pip", "install", *_PIP, *arguments)
-    with tempfile.TemporaryDirectory() as empty:
-        done = subprocess.run(command, cwd=empty, capture_output=True, text=True, check=False)
+def _pip(*arguments: str, python: Path | None = None) -> str:
+    """Run `pip install`, for the environment of `python` if it is given, and return its output."""
+    elsewhere = ("--python", str(python)) if python else ()
+    done = _run(sys.executable, "-I", "-m", "pip", *elsewhere, "install", *_PIP, *arguments)
     if done.stderr.rstrip().endswith("No module named pip"):
         raise UsageError(
             "libraries need pip, which this installation lacks",
@@ -207,6 +242,12 @@ def _pip(*arguments: str) -> str:
         errors = re.findall(r"^ERROR: (.+)", done.stderr, re.M) or done.stderr.splitlines()[-1:]
         raise UsageError("; ".join(errors) or "pip has failed")
     return done.stdout
+
+
+def _run(*command: str) -> "subprocess.CompletedProcess[str]":
+    # In another folder, as there may be a pip.py beside the agent, or a file named like a library.
+    with tempfile.TemporaryDirectory() as empty:
+        return subprocess.run(command, cwd=empty, capture_output=True, text=True, check=False)
 
 
 # --- imports --------------------------------------------------------------------------------------

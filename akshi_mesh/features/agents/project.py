@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.libraries import read_text
+from akshi_mesh.features.agents.libraries import ENVIRONMENT, REQUIREMENTS, read_text
 from akshi_mesh.features.agents.rights import COMPILED
 from identity.trust import Capability
 from sandbox.errors import InvalidAgent
@@ -25,8 +25,8 @@ from sandbox.runtimes.python.source import MAIN_NAMES
 
 _PYTHON_MAINS: Final = (*MAIN_NAMES, "app.py", "__main__.py")
 _NODE_SUFFIXES: Final = (".js", ".mjs", ".cjs")
-_ENVIRONMENTS: Final = (".venv", "venv")
-_PROJECT_FILES: Final = ("pyproject.toml", "requirements.txt", "package.json", *_ENVIRONMENTS)
+_ENVIRONMENTS: Final = (ENVIRONMENT, "venv")
+_PROJECT_FILES: Final = ("pyproject.toml", REQUIREMENTS, "package.json", *_ENVIRONMENTS)
 # Sources that are searched for what the program uses; larger files are bundles of libraries.
 _SOURCES_MAX: Final = 500
 _SOURCE_BYTES_MAX: Final = 256 << 10
@@ -40,16 +40,23 @@ _SIGNS: Final = {
     Capability.A2A: re.compile(r"AKSHI_A2A_URL|akshi\.internal/a2a"),
 }
 _HOST: Final = re.compile(r"""["'`](https?://[a-z0-9][a-z0-9.-]{1,252}(?::\d{1,5})?)[/?"'`]""")
+_ENTRY: Final = re.compile(r"([\w.]{1,200}):(\w{1,200})")
 _OF_THE_NODE: Final = ("api.openai.com", "api.anthropic.com", "http://akshi.internal")
 
 
 @dataclass(frozen=True, slots=True)
 class NativeProject:
-    """A program with the folder that it may read; `kind` is for people."""
+    """A program with the folder that it may read.
+
+    Attributes:
+        kind: for people.
+        requirements: the libraries that are not installed yet, as in requirements.txt.
+    """
 
     kind: str
     folder: Path
     command: tuple[str, ...]
+    requirements: str = ""
 
     def uses(self) -> dict[Capability, tuple[str, ...]]:
         """Return the capabilities that its own sources seem to use, with the hosts they name."""
@@ -99,7 +106,7 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
     elif source.suffix in _NODE_SUFFIXES or (source / "package.json").exists():
         project = NativeProject("a Node project", folder, _node(source, folder))
     elif source.suffix == ".py" or _first(source, "pyproject.toml", *_PYTHON_MAINS):
-        project = NativeProject("a Python project", folder, _python(source, folder))
+        project = _python(source, folder)
     else:
         found = _executables(source)
         project = NativeProject(
@@ -111,21 +118,42 @@ def recognise(source: Path, command: str | None = None) -> NativeProject:
     return project
 
 
-def _python(source: Path, folder: Path) -> tuple[str, ...]:
+def _python(source: Path, folder: Path) -> NativeProject:
     about = _table(_settings(folder / "pyproject.toml", tomllib.loads), "project")
     main = _first(folder, *_PYTHON_MAINS) if source == folder else source
-    scripts = tuple(_table(about, "scripts"))
-    has_list = (folder / "requirements.txt").exists()
-    if (has_list or about.get("dependencies")) and not _first(folder, *_ENVIRONMENTS):
-        what = "-r requirements.txt" if has_list else "."
-        raise _not_installed(folder, f"python3 -I -m venv .venv && .venv/bin/pip install {what}")
-    return ("python3", main.name) if main else scripts if len(scripts) == 1 else ()
+    command = ("python3", main.name) if main else _script(folder, _table(about, "scripts"))
+    if _first(folder, *_ENVIRONMENTS):
+        requirements = ""
+    elif _first(folder, REQUIREMENTS):
+        requirements = read_text(folder / REQUIREMENTS)
+    else:
+        listed = about.get("dependencies")
+        requirements = "\n".join(map(str, listed if isinstance(listed, list) else ()))
+    return NativeProject("a Python project", folder, command, requirements)
+
+
+def _script(folder: Path, scripts: dict[str, Any]) -> tuple[str, ...]:
+    """Return the command for a project's only script. Installing a project would run its code."""
+    if len(scripts) != 1:
+        return ()
+    ((name, entry),) = scripts.items()
+    if _first(folder, *(f"{environment}/bin/{name}" for environment in _ENVIRONMENTS)):
+        return (name,)
+    found = _ENTRY.fullmatch(str(entry))
+    if found is None:
+        return ()
+    start = f"from {found[1]} import {found[2]} as main; sys.exit(main())"
+    return ("python3", "-c", f"import sys; sys.path.insert(0, 'src'); {start}")
 
 
 def _node(source: Path, folder: Path) -> tuple[str, ...]:
     about = _settings(folder / "package.json", json.loads)
     if about.get("dependencies") and not (folder / "node_modules").is_dir():
-        raise _not_installed(folder, "npm install --ignore-scripts")
+        # No hint: with a `.npmrc` or a library from git, npm runs code despite --ignore-scripts.
+        raise UsageError(
+            f"the libraries of {folder} are not installed; npm can run code of the project"
+            " without a jail, so install them in a container unless you trust the project"
+        )
     node = "node"
     try:
         ProgramFolder(folder).program(node)
@@ -138,12 +166,6 @@ def _node(source: Path, folder: Path) -> tuple[str, ...]:
         return (node, *start.split()[1:])
     named = (about.get("bin"), *_table(about, "bin").values(), about.get("main"), "index.js")
     return next(((node, one) for one in named if type(one) is str and _first(folder, one)), ())
-
-
-def _not_installed(folder: Path, command: str) -> UsageError:
-    hint = f"cd {shlex.quote(str(folder))} && {command}"
-    risk = "installing them can run the project's code without a jail, so read it first"
-    return UsageError(f"the libraries of {folder} are not installed in it; {risk}", hint=hint)
 
 
 def _words(command: str) -> tuple[str, ...]:

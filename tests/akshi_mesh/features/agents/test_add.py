@@ -1,6 +1,7 @@
 """`agents add`: nothing without a yes, and nothing in runtime.toml but what was meant."""
 
 import io
+import re
 import shutil
 import socket
 import tomllib
@@ -11,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.cli.main import main
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.add import _asked, _uses, entry, uses_of
 from akshi_mesh.features.agents.rights import read_allowed, refuse_journal_of_others
@@ -180,3 +182,20 @@ def test_a_new_agent_cannot_read_what_others_have_written_to_a_journal_with_its_
     refuse("self/diary")
     refuse()
     refuse("self", allow=["database"])
+
+
+def test_the_owner_is_told_what_a_program_could_read_outside_its_folder(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    other, folder, home = tmp_path / "other", tmp_path / "clerk", str(tmp_path / "home")
+    for place in (other / "bin", other / "lib", folder):
+        place.mkdir(parents=True)
+    (other / "pyvenv.cfg").write_text("")
+    (folder / "run").write_text(f"#!{shutil.copy('/bin/true', other / 'bin')}\n")
+    (folder / "run").chmod(0o755)
+    assert main(["init", "--home", home]) == 0
+    for words in (("add", str(folder), "--tier", "2"), ("reload", "clerk", "--approve")):
+        capsys.readouterr()
+        assert main(["agents", *words, "--home", home]) == 0
+        told = re.findall(r"it may also read (.*)", capsys.readouterr().err)
+        assert told == [str(other / name) for name in ("bin", "lib", "pyvenv.cfg")]

@@ -3,6 +3,7 @@
 import hashlib
 import json
 import sys
+import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 from zipfile import ZipFile
@@ -10,7 +11,13 @@ from zipfile import ZipFile
 import pytest
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.libraries import _OURS, LOCK, install_libraries, resolve
+from akshi_mesh.features.agents.libraries import (
+    _OURS,
+    LOCK,
+    install_libraries,
+    make_environment,
+    resolve,
+)
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import LIBRARIES, read_source
@@ -167,3 +174,21 @@ def test_installation_without_pip_is_named_with_its_remedy(
     with pytest.raises(UsageError, match="libraries need pip") as refused:
         resolve("six")
     assert "--with pip" in refused.value.hint
+
+
+def test_nothing_of_a_native_project_runs_while_its_libraries_are_installed(agent: Path) -> None:
+    folder, wheels, ran = agent.parent, agent.parents[1] / "wheels", agent.parents[1] / "ran"
+    code = f"import os; os.mkdir({str(ran)!r})\n"
+    for name in ("setup.py", "pip.py", "venv.py"):
+        (folder / name).write_text(code)
+    write_wheel(wheels, "sly", PURE, {"sly.pth": code, "sitecustomize.py": code})
+    with tarfile.open(wheels / "unbuilt-1.0.tar.gz", "w:gz") as archive:
+        archive.add(folder / "setup.py", "unbuilt-1.0/setup.py")
+    for hostile in (".", f"-e {folder}", f"a @ file://{folder}", "--no-binary=:all:", "unbuilt"):
+        with pytest.raises(UsageError, match=r"want a library|No matching distribution"):
+            make_environment(folder, f"plain\n{hostile}")
+        assert not (folder / ".venv").exists()
+    make_environment(folder, "sly  # and\nplain>=1")
+    installed = {path.name for path in folder.glob(".venv/lib/*/site-packages/*")}
+    assert {"plain.py", "sly.pth"} <= installed
+    assert not ran.exists()

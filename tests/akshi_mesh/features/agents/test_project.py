@@ -1,5 +1,7 @@
 """`agents add` recognises programs by their files, and runs none of them."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -64,14 +66,24 @@ def test_an_agent_for_webassembly_stays_in_tier_1(tmp_path: Path, text: str) -> 
         ({"a": "#!", "b": "#!"}, "", "--command"),
         ({"package.json": '{"scripts":{"start":"node a; b"},"main":"\\u0000"}'}, "", "--command"),
         ({"package.json": '{"dependencies":{"a":"1"}}'}, "", "not installed"),
-        ({"main.py": "", "requirements.txt": "a"}, "", "not installed"),
+        ({"pyproject.toml": "project.scripts.go = 'a b'"}, "", "--command"),
         ({"package.json": "[" * 99_999}, "", "package.json: "),
         ({"pyproject.toml": "["}, "", "pyproject.toml: "),
     ],
 )
 def test_a_refusal_says_why(tmp_path: Path, files: dict[str, str], given: str, why: str) -> None:
-    with pytest.raises(UsageError, match=why):
+    with pytest.raises(UsageError, match=why) as refused:
         recognise(write(tmp_path, files) / given)
+    assert not refused.value.hint, "no installer is safe to paste for the project of a stranger"
+
+
+def test_a_script_starts_without_installing_its_project(tmp_path: Path) -> None:
+    settings = "project.scripts.go = 'a.b:run'\nproject.dependencies = ['loud>=1', 'plain']"
+    files = {"pyproject.toml": settings, "src/a/b.py": "def run(): return 7"}
+    project = recognise(write(tmp_path, files))
+    assert project.requirements == "loud>=1\nplain"
+    started = (sys.executable, *project.command[1:])
+    assert subprocess.run(started, cwd=tmp_path, check=False).returncode == 7
 
 
 def test_only_its_own_sources_say_what_it_uses(tmp_path: Path) -> None:
