@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
-from identity.blobs import SCHEME
+from identity.blobs import SCHEME, blobs_in
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.trust import Capability
@@ -215,6 +215,10 @@ class SendTask(HostCall):
     @property
     def target(self) -> str:
         return str(self.to)
+
+    @property
+    def has_unseen_content(self) -> bool:
+        return bool(blobs_in(self.parts_json))
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:
         if sum("/" in hop for hop in state.chain) + 1 > HOPS_MAX:
