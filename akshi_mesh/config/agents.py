@@ -5,11 +5,11 @@ These are the agents with their rights, and the endpoints of secrets, never thei
 
 import math
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
-from akshi_mesh.config.section import Fits, Parsed, Section, WrongValue
+from akshi_mesh.config.section import ConfigFiles, Fits, Parsed, Section, WrongValue
 from identity.cbor import Between
 from identity.trust import Capability
 from sandbox.agent_spec import (
@@ -136,10 +136,9 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
     return tuple(agents.values()), secrets
 
 
-def _refuse_replaceable(root: Section, agents: Iterable[AgentSpec]) -> None:
+def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
     """Report each allowed path that an MCP server could replace by a link to any other place."""
-    writable = {path for spec in agents for server in spec.mcp_servers for path in server.write}
-    if not writable:
+    if not any(server.write for spec in agents for server in spec.mcp_servers):
         return
     for agent in root.tables("agents", limit=AGENTS_MAX):
         lists = [(agent.table("filesystem"), "allowed")]
@@ -147,9 +146,17 @@ def _refuse_replaceable(root: Section, agents: Iterable[AgentSpec]) -> None:
             lists += [(server, "read"), (server, "write")]
         for table, key in lists:
             for written in table.get(key, tuple[str, ...], ()):
-                if "\0" not in written and table.files.leads_through(written, writable):
-                    why = f"an MCP server may write above {written!r}, and could replace it"
-                    table.wrong(key, why=f"{why} by a link: name the directory that it may write")
+                if why := why_replaceable(written, agents, table.files):
+                    table.wrong(key, why=why)
+
+
+def why_replaceable(written: str, agents: Iterable[AgentSpec], files: ConfigFiles) -> str:
+    """Return the problem if an MCP server of `agents` could replace a path; else an empty text."""
+    writable = {path for spec in agents for server in spec.mcp_servers for path in server.write}
+    if "\0" in written or not files.leads_through(written, writable):
+        return ""
+    why = f"an MCP server may write above {written!r}, and could replace it"
+    return f"{why} by a link: name the directory that it may write"
 
 
 def _read_agent(

@@ -75,7 +75,7 @@ def write_agent(session: Session, source: Path, name: str, allow: Iterable[str])
     else:
         code = read_source(source)
         cid, uses = code.cid, _uses(source, code)
-    _write(session, name, source, _asked(source, uses, read_allowed(from_here(allow))))
+    _write(session, name, source, _asked(source, uses, read_allowed(allow)))
     return cid
 
 
@@ -104,7 +104,7 @@ def write_program(
         make_environment(folder, project.requirements)
         tell_outside(folder, project.command)  # a wheel can replace the program
     cid = ProgramFolder(folder).cid(project.command)
-    allowed = _asked(folder, project.uses(), read_allowed(from_here(allow)))
+    allowed = _asked(folder, project.uses(), read_allowed(allow))
     command = ", ".join(map(_quoted, project.command))
     _write(session, name, folder, allowed, f"tier = {tier or 2}", f"command = [{command}]")
     return cid
@@ -122,6 +122,8 @@ def tell_outside(folder: Path, command: Sequence[str]) -> bool:
 
 
 def _write(session: Session, name: str, source: Path, allowed: Allowed, *native: str) -> None:
+    typed = (f"{Capability.FILESYSTEM}:{one}" for one in allowed.get(Capability.FILESYSTEM, ()))
+    allowed = {**allowed, **read_allowed(from_here(session, typed))}
     spec_of(name, str(source), allowed)  # raises if the name or an allowlist is wrong
     refuse_journal_of_others(session, name, allowed)
     path = _append(session, name, source, allowed, *native)
@@ -179,9 +181,7 @@ def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str,
         )
     question = f"May it use {capability}? If so, for {_TARGETS[capability]}"
     answer: str = click.prompt(question, default="none", err=True)
-    targets = [] if answer.strip() in ("", "none") else answer.replace(",", " ").split()
-    prefix = f"{capability}:"
-    return tuple(text.removeprefix(prefix) for text in from_here(prefix + one for one in targets))
+    return () if answer.strip() in ("", "none") else tuple(answer.replace(",", " ").split())
 
 
 # --- the source: it is read, never run ------------------------------------------------------------

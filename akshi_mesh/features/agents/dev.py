@@ -90,7 +90,7 @@ def dev(
     if not source.exists():
         raise UsageError(f"{source}: no such file")
     _refuse_native(session, source)
-    allowed = from_here(allow or ())
+    allowed = from_here(session, allow or ())
     read_allowed(allowed)
     install_libraries(source)
     try:

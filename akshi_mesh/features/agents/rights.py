@@ -5,7 +5,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.config.load import load_config, placed
+from akshi_mesh.config.agents import why_replaceable
+from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import ConfigError, ConfigUnreadable
 from akshi_mesh.errors import UsageError
@@ -41,15 +42,20 @@ def read_allowed(texts: Iterable[str]) -> Allowed:
     return found
 
 
-def from_here(texts: Iterable[str]) -> list[str]:
-    """Return `texts` with the directories of `filesystem` as absolute paths."""
-    prefix = f"{Capability.FILESYSTEM}:"
-    return [
-        prefix + placed(text.removeprefix(prefix), base=Path.cwd())
-        if text.startswith(prefix)
-        else text
-        for text in texts
-    ]
+def from_here(session: "Session", texts: Iterable[str]) -> list[str]:
+    """Return `texts` with the directories of `filesystem` as absolute paths.
+
+    Raises:
+        UsageError: an MCP server could replace one of them by a link to any other place.
+    """
+    prefix, files = f"{Capability.FILESYSTEM}:", DiskFiles(Path.cwd())
+
+    def place(written: str) -> str:
+        if why := why_replaceable(written, session.last_config().agents, files):
+            raise UsageError(why)
+        return prefix + files.place(written)
+
+    return [place(text.removeprefix(prefix)) if text.startswith(prefix) else text for text in texts]
 
 
 def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:

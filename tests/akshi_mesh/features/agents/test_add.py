@@ -199,3 +199,21 @@ def test_the_owner_is_told_what_a_program_could_read_outside_its_folder(
         assert main(["agents", *words, "--home", home]) == 0
         told = re.findall(r"it may also read (.*)", capsys.readouterr().err)
         assert told == [str(other / name) for name in ("bin", "lib", "pyvenv.cfg")]
+
+
+@pytest.mark.parametrize("command", [("add",), ("dev", "--once")])
+def test_no_directory_is_allowed_that_an_mcp_server_could_replace(
+    command: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    home, work, source = tmp_path / "home", tmp_path / "work", tmp_path / "clerk.py"
+    assert main(["init", "--home", str(home)]) == 0
+    for place in (work, tmp_path / "private" / "notes"):
+        place.mkdir(parents=True)
+    (work / "out").symlink_to(tmp_path / "private")
+    source.write_text(CLERK)
+    server = f'[[agents.mcp_servers]]\nname = "a"\nargv = ["/a"]\nwrite = ["{work}"]\n'
+    other = entry("other", "other.py", {Capability.MCP: ()})
+    (home / "runtime.toml").write_text(other + server)
+    allow = ("--allow", f"filesystem:{work}/out/notes")
+    assert main(["agents", *command, str(source), *allow, "--home", str(home)]) == 2
+    assert "could replace it by a link" in capsys.readouterr().err
