@@ -9,7 +9,6 @@ sent is left out. A message that fails is sent again, later and later.
     POST webhook     Title: clerk asks; the text is the body                     format = "text"
 """
 
-import html
 import json
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
@@ -192,8 +191,13 @@ def build(node: NodeContext) -> NotifyService:
 
 
 async def _show_on_desktop(message: Notice) -> None:
-    """Show a notification, with the program of the freedesktop standard."""
-    words = ["notify-send", "--app-name=Akshi", "--", message.title, html.escape(message.text)]
+    """Show the number of questions, with the program of the freedesktop standard.
+
+    It takes its text only as arguments, which all users of the machine can read.
+    """
+    count = len(message.ids)
+    title = "A question waits" if count == 1 else f"{count} questions wait"
+    words = ["notify-send", "--app-name=Akshi", title, "akshi-node approvals list"]
     try:
         done = await trio.run_process(words, check=False, capture_stderr=True)
     except OSError as failure:

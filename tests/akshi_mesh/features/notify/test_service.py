@@ -172,10 +172,10 @@ async def test_a_secret_that_is_revoked_delays_messages_and_ends_nothing(
     assert secrets.asked > 1
 
 
-async def test_text_format_and_desktop(
+async def test_text_format_and_a_desktop_that_gets_no_content(
     receiver: Receiver, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As ntfy reads it, and as notify-send does, which reads markup."""
+    """As ntfy reads it. Other users can read the arguments of notify-send."""
     program = tmp_path / "notify-send"
     program.write_text(f'#!/bin/sh\nprintf "%s\\n" "$@" > {tmp_path}/shown\n')
     program.chmod(0o755)
@@ -192,7 +192,7 @@ async def test_text_format_and_desktop(
     headers, body = receiver.got.get(timeout=0)
     assert (headers["Title"], body) == ("clerk asks", b"a <b>bold</b> one")
     shown = (tmp_path / "shown").read_text().splitlines()
-    assert shown[-2:] == ["  clerk asks", "a &lt;b&gt;bold&lt;/b&gt; one"]
+    assert shown == ["--app-name=Akshi", "A question waits", "akshi-node approvals list"]
     program.write_text("#!/bin/sh\nexit 1\n")  # as without a desktop
     await notify._send(Notice("clerk asks", "again", ("apr-1",)))
     assert receiver.got.get(timeout=0)[1] == b"again"
