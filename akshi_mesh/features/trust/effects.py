@@ -61,6 +61,7 @@ class TrustEffects:
         self._expired: set[bytes] = set()
         self._owed: deque[Callable[[], object]] = deque()
         self._configured: tuple[PeerAddress, ...] = ()
+        self.trust.precede(self._accept_forks)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -90,7 +91,7 @@ class TrustEffects:
             if were.get(key) != trusted:
                 self._expired.discard(key)
                 self.keep(key, trusted.address)
-        self._do(partial(self._tell_journals, after.accepted_forks - before.accepted_forks))
+        self.journals_changed()
 
     def keep(self, key: bytes, address: str | None) -> None:
         """Hold a link to a trusted node; without an address, wait until that node dials."""
@@ -131,7 +132,7 @@ class TrustEffects:
 
     def journals_changed(self) -> None:
         """Tell peers which journals this node shares now."""
-        self._do(partial(self._tell_journals, frozenset()))
+        self._do(partial(self.mesh.tell_journals, PolicyChanged()))
 
     def shown(self, holder: bytes, *, is_new: bool) -> None:
         """Allow a link to a peer that has shown a grant; if it `is_new`, share journals with it.
@@ -206,11 +207,11 @@ class TrustEffects:
         self.links.forget(key, "it is not trusted any more")
         self._do(partial(self.mesh.tell_tasks, TrustLost(key)))
 
-    def _tell_journals(self, accepted: frozenset[bytes]) -> None:
-        with self.mesh.transaction(fsync=bool(accepted)):
-            for author in accepted:
+    def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
+        """Store accepted forks now, or raise: no start reads them from the trust file."""
+        for author in after.accepted_forks - before.accepted_forks:
+            with self.mesh.transaction(fsync=True):
                 self.mesh.journals.accept_fork(author)
-            self.mesh.tell_journals(PolicyChanged())
 
 
 @dataclass(eq=False, repr=False)

@@ -253,8 +253,8 @@ def build_offline(node: "StoppedNode") -> TrustService:
         from sync.journal.store import JournalStore
 
         journals = JournalStore(database, network="")  # the name is for signatures
-        with database.transaction():
-            for author in after.accepted_forks - before.accepted_forks:
+        for author in after.accepted_forks - before.accepted_forks:
+            with database.transaction(fsync=True):
                 journals.accept_forks(author)
 
     service = TrustService(
@@ -268,7 +268,7 @@ def build_offline(node: "StoppedNode") -> TrustService:
     service.reserve = node.reserve
     service.precede(partial(_withdraw_of_removed, node, withdraw))
     service.precede(note)
-    service.listen(accept_forks)
+    service.precede(accept_forks)
     return service
 
 

@@ -2,11 +2,18 @@
 
 import errno
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
 from akshi_mesh.features.trust import permissions
-from akshi_mesh.features.trust.effects import INDIRECT_REVOCATIONS_MAX, PAGE, Revocations
+from akshi_mesh.features.trust.effects import (
+    INDIRECT_REVOCATIONS_MAX,
+    PAGE,
+    Revocations,
+    TrustEffects,
+)
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.features.trust.service import TABLES, keep
 from identity.errors import UnsafeFile
@@ -183,3 +190,29 @@ def test_revoked_key_stays_removed_although_the_proof_cannot_be_stored(
     assert book.lookup(LOST) is None
     assert revocations.take(LOST, b"proof"), "and the retry passes it on"
     assert len(links.heard) == 2
+
+
+def test_a_fork_is_accepted_only_when_the_disk_has_it(
+    book: TrustManager, database: Database
+) -> None:
+    is_full = True
+
+    def accept_fork(_: bytes) -> None:
+        if is_full:
+            raise StoreFull("node.db", "full")
+
+    parts: Any = SimpleNamespace(
+        transaction=database.transaction,
+        journals=SimpleNamespace(accept_fork=accept_fork),
+        tell_journals=lambda _: None,
+    )
+    effects = TrustEffects(
+        me=PEER, mesh=parts, links=parts, addresses=parts, trust=book, settled_ms=int
+    )
+    book.listen(effects.changed)
+    with pytest.raises(StoreFull):
+        book.replace(book.store.with_accepted_fork(LOST))
+    assert not book.store.accepted_forks
+    is_full, syncs = False, database.syncs
+    book.replace(book.store.with_accepted_fork(LOST))
+    assert (book.store.accepted_forks, database.syncs) == ({LOST}, syncs + 1)
