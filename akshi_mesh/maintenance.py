@@ -132,7 +132,8 @@ class ClockSteps:
                 way = "ahead" if by_ms < 0 else "behind"
                 why = f"the clock was {_lasted(abs(by_ms) // 1_000)} {way} until {at}"
                 log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
-                self.warnings = [why]
+                check = "; check the ends of trust given before: akshi-node trust list"
+                self.warnings = [why + check if by_ms < 0 else why]
                 self._on_step()
             await wait_tick()
 

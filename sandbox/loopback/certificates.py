@@ -7,7 +7,6 @@ told to trust it. Source: RFC 5280 §4.1, RFC 8410 (Ed25519), X.690 §8 (DER).
 import base64
 import os
 import ssl
-import time
 from hashlib import sha256
 from typing import Final
 
@@ -16,8 +15,8 @@ from nacl.signing import SigningKey
 from sandbox.worker import libc
 
 CONTEXTS_MAX: Final = 256  # for each agent; then the oldest are made anew
-_DAY_S: Final = 86_400
-_VALID_S: Final = 3_650 * _DAY_S  # the key lives only as long as the node runs
+# Valid at any time, so that a clock can be set right; the key lives only as long as the node runs.
+_NOT_BEFORE, _NOT_AFTER = b"700101000000Z", b"99991231235959Z"  # RFC 5280 §4.1.2.5
 _ED25519: Final = bytes.fromhex("06032b6570")
 _COMMON_NAME: Final = bytes.fromhex("0603550403")
 _SERVER_AUTH: Final = bytes.fromhex("06082b06010505070301")
@@ -71,13 +70,12 @@ class Authority:
         return context
 
     def _certificate(self, subject: str, key: SigningKey, extensions: tuple[bytes, ...]) -> bytes:
-        now_s = time.time()
         body = _sequence(
             _value(0xA0, b"\x02\x01\x02"),  # version 3
             _value(0x02, b"\x01" + os.urandom(15)),
             _sequence(_ED25519),
             _distinguished(self._name),
-            _sequence(_date(now_s - _DAY_S), _date(now_s + _VALID_S)),
+            _sequence(_value(0x17, _NOT_BEFORE), _value(0x18, _NOT_AFTER)),
             _distinguished(subject),
             _sequence(_sequence(_ED25519), _value(0x03, b"\0" + bytes(key.verify_key))),
             _value(0xA3, _sequence(*extensions)),
@@ -105,10 +103,6 @@ def _distinguished(name: str) -> bytes:
 def _extension(number: int, content: bytes, *, is_critical: bool = False) -> bytes:
     name = bytes((0x06, 0x03, 0x55, 0x1D, number))
     return _sequence(name, b"\x01\x01\xff" if is_critical else b"", _value(0x04, content))
-
-
-def _date(at_s: float) -> bytes:
-    return _value(0x17, time.strftime("%y%m%d%H%M%SZ", time.gmtime(at_s)).encode())
 
 
 def _key_id(key: SigningKey) -> bytes:

@@ -145,6 +145,7 @@ def test_a_clock_that_was_wrong_at_the_start_and_is_set_right_keeps_nobody(
         assert 0 < node.client.call(node_api.status)["up_s"] < DAY_S
         assert abs(node.client.call(node_api.status)["started_ms"] / 1_000 - time.time()) < DAY_S
         assert any(("ahead" if shift_s > 0 else "behind") in line for line in _warnings(node))
+        assert any("trust list" in line for line in _warnings(node)) == (shift_s > 0)
         _does_its_work(node)
         node.stop()
         node.launch()

@@ -41,6 +41,7 @@ from identity.keys import Did, SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
 from sandbox.ticks import wait_tick
+from sync.clock import is_correction
 from sync.errors import StoreError
 from sync.journal.messages import ForkFound
 from sync.storage.database import Database
@@ -242,6 +243,8 @@ class Retention:
     _: KW_ONLY
     days: int
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
+    _read_through: int = field(default=0, init=False)  # up to here, records are old or dated ahead
+    _due_through: int = field(default=0, init=False)  # the last old one of these
 
     @property
     def before_ms(self) -> int:
@@ -254,14 +257,12 @@ class Retention:
         Raises:
             StoreError, AuditUnavailable: the node cannot write to its disk, and nothing was pruned.
         """
-        reader, before_ms = AuditReader(self.database), self.before_ms
-        through = first = reader.pruned_through
-        for kept in reader.kept(first + 1, first + ROWS_A_TURN):
-            if kept.record is None or kept.record.until_ms >= before_ms:
-                break
-            through = kept.seq
-        if through == first:
-            return False
+        reader = AuditReader(self.database)
+        first = reader.pruned_through
+        has_more = self._due_through > first or self._read_on(reader)
+        through = min(self._due_through, first + ROWS_A_TURN)
+        if through <= first:
+            return has_more
         # Overwrite the freed pages, too.
         self.database.execute("PRAGMA secure_delete = ON").fetchall()
         try:
@@ -276,7 +277,24 @@ class Retention:
                 )
         finally:
             self.database.execute("PRAGMA secure_delete = FAST").fetchall()
-        return through - first == ROWS_A_TURN
+        return has_more or through < self._due_through
+
+    def _read_on(self, reader: AuditReader) -> bool:
+        """Look for further old records, and return True if there may be more.
+
+        A record from a clock that was ahead is as old as the next one with a possible time.
+        """
+        now_ms, before_ms = self.settled_ms(), self.before_ms
+        start = self._read_through = max(self._read_through, reader.pruned_through)
+        for kept in reader.kept(start + 1, start + ROWS_A_TURN):
+            if kept.record is None:
+                break
+            if kept.record.until_ms < before_ms:
+                self._due_through = kept.seq
+            elif not is_correction(now_ms, kept.record.until_ms):
+                break
+            self._read_through = kept.seq
+        return self._read_through - start == ROWS_A_TURN
 
 
 @dataclass(eq=False, repr=False)

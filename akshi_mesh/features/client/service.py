@@ -5,7 +5,7 @@ import json
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
 from typing import Any, Final, NoReturn
@@ -31,6 +31,7 @@ from sandbox.audit import AuditEvent
 from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.permissions import read_scope
 from sandbox.ticks import wait_tick
+from sync.clock import is_correction
 from sync.storage.database import Database
 
 _CLIENTS = """
@@ -162,12 +163,26 @@ class ClientService:
             await wait_tick()
             now_ms = self._trust.now_ms()
             for client in self._clients.values():
+                if is_correction(max(now_ms, self._settled_ms()), client.made_ms):
+                    with contained("client.not_ended", client=client.name):
+                        self._date_back(client, now_ms)
                 if client.has_ended(now_ms) and client.token_hash not in self._ended:
                     self._cut(client.name)
                     if client.has_ended(self._settled_ms()):  # ADR 0014
                         with contained("client.not_ended", client=client.name):
                             self._end_work(client.name)
                             self._ended.add(client.token_hash)
+
+    def _date_back(self, client: _Client, now_ms: int) -> None:
+        """Let the life of a token from a clock that was ahead begin now."""
+        until_ms = client.until_ms and client.until_ms - (client.made_ms - now_ms)
+        with self._database.transaction():
+            self._database.execute(
+                "UPDATE clients SET made_ms = ?, until_ms = ? WHERE name = ?",
+                (now_ms, until_ms, client.name),
+            )
+        self._clients[client.name] = replace(client, made_ms=now_ms, until_ms=until_ms)
+        self._read()
 
     def _cut(self, name: str) -> None:
         for scope, client in self._requests.items():

@@ -39,6 +39,7 @@ from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.rate import LoopShare, settle
+from sync.clock import EARLIEST_MS
 from sync.errors import OutboxFull, StoreFull, SubmitRefused, SyncError
 from sync.storage.database import Database
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
@@ -191,6 +192,21 @@ async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path
     for clock[0] in (1_500, 2_500, 1_500):
         is_known.append(service.caller(made.token) is not None)
     assert is_known == [True, False, False]
+
+
+async def test_a_token_from_a_clock_that_was_ahead_lives_no_longer_for_it(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    clock = [2 * EARLIEST_MS]
+    service = clients_at(tmp_path, clock, [])
+    await nursery.start(service.run, FakeApi())
+    until_ms = clock[0] + 1_000
+    made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=until_ms)
+    is_known = []
+    for clock[0] in (EARLIEST_MS, EARLIEST_MS + 999, EARLIEST_MS + 1_000):
+        await trio.sleep(60)
+        is_known.append(service.caller(made.token) is not None)
+    assert is_known == [True, True, False]
 
 
 async def test_a_client_that_waits_in_all_its_requests_leaves_places_for_others() -> None:

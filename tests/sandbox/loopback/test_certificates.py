@@ -1,6 +1,7 @@
 """The certificates of an agent's authority are valid for strict clients, and for one host."""
 
 import ssl
+import time
 
 import pytest
 
@@ -44,3 +45,14 @@ def test_the_number_of_kept_settings_is_limited() -> None:
     for number in range(1, CONTEXTS_MAX + 1):
         node.context(f"{number}.example.org")
     assert node.context("0.example.org") is not first
+
+
+@pytest.mark.parametrize("wrong_s", [0.0, 2_400_000_000.0])
+def test_certificates_from_a_wrong_clock_are_valid_when_it_is_right(
+    wrong_s: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as wrong:
+        wrong.setattr(time, "time", lambda: wrong_s)
+        node = Authority("clerk")
+        node.context("a.example.org")
+    assert handshake(node, "a.example.org", wanted="a.example.org", trusted=node.pem) == "TLSv1.3"

@@ -20,6 +20,7 @@ from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
+from sync.clock import EARLIEST_MS
 from sync.errors import StoreFull
 from sync.journal.messages import ForkFound
 from tests.akshi_mesh.features.audit.history import service_with_history
@@ -195,6 +196,19 @@ def test_retention_does_a_little_at_a_time() -> None:
     assert log.book.pruned_through == 2_500
     log.checkpoint_signer.checkpoint()
     assert log.book.check(KEY.public_key) == []
+
+
+def test_records_from_a_clock_that_was_ahead_go_with_the_next_old_one() -> None:
+    log = SmallLog(days=1)
+    log.now_ms = EARLIEST_MS + 1_000 * DAY_MS
+    log.note(2_500)
+    log.now_ms = EARLIEST_MS
+    log.note(1)
+    for days, pruned in ((0, 0), (2, 2_501)):
+        log.now_ms = EARLIEST_MS + days * DAY_MS
+        while log.retention.turn():
+            pass
+        assert log.book.pruned_through == pruned
 
 
 def test_retention_needs_a_record(monkeypatch: pytest.MonkeyPatch) -> None:
