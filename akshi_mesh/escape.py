@@ -24,6 +24,7 @@ _HARMFUL = ("Cc", "Cf", "Cs", "Zl", "Zp")
 COLUMNS_DEFAULT: Final = 80  # if the output is no terminal
 COLUMNS_MIN: Final = 2  # the width of one Chinese character
 MARK: Final = "  | "  # begins each continuation line
+TRACEBACK: Final = "Traceback (most recent call last):"  # begins a text whose lines are kept
 MARKS_MAX: Final = 4  # combining marks per letter; Tibetan needs 4, more would cover other lines
 _BLANK_LETTERS: Final = "\u115f\u1160\u2800\u3164\uffa0"  # letters that look like a space
 _DISPUTED: Final = frozenset({"So", "Sk", "No", "Cn", "Co"})

@@ -17,6 +17,7 @@ from sandbox.worker import libc
 
 CARD: Final = "/.well-known/agent-card.json"
 ANSWER_BYTES_MAX: Final = 1 << 20
+END_S: Final = 2.0  # for a program whose connection broke to end; its exit code says more
 _PAUSE_S: Final = 0.1  # between two attempts to connect, and between two looks at a task
 _READ_BYTES: Final = 64 << 10
 _BUSY: Final = frozenset({"TASK_STATE_SUBMITTED", "TASK_STATE_WORKING"})
@@ -56,8 +57,11 @@ class A2AClient:
             return _outcome(result)
         except (LookupError, TypeError, AttributeError, ValueError) as malformed:
             why = f"its A2A server sent no valid answer ({type(malformed).__name__})"
-        except (NoA2AServer, h11.RemoteProtocolError, OSError) as failure:
+        except NoA2AServer as failure:
             why = f"its A2A server: {failure}"
+        except (h11.RemoteProtocolError, OSError):
+            await trio.sleep(END_S)
+            why = "its A2A server closed the connection, or did not answer in HTTP"
         return GuestReturned(ok=False, text=why, fuel_used=0)
 
     async def _call(self, method: str, params: Json) -> Json:

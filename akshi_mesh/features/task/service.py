@@ -27,7 +27,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.cli import output
-from akshi_mesh.escape import escape_text
+from akshi_mesh.escape import TRACEBACK, escape_text
 from akshi_mesh.features.task.operations import (
     AgentDay,
     TaskEvent,
@@ -77,6 +77,7 @@ from sync.tasks.messages import (
     TaskState,
     words_of,
 )
+from sync.tasks.receiver import WHY_CHARACTERS_MAX
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
 from sync.tasks.views import Fact, Role, TaskView
@@ -106,13 +107,14 @@ PAGE_CURSOR: Final = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 
 
 def quoted(name: str, words: str) -> str:
-    r"""Return a quote of the node `name` on one line.
+    r"""Return a quote of the node `name` on one line; only a traceback keeps its lines.
 
     >>> quoted("bob", 'no\nhint: type "this"')
     'bob says "no\\nhint: type \'this\'"'
     """
-    cut = words[:WORDS_CHARACTERS_MAX].replace('"', "'")
-    return f'{name} says "{escape_text(cut)}"'
+    is_traceback = words.startswith(TRACEBACK)  # its last line matters most
+    cut = words[: WHY_CHARACTERS_MAX if is_traceback else WORDS_CHARACTERS_MAX].replace('"', "'")
+    return f'{name} says "{escape_text(cut.rstrip(), lines=is_traceback)}"'
 
 
 def remedy_there(view: TaskView, *, me: Did) -> str:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from akshi_mesh.escape import readable
+from akshi_mesh.escape import TRACEBACK, readable
 from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
@@ -220,7 +220,8 @@ def reason(why: str) -> str:
     >>> reason("approval-denied: approval_denied: not now")
     'the request was denied: not now'
     """
-    last = why.strip().rpartition("\n")[2] if why.startswith("Traceback ") else why
+    before, _, trace = why.partition(TRACEBACK)  # `before` names the peer that says it
+    last = before + trace.strip().rpartition("\n")[2]
     return last.replace("approval-denied: approval_denied", "the request was denied", 1)
 
 

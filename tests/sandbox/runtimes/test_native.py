@@ -1,6 +1,7 @@
 """Native programs as agents: unchanged scripts that answer tasks from their jail."""
 
 import json
+import math
 import os
 import re
 import sys
@@ -13,6 +14,7 @@ import trio
 from sandbox.agents.agent import Condition
 from sandbox.endpoint import EndpointRule
 from sandbox.errors import InvalidAgent
+from sandbox.loopback import a2a
 from sandbox.loopback.endpoints import Endpoints
 from sandbox.ports import AttemptCompleted, AttemptFailed
 from sandbox.runtimes.folder import ProgramFolder
@@ -524,3 +526,27 @@ def _running_in(folder: Path) -> list[int]:
             if is_here:
                 found.append(int(entry.name))
     return found
+
+
+@needs_jail
+@pytest.mark.parametrize(
+    ("then", "end_s", "why"),
+    [
+        ("sys.exit('out of tea')", math.inf, "the program ended with exit code 1: out of tea"),
+        ("server.accept()", 0.0, "its A2A server closed the connection"),
+    ],
+)
+async def test_an_a2a_server_that_breaks_off_is_told_in_plain_words(
+    clerk: Clerk, folder: Path, monkeypatch: pytest.MonkeyPatch, then: str, end_s: float, why: str
+) -> None:
+    monkeypatch.setattr(a2a, "END_S", end_s)
+    code = f"""
+    import socket, sys
+    server = socket.create_server(("127.0.0.1", 9999))
+    server.accept()[0].close()
+    {then}
+    """
+    await clerk.start(native(folder, code, a2a_port=9999))
+    done = await clerk.run("hello")
+    assert isinstance(done, AttemptFailed)
+    assert why in done.why

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from akshi_mesh.escape import TRACEBACK
 from akshi_mesh.features.task.service import (
     WORDS_CHARACTERS_MAX,
     quoted,
@@ -11,6 +12,7 @@ from akshi_mesh.features.task.service import (
     remedy_here,
     remedy_there,
 )
+from akshi_mesh.gateways.dashboard.wording import reason
 from identity.keys import SigningKey
 from sync.tasks.messages import ENDED, TaskState
 from sync.tasks.views import Fact, TaskView
@@ -42,6 +44,13 @@ def test_text_of_a_peer_is_one_quoted_line() -> None:
     assert told.count('"') == 2
     assert told.isprintable()
     assert len(quoted("bob", "x" * 60_000)) < WORDS_CHARACTERS_MAX + 20
+
+
+def test_a_traceback_of_a_peer_keeps_its_lines_and_its_end() -> None:
+    trace = TRACEBACK + '\n  File "a.py"' * 100 + "\nKeyError: \x1b\n"
+    told = quoted("bob", trace)
+    assert told.startswith(f"bob says \"{TRACEBACK}\n  File 'a.py'\n")
+    assert reason(told) == 'bob says "KeyError: \\x1b"'
 
 
 @pytest.mark.parametrize("reason", [LURE, "no right\n" + LURE, "no right a2a:* " + LURE])
