@@ -2,8 +2,10 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
+import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.shapes import PeerInfo
@@ -59,7 +61,8 @@ async def home(view: View) -> Response:
     asking = {one["task_id"] for one in asks}  # these wait for an answer first
     peers = [row(peer) for peer in node["peers"]]
     drawn, own_y, height = picture(peers) if 0 < len(peers) <= DRAWN_MAX else ([], 0, 0)
-    return view.page(
+    page = partial(
+        view.page,
         "home.j2",
         is_new=not node["agents"] and not node["peers"],
         asks=asks,
@@ -77,6 +80,7 @@ async def home(view: View) -> Response:
         height=height,
         happened=happened[:HAPPENED_MAX],
     )
+    return await trio.to_thread.run_sync(page)  # it has a row for each of hundreds of questions
 
 
 def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
