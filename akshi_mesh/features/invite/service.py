@@ -82,6 +82,13 @@ def forget_peer(database: Database, peer: bytes, reserve: DiskReserve) -> None:
             _delete(database, "peer", peer)
 
 
+def withdraw_open(database: Database) -> None:
+    """Delete the unused invitations of a backup: they may have been used or withdrawn since."""
+    with database.transaction():
+        database.execute(_INVITATIONS)
+        database.execute("DELETE FROM invitations WHERE peer IS NULL")
+
+
 def _delete(database: Database, column: str, value: bytes) -> None:
     with database.transaction(fsync=True):
         database.execute(f"DELETE FROM invitations WHERE {column} = ?", (value,))  # noqa: S608 - our own two names

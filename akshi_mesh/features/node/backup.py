@@ -34,7 +34,7 @@ from akshi_mesh.cli.init import did_of
 from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.feature import load
+from akshi_mesh.feature import has, load
 from akshi_mesh.process.home import Home
 from identity.files import make_private_directory, move_away
 
@@ -235,7 +235,11 @@ def _with_agents(config: "Config", add: Any) -> str:
         if not path.exists():
             output.note(f"agent {spec.name}: {path} does not exist")
             continue
-        if path.is_relative_to(folder) and path != folder:
+        if spec.command:  # it cannot run in a home, so the copy does not take its place
+            name = f"{PROGRAMS}/{spec.name}/{path.name}"
+            text = _renamed(text, "source", written[spec.name].get("source", ""), str(path))
+            output.note(f"agent {spec.name}: the backup has only its sources; keep {path}, too")
+        elif path.is_relative_to(folder) and path != folder:
             name = str(path.relative_to(folder))
         else:
             name = f"{PROGRAMS}/{spec.name}/{path.name}"
@@ -291,7 +295,11 @@ def _unpack(opened: "_Opened", staged: Path) -> None:
 
 
 def _settle(staged: Home, facts: dict[str, Any]) -> int:
-    """Hold unfinished tasks, and return their number. Refuse a copy of a node that runs here."""
+    """Hold unfinished tasks, and return their number; withdraw open invitations.
+
+    Raises:
+        Refused: the node of the backup runs on this machine.
+    """
     from akshi_mesh.audit_log import SCHEMA, AuditLog
     from akshi_mesh.process.machine_clock import wall_ms
     from sandbox.audit import AuditEvent
@@ -312,6 +320,8 @@ def _settle(staged: Home, facts: dict[str, Any]) -> int:
         made = f"as it was at {output.when(facts['made_ms'])}"
         log = AuditLog(database, draw=secrets.token_bytes, wall_ms=wall_ms)
         log.note(AuditEvent.NODE, subject=str(did), code="restored", detail=made)
+        if has("invite", "service"):
+            load("invite", "service").withdraw_open(database)
         return RunningTasks(database).hold_unfinished(f"the node was restored, {made}")
 
 

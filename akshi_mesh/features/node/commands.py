@@ -389,6 +389,6 @@ def restore(
         output.note(
             f"{output.plural(made.tasks_held, 'task')} may have gone on since, and will wait"
         )
-    output.note("its trust, secrets and budgets are as old as the backup, too")
+    output.note("its trust, tokens, secrets and budgets are as old as the backup, too")
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")

@@ -10,6 +10,7 @@ from typing import Any, cast
 import pytest
 
 from akshi_mesh.cli.main import main
+from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.node import backup
 from akshi_mesh.features.secrets import known
 from akshi_mesh.features.secrets.vault import KeyKind, Vault
@@ -86,6 +87,34 @@ def test_restored_node_is_the_same_and_its_unfinished_tasks_wait(
     assert held.startswith("the node was restored, as it was at ")
     assert database.value("SELECT count(*) FROM audit") == 1
     database.close()
+
+
+def test_an_invitation_does_not_work_again_after_a_restore(tmp_path: Path, run: Run) -> None:
+    assert run("old", "init") == 0
+    database = Database.open(str(Home(tmp_path / "old").database_path), schemas=invite.TABLES)
+    with database.transaction():
+        for row in ((b"open", None), (b"used", b"bob")):
+            database.execute("INSERT INTO invitations VALUES (?, ?, 1, 2, NULL, '', '')", row)
+    database.close()
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    database = Database.read_only(str(Home(tmp_path / "new").database_path))
+    assert database.rows("SELECT id FROM invitations") == [(b"used",)]
+    database.close()
+
+
+def test_a_native_program_stays_outside_the_restored_home(tmp_path: Path, run: Run) -> None:
+    """The jail refuses a program that lies in the home."""
+    assert run("old", "init") == 0
+    (tmp_path / "clerk").mkdir()
+    (tmp_path / "clerk" / "agent.py").write_text(AGENT)
+    agent = 'name = "clerk"\nsource = "../clerk"\ntier = 2\ncommand = ["python3", "agent.py"]\n'
+    Home(tmp_path / "old").config_path.write_text(f"[[agents]]\n{agent}")
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    new = Home(tmp_path / "new")
+    assert f'source = "{tmp_path / "clerk"}"' in new.config_path.read_text()
+    assert (new.path / "programs/clerk/clerk/agent.py").read_text() == AGENT
 
 
 def test_secrets_open_on_a_machine_without_the_keyring(
