@@ -196,6 +196,9 @@ class RemoteNode:
         try:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if not self._tls:
+                from akshi_mesh.api.listeners import check_listener
+
+                check_listener(connected)
                 return connected
             import ssl
 

@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 from typing import Final
 
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.api.listeners import strangers_at
 from akshi_mesh.config.listener import ListenerConfig
 
 BACKLOG: Final = 64
@@ -54,6 +55,8 @@ def listening(
         if ports == 1
         else f"no port from {config.port} on is free"
     )
+    if names := [name for host in hosts for name in strangers_at(host, config.port)]:
+        what += f": the user {names[0]} listens there, and gets the tokens that programs send"
     raise Unavailable(f"[{section}] {what}")
 
 

@@ -1,22 +1,24 @@
 """Connect assistants and editors to this node as their MCP server.
 
-Some read messages over HTTP, others start a program and speak through its pipes. `serve` is that
-program: it passes each line on to the node, and each answer back.
+They start a program and speak through its pipes. `serve` is that program: it passes each line on to
+the node, and each answer back. Most of them could ask the node over HTTP, but would give their
+token to anybody who listens at its port.
 """
 
 import http.client
 import json
-import ssl
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, TextIO
 from urllib.parse import urlsplit
 
-from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.api.connection import RemoteNode
+from akshi_mesh.errors import Refused
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
 NAME: Final = "akshi"
@@ -33,27 +35,23 @@ class Assistant:
         path: its file in the home directory, or in the current one if it begins with a dot and is
             kept with a project.
         key: the table of servers in it.
-        over_http: True if it takes a URL and headers.
     """
 
     path: str
     key: str = "mcpServers"
-    over_http: bool = True
 
 
 PROGRAMS: Final[Mapping[str, Assistant]] = {
     "claude-code": Assistant(".claude.json"),
-    "claude-desktop": Assistant(".config/Claude/claude_desktop_config.json", over_http=False),
+    "claude-desktop": Assistant(".config/Claude/claude_desktop_config.json"),
     "cursor": Assistant(".cursor/mcp.json"),
-    "gemini": Assistant(".gemini/settings.json", over_http=False),
+    "gemini": Assistant(".gemini/settings.json"),
     "vscode": Assistant(".config/Code/User/mcp.json", key="servers"),
 }
 
 
-def entry(program: Assistant, url: str, token: str) -> dict[str, Any]:
-    """Return what `program` has to know about the node."""
-    if program.over_http:
-        return {"type": "http", "url": url, "headers": {"Authorization": f"Bearer {token}"}}
+def entry(url: str, token: str) -> dict[str, Any]:
+    """Return what a program has to know about the node."""
     command = str(Path(sys.executable).with_name("akshi-node"))
     return {"command": command, "args": ["mcp", "serve", url], "env": {TOKEN_VARIABLE: token}}
 
@@ -69,7 +67,7 @@ def install(path: Path, program: Assistant, url: str, token: str) -> None:
         found = json.loads(text or "{}")
         if type(found) is not dict or type(found.setdefault(program.key, {})) is not dict:
             raise ValueError("it holds no object")
-        found[program.key][NAME] = entry(program, url, token)
+        found[program.key][NAME] = entry(url, token)
         path.parent.mkdir(parents=True, exist_ok=True)
         fresh = path.with_name(f"{path.name}.new")
         fresh.unlink(missing_ok=True)
@@ -84,15 +82,13 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
     """Pass messages on until `lines` end. Several requests may wait at once.
 
     Raises:
-        UsageError: `url` is none.
+        UsageError: `url` is malformed, or would show the token to others.
     """
-    parts = urlsplit(url)
-    if parts.scheme not in {"http", "https"} or not parts.hostname:
-        raise UsageError(f"want the URL of the node, not {url[:80]!r}")
+    ask = partial(_ask, RemoteNode(url), urlsplit(url).path)
     writing = threading.Lock()
 
     def pass_on(line: str) -> None:
-        answer = _post(url, token, line)
+        answer = _post(ask, token, line)
         if answer:
             with writing:
                 answers.write(answer + "\n")
@@ -104,13 +100,13 @@ def serve(url: str, token: str, lines: TextIO, answers: TextIO) -> None:
                 threads.submit(pass_on, line)
 
 
-def _post(url: str, token: str, line: str) -> str:
+def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, line: str) -> str:
     """Return the answer to one message as one line; empty if it needs none."""
     request_id = None
     try:
         message = json.loads(line)
         request_id = message.get("id")
-        status, answer = _ask(url, _headers(message, token), line)
+        status, answer = ask(_headers(message, token), line)
         if answer:
             return json.dumps(json.loads(answer), ensure_ascii=False)
         if status < http.client.BAD_REQUEST or request_id is None:
@@ -136,18 +132,12 @@ def _headers(message: Mapping[str, Any], token: str) -> dict[str, str]:
     return headers
 
 
-def _ask(url: str, headers: dict[str, str], line: str) -> tuple[int, bytes]:
-    parts = urlsplit(url)
-    assert parts.hostname is not None, "it was checked"
-    connection: http.client.HTTPConnection
-    if parts.scheme == "https":
-        connection = http.client.HTTPSConnection(
-            parts.hostname, parts.port, timeout=TIMEOUT_S, context=ssl.create_default_context()
-        )
-    else:
-        connection = http.client.HTTPConnection(parts.hostname, parts.port, timeout=TIMEOUT_S)
+def _ask(node: RemoteNode, path: str, headers: dict[str, str], line: str) -> tuple[int, bytes]:
+    connection = http.client.HTTPConnection(node.host)
     try:
-        connection.request("POST", parts.path, line.encode(), headers)
+        connection.sock = node.connect()  # with TLS, or to a user whom we expect
+        connection.sock.settimeout(TIMEOUT_S)
+        connection.request("POST", path, line.encode(), headers)
         response = connection.getresponse()
         return response.status, response.read()
     finally:

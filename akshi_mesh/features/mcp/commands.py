@@ -125,7 +125,7 @@ def install(
         caps=tuple(cap or ()),
     )
     if program == "-":
-        output.say_json({NAME: entry(PROGRAMS["cursor"], made.mcp_url, made.token)})
+        output.say_json({NAME: entry(made.mcp_url, made.token)})
         return
     path = Path.home() / PROGRAMS[program].path
     assistant.install(path, PROGRAMS[program], made.mcp_url, made.token)

@@ -1,0 +1,110 @@
+"""No token goes to another user who listens at the port of a stopped node."""
+
+import io
+import json
+import os
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from akshi_mesh.api import listeners
+from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.api.listeners import USER_VARIABLE, check_listener, users_at
+from akshi_mesh.client import NoNode, connect
+from akshi_mesh.config.listener import ListenerConfig
+from akshi_mesh.features.client import operations
+from akshi_mesh.features.mcp import assistant
+from akshi_mesh.gateways.listen import listening
+
+STRANGER = 54_321  # has no name
+ANY, LOOPBACK, MAPPED = "00000000", "0100007F", "0000000000000000FFFF00000100007F"
+
+
+def row(local: str, remote: str, *, inode: int = 1) -> str:
+    return f"0: {local} {remote} 01 00000000:00000000 00:00000000 00000000 {STRANGER} 0 {inode} 1"
+
+
+@pytest.mark.parametrize(
+    ("line", "counts"),
+    [
+        (row(f"{LOOPBACK}:0C8B", f"{ANY}:0000"), True),
+        (row(f"{ANY}:0C8B", f"{ANY}:0000"), True),
+        (row(f"{4 * ANY}:0C8B", f"{4 * ANY}:0000"), True),
+        (row(f"{MAPPED}:0C8B", f"{MAPPED}:1000"), True),
+        (row(f"{LOOPBACK}:0C8B", f"{LOOPBACK}:1000"), True),
+        (row(f"{LOOPBACK}:0C8B", f"{LOOPBACK}:1000", inode=0), False),
+        (row(f"{LOOPBACK}:0C8B", f"{LOOPBACK}:1001"), False),
+        (row(f"{LOOPBACK}:1000", f"{LOOPBACK}:0C8B"), False),
+        (row("0200007F:0C8B", f"{ANY}:0000"), False),
+    ],
+)
+def test_only_the_listener_and_the_other_end_count(line: str, counts: bool) -> None:
+    assert users_at([line], "127.0.0.1", 0x0C8B, from_port=0x1000) == (
+        {STRANGER} if counts else set()
+    )
+
+
+def test_a_listener_of_our_own_is_found_before_and_after_it_accepts() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as connected,
+    ):
+        check_listener(connected)
+        with listener.accept()[0]:
+            listener.close()
+            check_listener(connected)
+
+
+@pytest.fixture
+def taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[socket.socket]:
+    """A listener that the system names as another user's."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        table = tmp_path / "tcp"
+        table.write_text(row(f"{LOOPBACK}:{listener.getsockname()[1]:04X}", f"{ANY}:0000"))
+        monkeypatch.setattr(listeners, "TABLES", (table,))
+        monkeypatch.delenv(USER_VARIABLE, raising=False)
+        assert os.geteuid() != STRANGER
+        yield listener
+
+
+def received(listener: socket.socket) -> bytes:
+    with listener.accept()[0] as accepted:
+        return accepted.recv(1_000)
+
+
+def test_the_client_sends_nothing_to_another_user(taken: socket.socket) -> None:
+    with (
+        connect(f"http://127.0.0.1:{taken.getsockname()[1]}", token="secret") as node,
+        pytest.raises(NoNode, match=f"{USER_VARIABLE}={STRANGER}"),
+    ):
+        node.call(operations.agents)
+    assert received(taken) == b""
+
+
+def test_the_program_for_assistants_sends_nothing_to_another_user(
+    taken: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(assistant, "TIMEOUT_S", 1.0)  # if it does, nobody answers
+    url, answers = f"http://127.0.0.1:{taken.getsockname()[1]}/mcp", io.StringIO()
+    assistant.serve(url, "secret", io.StringIO('{"id": 1, "method": "ping"}\n'), answers)
+    assert f"user {STRANGER} listens" in json.loads(answers.getvalue())["error"]["message"]
+    assert received(taken) == b""
+
+
+def test_a_node_may_run_as_a_user_that_the_program_names(
+    taken: socket.socket, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv(USER_VARIABLE, str(STRANGER))
+    with socket.create_connection(taken.getsockname()) as connected:
+        check_listener(connected)
+        listeners.TABLES[0].write_text("")
+        with pytest.raises(PermissionError, match="no process"):
+            check_listener(connected)
+
+
+def test_a_node_says_who_has_its_port(taken: socket.socket) -> None:
+    config = ListenerConfig(port=taken.getsockname()[1])
+    with pytest.raises(Unavailable, match=f"user {STRANGER} listens"), listening(config, "clients"):
+        pass
