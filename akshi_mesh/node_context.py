@@ -12,6 +12,7 @@ import secrets
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.audit_log import AuditLog
@@ -87,6 +88,7 @@ class NodeContext(ABC):
         start_ms = max(wall_ms(), self.tasks.clock_high_ms())
         self.passed_ms = SettledClock(now_with_sleep, start_ms=start_ms).ms
         self.started = now()
+        self.nonce = partial(secrets.token_bytes, NONCE_BYTES)  # makes an envelope unique
         self.author = Author(key, network=self.network, nonce=self.nonce)  # seals envelopes
 
         # These three grow when an agent is added to a running node.
@@ -136,11 +138,6 @@ class NodeContext(ABC):
     def name_of(self, public_key: bytes) -> str:
         """Return the name of a node for people: `self`, its petname, or its DID."""
         return "self" if public_key == self.me else self.trust.store.name_of(public_key)
-
-    @staticmethod
-    def nonce() -> bytes:
-        """Return the random bytes that make an envelope unique."""
-        return secrets.token_bytes(NONCE_BYTES)
 
     # The services that answer these are constructed last, so `build` must not call them.
 
