@@ -12,6 +12,10 @@ The thread sleeps while the loop waits for I/O. The next turn starts an alarm fo
 pause, each turn also stops the alarm at its end. So the few short turns of an idle node never wake
 the thread, and most turns of a busy node need no alarm. Measured: 3 µs per turn. An empty turn
 takes 6 µs, and a turn with 60 µs of work becomes a twentieth longer.
+
+When the host of a virtual machine pauses it, Linux may add the pause to the CPU time of the running
+thread (measured: 100 ms, three times a minute). The timer ticks that hit the thread reveal this,
+because a paused machine has none.
 """
 
 import ctypes
@@ -43,6 +47,9 @@ BUCKETS: Final = 14  # of the histogram: below 1 ms, 2 ms, 4 ms … 4,096 ms, an
 _BASELINE_WORK_S: Final = 0.002
 _BASELINE_AGE_S: Final = 0.1
 _PAUSE_S: Final = 0.02  # a wait for I/O this long is a pause, after which few turns follow
+# The CPU time of this thread, counted in timer ticks: Linux's CPUCLOCK_PROF.
+TICK_CLOCK: Final = -4 if sys.platform == "linux" else time.CLOCK_THREAD_CPUTIME_ID
+_TICKED_SHARE_MIN: Final = 2 / 3  # of the CPU time; ticks are samples, so a few may be missing
 _CLOCK_MONOTONIC: Final = 1
 _TFD_CLOEXEC: Final = 0o2000000
 _ROOT: Final = f"{Path(__file__).parent.parent.parent}/"
@@ -57,8 +64,8 @@ class HeldTurn:
 
     `held_s` is its duration without the time in which the thread waited for a processor, so a
     busy machine causes no report. `cpu_s` is the CPU time of the thread; for the rest of
-    `held_s`, the thread was blocked. `stack` has frames such as ``file:line function``, the
-    innermost last.
+    `held_s`, the thread was blocked or the machine was paused. `stack` has frames such as
+    ``file:line function``, the innermost last.
     """
 
     held_s: float
@@ -90,7 +97,7 @@ class LoopMonitor(trio.abc.Instrument):
         self._began_s: float | None = None  # the start of this turn; None between two turns
         self._work_s = 0.0  # the duration of the turns since the last baseline
         self._baseline_s = 0.0
-        self._baseline = (0.0, 0.0)
+        self._baseline = (0.0, 0.0, 0.0)
         self._thread = threading.get_ident()
         self._wait = _ProcessorWait()
         self._samples: deque[tuple[float, tuple[str, ...]]] = deque(maxlen=SAMPLES_MAX)
@@ -114,7 +121,7 @@ class LoopMonitor(trio.abc.Instrument):
         """Begin a turn."""
         now_s = time.perf_counter()
         if self._work_s > _BASELINE_WORK_S or now_s - self._baseline_s > _BASELINE_AGE_S:
-            self._baseline = (time.thread_time(), self._wait.total_s())
+            self._baseline = (time.thread_time(), _ticked_s(), self._wait.total_s())
             self._baseline_s, self._work_s = now_s, 0.0
         self._began_s = now_s
         if now_s - self._ended_s > _PAUSE_S:
@@ -142,9 +149,12 @@ class LoopMonitor(trio.abc.Instrument):
                 self._tell(held)
 
     def _measured(self, began_s: float, took_s: float) -> HeldTurn:
-        cpu_s, waited_s = self._baseline
+        cpu_s, ticked_s, waited_s = self._baseline
         cpu_s = min(took_s, time.thread_time() - cpu_s)
         waited_s = min(took_s - cpu_s, self._wait.total_s() - waited_s)
+        ticked_s = _ticked_s() - ticked_s
+        if ticked_s < _TICKED_SHARE_MIN * cpu_s:  # the machine was paused
+            cpu_s = ticked_s
         stacks = [stack for began, stack in self._samples.copy() if began == began_s]
         places = Counter(map(_place, stacks)).most_common(1)
         place = places[0][0] if places else "unknown"
@@ -275,6 +285,14 @@ class _ProcessorWait:
         if self._file is None:
             return 0.0
         return int(os.pread(self._file, 64, 0).split()[1]) / 1e9
+
+
+def _ticked_s() -> float:
+    """Return the CPU time of this thread by TICK_CLOCK, if the kernel has that clock."""
+    try:
+        return time.clock_gettime(TICK_CLOCK)
+    except OSError:
+        return time.thread_time()
 
 
 def _stack(thread: int) -> tuple[str, ...]:

@@ -13,18 +13,25 @@ import trio
 
 from akshi_mesh.escape import escape_text
 from akshi_mesh.process import loop_monitor
-from akshi_mesh.process.loop_monitor import LINES_AT_ONCE, HeldTurn, HeldTurns, LoopMonitor
+from akshi_mesh.process.loop_monitor import (
+    LINES_AT_ONCE,
+    TICK_CLOCK,
+    HeldTurn,
+    HeldTurns,
+    LoopMonitor,
+)
 
 HELD_S = 0.05
 IDLE_S = 2.0
 PATIENCE_S = 60.0  # a limit, not an expectation
 
 
-def compute(ms: float) -> None:
-    """Use the processor for `ms`, however busy the machine is."""
-    until = time.thread_time() + ms / 1_000
-    while time.thread_time() < until:
-        pass
+def compute(ms: float, work: Callable[[], object] = int) -> None:
+    """Repeat `work` for `ms` of CPU time, however busy or fast the machine is."""
+    clocks = (time.CLOCK_THREAD_CPUTIME_ID, TICK_CLOCK)
+    for clock, began_s in [(clock, time.clock_gettime(clock)) for clock in clocks]:
+        while time.clock_gettime(clock) < began_s + ms / 1_000:
+            work()
 
 
 def be_blocked() -> None:
@@ -34,8 +41,8 @@ def be_blocked() -> None:
 def match_slowly() -> None:
     """A call that keeps the interpreter to itself: no thread can look while it runs."""
     text = "a" * 18 + "b"
-    began_s = time.thread_time()
-    while time.thread_time() - began_s < 2 * HELD_S:
+    began_s = time.clock_gettime(TICK_CLOCK)
+    while time.clock_gettime(TICK_CLOCK) - began_s < 2 * HELD_S:
         text = "a" + text
         re.match(r"(a+)+$", text)
 
@@ -69,6 +76,18 @@ def test_blocked_turn_is_logged() -> None:
     assert turn.stack[-1].endswith(" be_blocked")
 
 
+def test_a_pause_of_the_machine_is_no_cpu_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The time of day and the CPU time jump together, and no timer ticks."""
+
+    def be_paused() -> None:
+        for name in ("perf_counter", "thread_time"):
+            clock = getattr(time, name)
+            monkeypatch.setattr(time, name, lambda clock=clock: clock() + 2 * HELD_S)
+
+    (turn,) = turns_of(be_paused)
+    assert turn.cpu_s < HELD_S
+
+
 def test_turn_that_holds_the_gil_has_its_place() -> None:
     (turn,) = turns_of(match_slowly)
     assert any(frame.endswith(" match_slowly") for frame in turn.stack)
@@ -89,7 +108,7 @@ def test_short_turns_are_counted_and_not_told() -> None:
 
 
 def test_the_place_is_the_innermost_frame_of_our_own_code() -> None:
-    (turn,) = turns_of(lambda: escape_text("\x01" * 1_000_000) and None)
+    (turn,) = turns_of(lambda: compute(200, lambda: escape_text("\x01" * 100_000)))
     assert turn.place.startswith("akshi_mesh/escape.py:")
 
 
