@@ -37,8 +37,10 @@ from sync.tasks.messages import (
     TaskBody,
     is_begun_by_node,
     load_task,
+    words_of,
 )
 from sync.tasks.outbox import Outbox, TaskClock
+from sync.tasks.progress import ProgressUpdate
 from sync.tasks.store import Outgoing, SentTask, TaskStore
 
 _SWEEP_ROWS = 500  # rows handled in one transaction
@@ -260,7 +262,7 @@ class TaskSender:
         return [Changed(task_id), *self._outbox.pump(task.peer, now)]
 
     def progress(self, envelope: Envelope) -> list[Effect]:
-        """Handle a progress update of a task that we sent; only the latest is kept."""
+        """Handle a progress update of a task that we sent; only the latest is stored."""
         task_id = envelope.in_reply_to
         assert task_id is not None, "progress without in_reply_to is no envelope"
         update = JsonBody.decode(envelope.body).text
@@ -272,6 +274,8 @@ class TaskSender:
             raise MalformedTask("progress from a node that did not get the task")
         if envelope.issued_ms < task.progress_ms:
             return []
+        step, at_ms = task.progress_count + 2, max(task.created_ms, envelope.issued_ms)
+        self._store.recent_progress.add(task_id, ProgressUpdate(step, at_ms, words_of(update)))
         self._store.sent.set_progress(task_id, update, envelope.issued_ms)
         return [Changed(task_id)]
 

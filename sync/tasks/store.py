@@ -31,7 +31,7 @@ from typing import Any, Generic, TypeVar
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
 from sync.sql import SqlConnection
-from sync.tasks import running
+from sync.tasks import progress, running
 from sync.tasks.messages import DeliveryStatus
 
 SCHEMA = (
@@ -360,6 +360,7 @@ class TaskStore:
         self.received = ReceivedTable(database)
         self.outbox = OutboxTable(database)
         self.running = running.RunningTasks(database)
+        self.recent_progress = progress.RecentProgress()
         self._accounts: dict[bytes, dict[str, Any]] = {}  # the fields of `PeerTotals`
         self._unwritten: set[bytes] = set()  # peers whose accounts this transaction has changed
         self._sponsors: set[bytes] | None = None  # trusted peers, so they are few

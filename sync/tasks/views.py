@@ -9,6 +9,7 @@ from sync.tasks import messages
 from sync.tasks.lists import ClientTasks, OfClient, Page, Place, TaskLists, Wanted
 from sync.tasks.messages import DeliveryStatus, Disposition, TaskState
 from sync.tasks.outbox import Outbox, TaskClock
+from sync.tasks.progress import ProgressUpdate
 from sync.tasks.receiver import TaskReceiver
 from sync.tasks.store import ReceivedTask, SentTask, TaskStore
 
@@ -107,6 +108,10 @@ class TaskViews:
         if role != "sent" and (received := self._store.received.get(task_id)) is not None:
             return self._view_received(received)
         raise UnknownTask(task_id)
+
+    def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
+        """Return the recent progress of a task after a step, and before the step of `view`."""
+        return self._store.recent_progress.between(view.id, after, view.step)
 
     def made_by(self, task_id: bytes, *, limit: int) -> list[TaskView]:
         """Return the tasks that a task of this node has sent, oldest first, without answers."""

@@ -103,6 +103,7 @@ PAGE_MAX: Final = 100
 PAGE_CHARS: Final = 1 << 20  # of answers, which end a page: writing them takes 10 ms
 TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
 COUNTED_MAX: Final = 1_000  # tasks of a client are not counted beyond
+STEP_CURSOR: Final = re.compile(r"[0-9]{1,18}")
 PAGE_CURSOR: Final = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 
 
@@ -521,27 +522,40 @@ class TaskService:
         }
 
     async def watch(self, task_id: bytes, *, after: str) -> AsyncIterator[TaskStep]:
-        """Return where the task is, unless that is what `after` says, and then every step."""
+        """Return where the task is, or the steps since `after`, and then every step."""
         view = self.mesh.tasks.views.get(task_id)
+        seen = int(after) if STEP_CURSOR.fullmatch(after) else view.step
         shown = (view.state, _words(view.progress)) if after == str(view.step) else None
         while True:
-            text = _words(view.progress) if not view.is_ended else ""
-            if view.is_ended or shown != (view.state, text):
-                shown = view.state, text
-                event: TaskEvent = {
-                    "id": view.id.hex(),
-                    "state": view.state.value,
-                    "text": text,
-                    "final": view.is_ended,
-                    "at_ms": self.clock().wall_ms,
-                    "task": self._info(view) if view.is_ended else None,
-                }
-                yield TaskStep(str(view.step), event)
-            else:  # a slow reader may have missed a change, so look before each wait
-                await self.wait_changed([view.id])
+            for step in self._steps(view, after=seen):
+                told = (TaskState(step.event["state"]), step.event["text"])
+                if step.event["final"] or told != shown:
+                    shown = told
+                    yield step
             if view.is_ended:
                 return
-            view = self.mesh.tasks.views.get(view.id)
+            seen, view = view.step, self.mesh.tasks.views.get(view.id)
+            # A slow reader may have missed a change, so look before each wait.
+            if view.step == seen and shown == (view.state, _words(view.progress)):
+                await self.wait_changed([view.id])
+                view = self.mesh.tasks.views.get(view.id)
+
+    def _steps(self, view: TaskView, *, after: int) -> list[TaskStep]:
+        """Return the progress that came after a step, and then where the task is."""
+        now: TaskEvent = {
+            "id": view.id.hex(),
+            "state": view.state.value,
+            "text": "" if view.is_ended else _words(view.progress),
+            "final": view.is_ended,
+            "at_ms": view.updated_ms,
+            "task": self._info(view) if view.is_ended else None,
+        }
+        working: TaskEvent = {**now, "state": TaskState.WORKING.value, "final": False, "task": None}
+        missed = [
+            TaskStep(str(update.step), {**working, "text": update.text, "at_ms": update.at_ms})
+            for update in self.mesh.tasks.views.missed(view, after=after)
+        ]
+        return [*missed, TaskStep(str(view.step), now)]
 
     def _target(self, caller: Caller, text: str) -> tuple[bytes, str]:
         """Return the public key of the node and the agent that `text` names.

@@ -255,7 +255,8 @@ class A2AServer:
 
     async def _events(self, call: "_Call", task: TaskInfo) -> "Events":
         after = call.request.headers.get("last-event-id", "")
-        steps: Any = await self._api.call(call.caller, operations.watch, task["id"], after=after)
+        seen = after or ("0" if task["state"] == "TASK_STATE_SUBMITTED" else "")
+        steps: Any = await self._api.call(call.caller, operations.watch, task["id"], after=seen)
 
         async def events() -> Events:
             async with aclosing(steps):

@@ -63,13 +63,11 @@ async def test_a_slow_reader_misses_no_step(monkeypatch: pytest.MonkeyPatch) -> 
     """The task ends while the first step is still on its way; no other change follows."""
     monkeypatch.setattr(TaskService, "_info", lambda _, view: view.id)
     view = {"id": bytes(32), "state": TaskState.WORKING, "progress": None, "is_ended": False}
-    mesh: Any = SimpleNamespace(
-        tasks=SimpleNamespace(views=SimpleNamespace(get=lambda _: SimpleNamespace(step=1, **view)))
+    views = SimpleNamespace(
+        get=lambda _: SimpleNamespace(step=1, updated_ms=0, **view), missed=lambda *_, **__: []
     )
-    others = SERVICES | {
-        "wait_changed": lambda _: trio.sleep_forever(),
-        "clock": lambda: SimpleNamespace(wall_ms=0),
-    }
+    mesh: Any = SimpleNamespace(tasks=SimpleNamespace(views=views))
+    others = SERVICES | {"wait_changed": lambda _: trio.sleep_forever()}
     database = Database.open(":memory:", schemas=())
     service = TaskService(database, mesh, UNUSED, UNUSED, UNUSED, did=ME, **others)
     states = []

@@ -167,6 +167,10 @@ def answer(task):
         return task.parts
     if task.text == "fail":
         raise akshi.GiveUp("as you wish")
+    if task.text == "count":
+        for number in range(3):
+            akshi.task.progress(str(number))
+            akshi.task.wait(150)
     akshi.task.wait(600_000)
 """
 UNKNOWN: Final = "0" * 64
@@ -208,10 +212,10 @@ class Asking:
         return self._read(reply.json(), reply.status_code)
 
     @contextmanager
-    def stream(self, method: str, params: Json) -> Iterator[Iterator[Json]]:
+    def stream(self, method: str, params: Json, **headers: str) -> Iterator[Iterator[Json]]:
         """Give the events of a stream, or raise Refused."""
         verb, url, body = self._written(method, params)
-        with self.http.stream(verb, url, json=body) as reply:
+        with self.http.stream(verb, url, json=body, headers=named(headers)) as reply:
             if reply.headers["content-type"] == "application/json":
                 self._read(json.loads(reply.read()), reply.status_code)
             assert reply.headers["content-type"].startswith("text/event-stream")
@@ -371,6 +375,22 @@ def test_each_stream_of_a_task_has_all_its_events(slow: Asking) -> None:
             ends = list(first)[-1], list(second)[-1]
     assert ends[0] == ends[1]
     assert ends[0]["statusUpdate"]["status"]["state"] == "TASK_STATE_CANCELED"
+
+
+def test_a_stream_that_is_resumed_has_the_progress_that_it_missed(slow: Asking) -> None:
+    def words(event: Json) -> Json:
+        return dict(event["statusUpdate"]["status"].get("message", {}))
+
+    with slow.stream("SendStreamingMessage", message("count")) as events:
+        about = {"id": next(events)["task"]["id"]}
+        last = next(one for one in events if words(one).get("parts") == [{"text": "2"}])
+        slow("CancelTask", about)
+        (end,) = events
+    with slow.stream("SubscribeToTask", about, last_event_id="1") as events:
+        resumed = list(events)
+    assert words(resumed[0])["parts"] == [{"text": "0"}]
+    assert resumed[-2:] == [last, end]
+    assert len({words(one)["messageId"] for one in resumed}) == len(resumed)
 
 
 @holds("CORE-STREAM-001", "CORE-STREAM-003", "JSONRPC-SSE-001", "HTTP_JSON-SSE-001")
