@@ -6,6 +6,8 @@
 calls use; it is only shown tools that it may use at all.
 """
 
+import base64
+import codecs
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -20,16 +22,18 @@ from akshi_mesh.api.http_server import while_connected
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api, read_body
 from akshi_mesh.features.approvals import operations as approvals_operations
+from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
-from identity.blobs import SCHEME
+from identity.blobs import BLOB_BYTES_MAX, SCHEME, blob_at
 from sandbox.mcp_server import BAD_PARAMS, NOT_JSON, Json, RpcError, ToolServer, tool_result
 from sandbox.spans import continuing
 
 WAIT_S_MAX: Final = 600.0
 WAIT_S: Final = 60.0
 ENTRIES: Final = 20
+PART_BYTES: Final = 16 << 10  # at a time; assistants cut longer results of tools
 INSTRUCTIONS: Final = (
     "Agents in an Akshi mesh do work on machines that their owners control. Find them with"
     " list_agents and give them work with ask_agent. A task that needs longer goes on; follow it"
@@ -143,11 +147,29 @@ class McpServer:
         if task["final"] and not task["why"]:
             whole = encode(task["result"])
             if SCHEME in whole:
-                save = f"akshi-node task get {task['id'][:8]} --save DIR"
-                return f"{whole}\nSome parts are too long to show. The owner gets them with: {save}"
-            return task["text"] or whole
+                return f"{whole}\nSome parts are too long to show. Read them with read_part."
+            artifacts = (task["result"] or {}).get("artifacts", ())
+            is_text = all("text" in part for one in artifacts for part in one["parts"])
+            return (is_text and task["text"]) or whole
         said = {"task": task["id"], "state": task["state"], "why": task["why"]}
         return said if task["final"] else {**said, "next": "call get_task with this task"}
+
+    async def _read_part(self, caller: Caller, given: Json) -> object:
+        blob, offset = blob_at(given["url"]), given.get("offset", 0)
+        if blob is None:
+            raise BadRequest(f"url: want one from the answer, which begins with {SCHEME}")
+        task = await self._api.call(caller, task_operations.get, given["task"])
+        data = await self._api.call(
+            caller, blob_operations.get, bytes.fromhex(task["id"]), blob.cid, offset=offset
+        )
+        data = data[:PART_BYTES]
+        is_last = offset + len(data) >= blob.size
+        try:  # a character that is cut belongs to the next piece
+            text, count = codecs.utf_8_decode(data, "strict", is_last)
+            piece: Json = {"text": text}
+        except UnicodeDecodeError:
+            piece, count = {"base64": base64.b64encode(data).decode()}, len(data)
+        return piece if is_last or not data else {**piece, "next_offset": offset + count}
 
     async def _search_journal(self, caller: Caller, given: Json) -> object:
         page = await self._api.call(
@@ -216,6 +238,23 @@ TOOLS: Final = {
         changes=False,
         perform=McpServer._get_task,
     ),
+    "read_part": ServedTool(
+        "blob:read",
+        "Read a long part of an answer, piece by piece: as text, or else as base64.",
+        {
+            "task": _text("The id of the task."),
+            "url": _text("The url of the part in the answer."),
+            "offset": {
+                "type": "integer",
+                "minimum": 0,
+                "maximum": BLOB_BYTES_MAX,
+                "description": "The next_offset of the last piece; 0 if left out.",
+            },
+        },
+        ("task", "url"),
+        changes=False,
+        perform=McpServer._read_part,
+    ),
     "search_journal": ServedTool(
         "journal:read",
         "Find entries of a shared journal by words.",
@@ -257,6 +296,7 @@ TOOLS: Final = {
 _TYPES: Final[Mapping[str, tuple[type, ...]]] = {
     "string": (str,),
     "number": (int, float),
+    "integer": (int,),
     "boolean": (bool,),
 }
 
@@ -277,9 +317,9 @@ def _check(tool: ServedTool, arguments: Any) -> None:
         if field is None:
             raise BadRequest(f"there is no argument {name[:80]!r}")
         if type(value) not in _TYPES[field["type"]]:
-            raise BadRequest(f"{name}: want a {field['type']}")
-        if field["type"] == "number" and not 0 <= value <= WAIT_S_MAX:
-            raise BadRequest(f"{name}: want 0 to {WAIT_S_MAX:g}")
+            raise BadRequest(f"{name}: want the type {field['type']}")
+        if "maximum" in field and not 0 <= value <= field["maximum"]:
+            raise BadRequest(f"{name}: want 0 to {field['maximum']:.0f}")
 
 
 def _hash(text: str) -> bytes:

@@ -2,12 +2,15 @@
 
 import asyncio
 import hashlib
+import json
 import subprocess
+from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 from a2a.types import a2a_pb2 as a2a
 
@@ -144,6 +147,37 @@ def test_the_library_sends_long_texts_and_only_its_own_blobs(gateway: Gateway) -
         assert node.ask("ada/mirror", text) == text
         with pytest.raises(ControlError, match="no large part"):
             other.call(operations.send, "ada/mirror", parts=[node.upload(text)])
+
+
+def test_an_assistant_reads_long_parts_piece_by_piece_but_none_of_another(gateway: Gateway) -> None:
+    url, text, file = gateway.url.partition("/a2a/")[0], "€" * 25_000, FILE[:70_000]
+
+    def use(token: str, tool: str, **arguments: object) -> dict[str, Any]:
+        call = {"name": tool, "arguments": arguments}
+        body = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": call}
+        headers = {"authorization": f"Bearer {token}"}
+        reply = httpx.post(f"{url}/mcp", json=body, headers=headers, timeout=world.WAIT_S)
+        return dict(reply.json()["result"])
+
+    def pieces(part: dict[str, Any], form: str) -> Iterator[str]:
+        piece: dict[str, Any] = {"next_offset": 0}
+        while (offset := piece.get("next_offset")) is not None:
+            read = use(gateway.editor, "read_part", task=task["id"], url=part["url"], offset=offset)
+            piece = json.loads(read["content"][0]["text"])
+            yield piece[form]
+
+    with connect(url, token=gateway.editor) as node:
+        parts = [node.upload(text), node.upload(file)]
+        task = node.call(operations.send, "ada/mirror", parts=parts, wait_s=world.WAIT_S)
+    assert "read_part" in use(gateway.editor, "get_task", task=task["id"])["content"][0]["text"]
+    long, reversed_file = parts_of(task)
+    assert "".join(pieces(long, "text")) == text
+    assert b"".join(map(b64decode, pieces(reversed_file, "base64"))) == file[::-1]
+    assert use(gateway.other, "read_part", task=task["id"], url=long["url"])["isError"]
+    with connect(url, token=gateway.editor) as node:
+        parts = [{"text": "a"}, {"data": {"beside": "a text"}}]
+        task = node.call(operations.send, "ada/mirror", parts=parts, wait_s=world.WAIT_S)
+    assert "beside" in use(gateway.editor, "get_task", task=task["id"])["content"][0]["text"]
 
 
 def test_an_agent_passes_a_file_on_and_the_command_saves_the_answer(
