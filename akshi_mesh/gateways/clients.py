@@ -39,8 +39,10 @@ from akshi_mesh.gateways.a2a.push import PushClients, Pusher
 from akshi_mesh.gateways.a2a.server import A2AServer, WellKnown
 from akshi_mesh.gateways.listen import listening, tls_of
 from akshi_mesh.gateways.mcp import McpServer
-from akshi_mesh.gateways.models import ModelServer
 from sandbox.rate import LoopShare, TokenBucket
+
+if has("inference", "operations"):
+    from akshi_mesh.gateways.models import ModelServer
 
 CONNECTIONS_MAX: Final = 256
 AT_ONCE: Final = 64  # requests of one client; each may wait for a task, and others need a place
@@ -109,7 +111,7 @@ async def serve_clients(
                 ".well-known": WellKnown(agents, config.card or ""),
                 "blobs": BlobDownloads(api),
                 "mcp": McpServer(api, cleaned),
-                "v1": ModelServer(api, encoded),
+                **({"v1": ModelServer(api, encoded)} if has("inference", "operations") else {}),
                 "api": OperationServer(api.cleaned_by(cleaned)),
                 "metrics": Metrics(api, cleaned),
             }

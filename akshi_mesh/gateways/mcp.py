@@ -21,14 +21,17 @@ from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.http_server import while_connected
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api, read_body
+from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
-from akshi_mesh.features.blob import operations as blob_operations
 from akshi_mesh.features.client import operations as client_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
 from identity.blobs import BLOB_BYTES_MAX, SCHEME, blob_at
 from sandbox.mcp_server import BAD_PARAMS, NOT_JSON, Json, RpcError, ToolServer, tool_result
 from sandbox.spans import continuing
+
+if has("blob", "operations"):
+    from akshi_mesh.features.blob import operations as blob_operations
 
 WAIT_S_MAX: Final = 600.0
 WAIT_S: Final = 60.0
@@ -156,7 +159,7 @@ class McpServer:
 
     async def _read_part(self, caller: Caller, given: Json) -> object:
         blob, offset = blob_at(given["url"]), given.get("offset", 0)
-        if blob is None:
+        if blob is None or not has("blob", "operations"):
             raise BadRequest(f"url: want one from the answer, which begins with {SCHEME}")
         task = await self._api.call(caller, task_operations.get, given["task"])
         data = await self._api.call(

@@ -50,6 +50,10 @@ class Transport(Protocol):
     ) -> NoReturn:
         """Accept connections at `address`, and call `accept` with each, until cancelled.
 
+        Each call of `accept` runs in a task of its own, owns its connection, and returns when the
+        link has ended. A caller that fails its handshake is dropped without an error. An exception
+        of `accept` is a bug, and must end `listen`.
+
         `task_status.started` gets the address at which peers reach this node.
 
         Raises:

@@ -1,5 +1,6 @@
 """Removing the folder of an optional feature and its name removes the feature."""
 
+import json
 import re
 import sys
 from contextlib import closing
@@ -8,6 +9,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from akshi_mesh.feature import CORE, FEATURES
+from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
@@ -79,7 +81,33 @@ def test_the_dashboard_hides_the_pages_of_removed_features(tmp_path: Path) -> No
     assert not {"/spending", "/peers/invite"} & statuses.keys()
 
 
-def test_only_gateways_for_clients_depend_on_an_optional_feature() -> None:
+def test_the_gateways_for_clients_work_without_models_and_blobs(tmp_path: Path) -> None:
+    node = NodeProcess.create("n", tmp_path / "n", agent("echo") + "[clients]\nport = 0\n")
+    node.command = command_with(CORE | {"client"})
+    node.launch()
+    try:
+        node.wait_ready()
+        added = node.client.call(clients.add, "editor", allow=["a2a:echo"])
+        url = urlsplit(added.client.urls[0])
+
+        def post(path: str, text: str) -> str:
+            message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": text}]}
+            headers = {"authorization": f"Bearer {added.token}", "a2a-version": "1.0"}
+            headers["content-type"] = "application/json"
+            with closing(HTTPConnection("127.0.0.1", url.port, timeout=60)) as connection:
+                connection.request("POST", path, json.dumps({"message": message}), headers)
+                reply = connection.getresponse()
+                return f"{reply.status} {reply.read().decode()}"
+
+        send = f"{url.path.rstrip('/')}/message:send"
+        assert "TASK_STATE_COMPLETED" in post(send, "hello")
+        assert "this node takes no large parts" in post(send, "x" * 100_000)
+        assert post("/v1/chat/completions", "hello").startswith("404")
+    finally:
+        node.stop()
+
+
+def test_nothing_depends_on_an_optional_feature_without_asking_for_it() -> None:
     """This also finds imports inside functions, which a running node may never reach."""
     found = set()
     for path in (ROOT / "akshi_mesh").rglob("*.py"):
@@ -87,6 +115,10 @@ def test_only_gateways_for_clients_depend_on_an_optional_feature() -> None:
         for name in set(NAMED.findall(text)).intersection(OPTIONAL):
             if place != ("features", name) and f'has("{name}"' not in text:
                 found.add(("/".join(place), name))
-    found.discard(("gateways/dashboard", "dashboard"))
-    assert all(place.startswith("gateways/") for place, _ in found)
-    assert {name for _, name in found} == {"blob", "client", "inference"}
+    assert found <= {  # each is loaded only with its feature
+        ("gateways/dashboard", "dashboard"),
+        ("gateways/clients.py", "client"),
+        ("gateways/a2a", "client"),
+        ("gateways/mcp.py", "client"),
+        ("gateways/models.py", "inference"),
+    }

@@ -23,7 +23,7 @@ from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.http_server import Stream
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_BYTES_MAX, Api, read_bytes
-from akshi_mesh.features.blob import operations
+from akshi_mesh.feature import has
 from identity.blobs import (
     BLOB_BYTES_MAX,
     INLINE_BYTES_MAX,
@@ -34,6 +34,9 @@ from identity.blobs import (
     fits_inline,
 )
 from sandbox.rate import settle
+
+if has("blob", "operations"):
+    from akshi_mesh.features.blob import operations
 
 LARGE_BYTES_MAX: Final = BLOB_BYTES_MAX * 4 // 3 + BODY_BYTES_MAX  # the largest blob in base64
 KEPT_BYTES_MAX: Final = 32 << 10  # of contents beside blobs; the rest is for references and names
@@ -94,6 +97,8 @@ class LargeBodies:
         return b"".join((*rest, body[at:]))
 
     async def _store(self, caller: Caller, body: bytearray, content: _Content) -> str:
+        if not has("blob", "operations"):
+            raise BadRequest("this node takes no large parts")
         pieces = []
         for piece in _decoded(body, content):
             pieces.append(piece)
@@ -231,7 +236,7 @@ class BlobDownloads:
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         link = _LINK.fullmatch(path)
-        if link is None or request.method != "GET":
+        if link is None or request.method != "GET" or not has("blob", "operations"):
             return Response(status_code=404)
 
         async def read(offset: int) -> bytes:
