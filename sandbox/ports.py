@@ -31,7 +31,7 @@ from sandbox.endpoint import Url
 from sandbox.errors import Fault
 from sandbox.rules.approvals import Decision, Question
 from sandbox.rules.budget import Money
-from sandbox.rules.permissions import Bounds
+from sandbox.rules.permissions import Permissions
 from sandbox.rules.secrets import Injection, Redactor
 from sandbox.spans import OFF, Tracer
 
@@ -247,11 +247,11 @@ class SecretsPort(Protocol):
         """
 
 
-class BoundsPort(Protocol):
+class PermissionsPort(Protocol):
     """The permissions of the nodes that a task is for."""
 
-    def bounds(self, run: TaskRun) -> tuple[Bounds, ...]:
-        """Return the bounds of each node in the task's origin; () for the owner's own work."""
+    def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
+        """Return the permissions of each node in the task's origin; () for the owner's own work."""
 
 
 @dataclass(slots=True)
@@ -268,7 +268,7 @@ class Ports:
     spend: SpendPort | None = None
     http: HttpPort | None = None
     secrets: SecretsPort | None = None
-    bounds: BoundsPort | None = None
+    permissions: PermissionsPort | None = None
     tools: ToolPort | None = None
     databases: DatabasePort | None = None
     models: ModelPort | None = None

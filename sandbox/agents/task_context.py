@@ -50,7 +50,7 @@ from sandbox.ports import Grants, Ports, TaskRun
 from sandbox.rate import LoopShare, TokenBucket, budgets
 from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
 from sandbox.rules.budget import KILL_SWITCH, Account, Cost, Money
-from sandbox.rules.permissions import Bounds, Use, refusal
+from sandbox.rules.permissions import Permissions, Use, refusal
 
 # The share of the loop's time that the calls of one agent may use. An agent that floods the node
 # with calls gets less than half a core.
@@ -308,11 +308,11 @@ class TaskContext:
                 node.stopped,
                 self.task.chain,
                 spend_halted=request.may_pay and node.spend_halted,
-                bounds=self.bounds(),
+                permissions=self.permissions(),
                 newer=self._newer,
             )
         self._count(capability, request.number)
-        preview, bounds = request.call.preview(self.task.agent, self.ports), self.bounds()
+        preview, permissions = request.call.preview(self.task.agent, self.ports), self.permissions()
         return NodeState(
             node.me,
             node.resolve,
@@ -320,12 +320,12 @@ class TaskContext:
             self.task.chain,
             spend_halted=(preview.cost is not None or request.may_pay) and node.spend_halted,
             cost=preview.cost,
-            account=self._account(preview.cost, bounds),
+            account=self._account(preview.cost, permissions),
             has_rate=self._has_rate,
             target=preview.target,
             fields=preview.fields,
             problem=preview.problem,
-            bounds=bounds,
+            permissions=permissions,
             risks=self._rules.risks,
             newer=self._newer,
             facts=preview.facts,
@@ -381,20 +381,20 @@ class TaskContext:
             nonce=nonce_of(task.id, request.number),
         )
 
-    def bounds(self) -> tuple[Bounds, ...]:
-        """Return the bounds of the nodes that this work is for, from the current trust store."""
-        port = self.ports.bounds
-        return () if port is None else port.bounds(self.task)
+    def permissions(self) -> tuple[Permissions, ...]:
+        """Return the permissions of the nodes that this work is for, as they are now."""
+        port = self.ports.permissions
+        return () if port is None else port.permissions(self.task)
 
     def grants(self) -> Grants:
         """Return the grants whose daily caps apply to the work."""
-        return tuple((one.who, one.spend_per_day) for one in self.bounds())
+        return tuple((one.who, one.spend_per_day) for one in self.permissions())
 
-    def _account(self, cost: Cost | None, bounds: tuple[Bounds, ...]) -> Account:
+    def _account(self, cost: Cost | None, permissions: tuple[Permissions, ...]) -> Account:
         spend = self.ports.spend
         if cost is None or spend is None:
             return _NOTHING_SPENT
-        grants = tuple((one.who, one.spend_per_day) for one in bounds)
+        grants = tuple((one.who, one.spend_per_day) for one in permissions)
         return spend.account(self.task.agent, grants)
 
     def _count(self, capability: Capability, number: int) -> None:
@@ -573,7 +573,7 @@ class TaskContext:
         return self._agent_context.mounts[root]
 
     def may_use(self, use: Use) -> bool:
-        return refusal(self.bounds(), use) is None
+        return refusal(self.permissions(), use) is None
 
     def charge(self, loop_ms: float) -> None:
         self._agent_context.share.charge(loop_ms)

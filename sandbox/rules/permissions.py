@@ -2,7 +2,7 @@
 
     effective = the agent's capabilities ∩ the originator's grant ∩ the task's scope ∩ …
 
-Each grant and each scope is one `Bounds`, and a call must be within all of them; the owner's own
+Each grant and each scope gives `Permissions`, and all of them must allow a call; the owner's own
 work has none. They are computed again for every call, so that a revoked permission ends with the
 next call. `sandbox.rules.budget` checks the money that was already spent.
 """
@@ -17,11 +17,11 @@ from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.budget import Money
 
-__all__ = ["Bounds", "CapRight", "Scope", "Use", "bounds_of", "refusal", "why_no_cap"]
+__all__ = ["CapRight", "Permissions", "Scope", "Use", "permissions_of", "refusal", "why_no_cap"]
 
 
 @dataclass(frozen=True, slots=True)
-class Bounds:
+class Permissions:
     """The permissions that one party gives to the work.
 
     Attributes:
@@ -68,23 +68,23 @@ class Use:
         return f"{self.capability.value}:{target}" if target else self.capability.value
 
 
-def bounds_of(who: str, scope: Scope, *, hint: str = "") -> Bounds:
-    """Return the bounds for `scope`."""
+def permissions_of(who: str, scope: Scope, *, hint: str = "") -> Permissions:
+    """Return the permissions for `scope`."""
     spend = scope.spend and Money(scope.spend.micro, scope.spend.currency)
-    return Bounds(who, scope.caps, spend or None, hint)
+    return Permissions(who, scope.caps, spend or None, hint)
 
 
-def bounds_of_client(name: str, scope: Scope) -> Bounds:
-    """Return the bounds for a program with a token; all its work shares one daily amount."""
-    return bounds_of(f"the task of {name}", scope)
+def permissions_of_client(name: str, scope: Scope) -> Permissions:
+    """Return the permissions for a program with a token; all its work shares one daily amount."""
+    return permissions_of(f"the task of {name}", scope)
 
 
-def refusal(bounds: Iterable[Bounds], use: Use | None) -> tuple[FaultCode, str] | None:
+def refusal(permissions: Iterable[Permissions], use: Use | None) -> tuple[FaultCode, str] | None:
     """Return the reason to refuse the call, or None; `use` is None if it needs no capability.
 
-    Never raises. Cost: 1 µs for each bounds with few capabilities.
+    Never raises. Cost: 1 µs for each party with few capabilities.
     """
-    for one in bounds:
+    for one in permissions:
         if one.gone is not None:
             return FaultCode.NOT_ALLOWED, f"{one.who} {one.gone}{_remedy(one, None)}"
         if use is None:
@@ -128,25 +128,25 @@ def _rule(scope: str) -> EndpointRule | None:
         return None
 
 
-def _may_not(bounds: Bounds, use: Use) -> str:
+def _may_not(permissions: Permissions, use: Use) -> str:
     name = use.capability.value
-    if any(cap.capability == name for cap in bounds.caps):
+    if any(cap.capability == name for cap in permissions.caps):
         return f"may not use {name} for {str(use).partition(':')[2] or 'this'} here"
     return f"may not use {name} here"
 
 
-def _remedy(bounds: Bounds, use: Use | None) -> str:
-    if not bounds.hint:
+def _remedy(permissions: Permissions, use: Use | None) -> str:
+    if not permissions.hint:
         return ""
     if use is None:
-        return f"; {bounds.hint}"
-    has_some = any(cap.capability == use.capability.value for cap in bounds.caps)
+        return f"; {permissions.hint}"
+    has_some = any(cap.capability == use.capability.value for cap in permissions.caps)
     cap = str(use) if has_some else use.capability.value
-    return f"; {bounds.hint} --cap {_quoted(cap)}"
+    return f"; {permissions.hint} --cap {_quoted(cap)}"
 
 
-def _spend_remedy(bounds: Bounds) -> str:
-    return f"; {bounds.hint} --spend AMOUNT/day" if bounds.hint else ""
+def _spend_remedy(permissions: Permissions) -> str:
+    return f"; {permissions.hint} --spend AMOUNT/day" if permissions.hint else ""
 
 
 def _quoted(cap: str) -> str:

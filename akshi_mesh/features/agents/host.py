@@ -34,7 +34,7 @@ from sandbox.agents.databases import Databases
 from sandbox.agents.task_context import Boundary
 from sandbox.audit import AuditEvent
 from sandbox.http.fetcher import Fetcher
-from sandbox.ports import ApprovalPort, BoundsPort, Ports
+from sandbox.ports import ApprovalPort, PermissionsPort, Ports
 from sandbox.runtimes.microvm import MicrovmHost
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.tiered import TieredRuntime
@@ -47,7 +47,7 @@ from sync.tasks.running import Recordings
 CACHE_KEY = b"akshi-mesh aot 1"
 
 
-class TaskPermissions(BoundsPort, Protocol):
+class TaskPermissions(PermissionsPort, Protocol):
     """The permissions of a task, which follow from those who sent it."""
 
     def scope_of(
@@ -158,7 +158,7 @@ class AgentHost:
             approvals=approvals,
             http=node.http,
             secrets=node.secrets,
-            bounds=permissions,
+            permissions=permissions,
             databases=self.databases,
             tracer=tracer,
         )

@@ -38,7 +38,7 @@ from sandbox.ports import Ports, RememberedAnswer, TaskRun
 from sandbox.rate import Rate
 from sandbox.rules.approvals import RiskTable
 from sandbox.rules.budget import Money, SpendPolicy
-from sandbox.rules.permissions import Bounds, bounds_of_client
+from sandbox.rules.permissions import Permissions, permissions_of_client
 from sync.storage.database import Database
 
 TASK_ID_BYTES: Final = 32
@@ -74,12 +74,12 @@ class _NoMemory:
         """Store nothing."""
 
 
-class _OwnBounds:
-    """The `BoundsPort` of requests of clients: the only bounds are those of the client."""
+class _OwnPermissions:
+    """The `PermissionsPort` of requests of clients: only the client limits them."""
 
-    def bounds(self, run: TaskRun) -> tuple[Bounds, ...]:
+    def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
         assert run.scope is not None, "a client has a scope"
-        return (bounds_of_client(run.agent.removeprefix(CLIENT), run.scope),)
+        return (permissions_of_client(run.agent.removeprefix(CLIENT), run.scope),)
 
 
 class ModelClients:
@@ -265,9 +265,9 @@ class ModelClients:
 
     def _make_boundary(self) -> Boundary:
         if self._boundary is None:
-            memory, bounds = _NoMemory(self._database), _OwnBounds()
+            memory, permissions = _NoMemory(self._database), _OwnPermissions()
             self._boundary = Boundary(
-                replace(self._ports, memory=memory, bounds=bounds),
+                replace(self._ports, memory=memory, permissions=permissions),
                 me=self._me,
                 resolve=lambda _: None,
                 wall_ms=self._wall_ms,

@@ -19,7 +19,7 @@ from identity.grants import Grant, GrantHop
 from identity.keys import Did
 from identity.trust import NOTHING, Right, Scope, Trusted, TrustStore
 from sandbox.rules.budget import Money
-from sandbox.rules.permissions import Bounds, bounds_of, bounds_of_client
+from sandbox.rules.permissions import Permissions, permissions_of, permissions_of_client
 from sync.clock import latest_ms
 from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
 from sync.tasks.messages import REFUSED_RIGHT
@@ -321,13 +321,13 @@ class PeerPolicy:
 
 
 class WorkPermissions:
-    """The sandbox's `BoundsPort`.
+    """The sandbox's `PermissionsPort`.
 
     Whose work a task is, and what its owner was given here: asked anew at every host call.
 
         task from DID X:   X's trust or grant  ∩  each hop that is on file  ∩  the task's own scope
 
-    Work that began on this node has no bounds but a scope that it was sent with. What a chain
+    Work that began on this node has no limits but a scope that it was sent with. What a chain
     says before its proven end is a claim, so it is only ever used to narrow.
 
     `client_of` returns the program with a token for which a task runs, or an empty text.
@@ -337,10 +337,10 @@ class WorkPermissions:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
-        self._made: dict[str, tuple[Scope, Bounds]] = {}  # of each party the last, while it holds
+        self._made: dict[str, tuple[Scope, Permissions]] = {}  # the last of each party
 
-    def bounds(self, run: "TaskRun") -> tuple[Bounds, ...]:
-        """Return the bounds of `run`, one for each node that limits it; none for the owner's tasks.
+    def permissions(self, run: "TaskRun") -> tuple[Permissions, ...]:
+        """Return the permissions of `run`, from each node that limits it; () for the owner's.
 
         Cost: 2 µs for a task that came from one node, 1 µs more for each hop that is on file.
         """
@@ -379,23 +379,23 @@ class WorkPermissions:
             agent = name
         return agent
 
-    def _of(self, did: str, agent: str | None = None) -> Bounds:
+    def _of(self, did: str, agent: str | None = None) -> Permissions:
         scope = self._trust.scope(_key(did), agent)
         if scope is None:
-            return Bounds(
+            return Permissions(
                 did, hint=f"akshi-node trust add {did}", gone="is not trusted here any more"
             )
         made = self._made.get(did)
         if made is not None and made[0] is scope:
             return made[1]
         hint = f"akshi-node trust add {did}"
-        bounds = bounds_of(did, scope.as_said_by(self._me), hint=hint)
+        permissions = permissions_of(did, scope.as_said_by(self._me), hint=hint)
         if len(self._made) >= MADE_MAX:
             self._made.clear()
-        self._made[did] = scope, bounds
-        return bounds
+        self._made[did] = scope, permissions
+        return permissions
 
-    def _givers(self, did: str, agent: str, its: Bounds) -> Iterator[Bounds]:
+    def _givers(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
         """Yield the nodes that passed a daily amount on to `did`; its payments count for them.
 
         Else a holder would have its amount again for each key that it makes up.
@@ -406,16 +406,16 @@ class WorkPermissions:
             amount = link.scope.join(own).spend
             assert amount is not None, "it passed on more money than it has"
             per_day = Money(amount.micro, amount.currency)
-            yield Bounds(giver, its.caps, per_day, f"akshi-node trust add {giver}")
+            yield Permissions(giver, its.caps, per_day, f"akshi-node trust add {giver}")
 
-    def _of_task(self, run: "TaskRun", scope: Scope) -> Bounds:
-        """Return the bounds for the scope in the task itself. Only its sender can widen them."""
+    def _of_task(self, run: "TaskRun", scope: Scope) -> Permissions:
+        """Return the permissions of the task's own scope. Only its sender can widen them."""
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
         said_by = _node(run.originator)
         if said_by == self._me:  # each client has a daily amount of its own
-            return bounds_of_client(self._client_of(run.id) or whose, scope)
+            return permissions_of_client(self._client_of(run.id) or whose, scope)
         hint = f"on {said_by}: akshi-node trust add {whose}"
-        return bounds_of(f"the task of {whose}", scope, hint=hint)
+        return permissions_of(f"the task of {whose}", scope, hint=hint)
 
     def _is_on_file(self, did: str) -> bool:
         return self._trust.store.is_on_file(_key(did))

@@ -18,7 +18,7 @@ from sandbox.hostcall import Call
 from sandbox.ports import TaskRun
 from sandbox.rules.approvals import ApprovalRule, Approved, Question
 from sandbox.rules.budget import Account, Money, SpendPolicy
-from sandbox.rules.permissions import Bounds, CapRight
+from sandbox.rules.permissions import CapRight, Permissions
 from tests.sandbox.fakes import FRIEND, PARTS, STRANGER, FakeNode, spec, task
 
 EUR = SpendPolicy(Money(10_000_000, "EUR"), rails=("card",))
@@ -129,15 +129,15 @@ async def test_approval_is_bound_to_the_key_behind_a_name() -> None:
 class TaskOfAPeer:
     """The work of somebody who was given one shelf."""
 
-    def bounds(self, run: TaskRun) -> tuple[Bounds, ...]:
-        return (Bounds(FRIEND, frozenset({CapRight("filesystem", "open")})),)
+    def permissions(self, run: TaskRun) -> tuple[Permissions, ...]:
+        return (Permissions(FRIEND, frozenset({CapRight("filesystem", "open")})),)
 
 
 async def test_tasks_of_peers_see_only_their_directories(tmp_path: Path) -> None:
     for name in ("open", "closed"):
         (tmp_path / name).mkdir()
     boundary = FakeNode().boundary()
-    boundary.ports = replace(boundary.ports, bounds=TaskOfAPeer())
+    boundary.ports = replace(boundary.ports, permissions=TaskOfAPeer())
     call = calls(boundary, filesystem_allowed=(str(tmp_path / "open"), str(tmp_path / "closed")))
     listed = await call("filesystem.list-files", "/", "", 10)
     assert [file["name"] for file in json.loads(str(listed))["files"]] == ["open"]

@@ -1,4 +1,4 @@
-"""Bounds: all must cover, and whatever they do not say is refused with its remedy."""
+"""Permissions: all must cover, and whatever they do not say is refused with its remedy."""
 
 import pytest
 from hypothesis import given
@@ -7,16 +7,16 @@ from hypothesis import strategies as st
 from identity.trust import NOTHING, Capability, CapRight, DailySpend, Scope
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode
-from sandbox.rules.permissions import Bounds, Use, bounds_of, refusal, why_no_cap
+from sandbox.rules.permissions import Permissions, Use, permissions_of, refusal, why_no_cap
 from tests.strategies import key_of, scopes
 
 DID = str(key_of(1).did)
 HINT = f"akshi-node trust add {DID}"
 
 
-def given_to(*caps: str, spend: str = "") -> Bounds:
+def given_to(*caps: str, spend: str = "") -> Permissions:
     amount = DailySpend.parse(spend) if spend else None
-    return bounds_of(DID, Scope.of(map(CapRight.parse, caps), amount), hint=HINT)
+    return permissions_of(DID, Scope.of(map(CapRight.parse, caps), amount), hint=HINT)
 
 
 def fetch(url: str, method: str = "GET") -> Use:
@@ -58,7 +58,7 @@ def test_refusal_names_the_peer_the_cap_and_a_remedy() -> None:
 
 def test_calls_without_a_capability_are_refused_to_removed_peers_only() -> None:
     assert refusal((given_to(),), None) is None
-    gone = Bounds(DID, hint=HINT, gone="is not trusted any more")
+    gone = Permissions(DID, hint=HINT, gone="is not trusted any more")
     assert refusal((gone,), None) == (
         FaultCode.NOT_ALLOWED,
         f"{DID} is not trusted any more; {HINT}",
@@ -108,9 +108,9 @@ def test_money_needs_an_amount() -> None:
 
 @given(st.lists(scopes, min_size=1, max_size=4), st.sampled_from(sorted(USES)))
 def test_every_limit_must_allow_the_call(several: list[Scope], wanted: str) -> None:
-    bounds = [bounds_of(DID, scope) for scope in several]
-    alone = [refusal((one,), USES[wanted]) is None for one in bounds]
-    assert (refusal(bounds, USES[wanted]) is None) == all(alone)
+    permissions = [permissions_of(DID, scope) for scope in several]
+    alone = [refusal((one,), USES[wanted]) is None for one in permissions]
+    assert (refusal(permissions, USES[wanted]) is None) == all(alone)
 
 
 @given(scopes, scopes, st.sampled_from(sorted(USES)))
@@ -118,8 +118,8 @@ def test_no_call_is_allowed_by_a_narrower_scope_and_not_by_the_wider(
     wide: Scope, other: Scope, wanted: str
 ) -> None:
     narrow = wide.meet(other)
-    if refusal((bounds_of(DID, narrow),), USES[wanted]) is None:
-        assert refusal((bounds_of(DID, wide),), USES[wanted]) is None
+    if refusal((permissions_of(DID, narrow),), USES[wanted]) is None:
+        assert refusal((permissions_of(DID, wide),), USES[wanted]) is None
 
 
 def test_remedy_never_contains_text_of_a_guest() -> None:
@@ -136,7 +136,7 @@ def test_only_a_reader_of_rules_knows_all_that_is_no_endpoint() -> None:
 
 
 def test_trust_without_caps_allows_nothing() -> None:
-    assert all(refusal((bounds_of(DID, NOTHING),), use) for use in USES.values())
+    assert all(refusal((permissions_of(DID, NOTHING),), use) for use in USES.values())
 
 
 _PLACES = st.builds(

@@ -166,14 +166,14 @@ class World:
 
     def why(self, originator: str, *chain: str, scope: Scope | None = None) -> str | None:
         run = TaskRun(bytes(32), "reader", originator, originator, chain, "{}", NOW_MS, scope)
-        found = refusal(self.work.bounds(run), USE)
+        found = refusal(self.work.permissions(run), USE)
         return found and found[1]
 
     def caps(self, originator: SigningKey) -> dict[str, str]:
         """Whose daily amounts its payments count against."""
         did = str(originator.did)
         run = TaskRun(bytes(32), "reader", did, did, (did,), "{}", NOW_MS, None)
-        return {one.who: str(one.spend_per_day) for one in self.work.bounds(run)}
+        return {one.who: str(one.spend_per_day) for one in self.work.permissions(run)}
 
 
 @pytest.fixture
@@ -216,7 +216,7 @@ def test_each_client_has_a_daily_amount_of_its_own(world: World) -> None:
         TaskRun(task, "reader", me, me, chain, "{}", NOW_MS, MONEY)
         for task, chain in ((b"1", ()), (b"1", (me, f"{me}/relay")), (b"2", ()))
     ]
-    whose = [one.who for run in runs for one in world.work.bounds(run)]
+    whose = [one.who for run in runs for one in world.work.permissions(run)]
     assert whose == ["the task of editor", "the task of editor", "the task of shop"]
 
 
@@ -315,7 +315,7 @@ def test_capabilities_of_a_grant_are_for_the_agents_of_that_grant(world: World) 
         direct = TaskRun(bytes(32), agent, ann, ann, (), "{}", NOW_MS, None)
         through = replace(direct, agent="helper", chain=(f"{ann}/x", f"{me}/{agent}"))
         for run in (direct, through):
-            assert (refusal(world.work.bounds(run), USE) is None) == may_read
+            assert (refusal(world.work.permissions(run), USE) is None) == may_read
             passed_on = world.work.scope_of(run.agent, ann, run.chain, None)
             assert passed_on == (FILES.as_said_by(me) if may_read else NOTHING)
 
@@ -328,7 +328,7 @@ def test_capabilities_of_a_trust_entry_are_for_the_agents_of_that_entry(world: W
     world.grants.keep("shown", granted(scope=NOTHING))
     for agent, may_read in (("writer", True), ("reader", False)):
         run = TaskRun(bytes(32), agent, ann, ann, (), "{}", NOW_MS, None)
-        assert (refusal(world.work.bounds(run), USE) is None) == may_read
+        assert (refusal(world.work.permissions(run), USE) is None) == may_read
         assert world.work.scope_of(agent, ann, (), None) == (FILES if may_read else NOTHING)
 
 
