@@ -172,12 +172,12 @@ class RemoteNode:
         from ipaddress import ip_address
         from urllib.parse import urlsplit
 
-        parts = urlsplit(url)
         try:
+            parts = urlsplit(url)
             port = parts.port
         except ValueError:
-            port = -1
-        if parts.scheme not in {"http", "https"} or not parts.hostname or port == -1:
+            parts, port = urlsplit(""), None
+        if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise UsageError(f"want a URL such as https://example.org:3211, not {url[:80]!r}")
         self._tls = parts.scheme == "https"
         self._address = (parts.hostname, port or (443 if self._tls else 80))

@@ -5,7 +5,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Final
+from typing import Final, NoReturn
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.listeners import strangers_at
@@ -68,9 +68,13 @@ def tls_of(config: ListenerConfig, section: str) -> ssl.SSLContext | None:
     """
     if config.tls_cert is None:
         return None
+
+    def refuse_to_ask() -> NoReturn:  # OpenSSL would wait at the terminal, and so would the loop
+        raise Unavailable(f"[{section}] tls_key has a passphrase; name a key without one")
+
     tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     try:
-        tls.load_cert_chain(config.tls_cert, config.tls_key)
+        tls.load_cert_chain(config.tls_cert, config.tls_key, refuse_to_ask)
     except OSError as failure:  # also of ssl
         raise Unavailable(f"[{section}] tls_cert, tls_key: {failure}") from failure
     return tls

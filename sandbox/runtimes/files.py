@@ -19,8 +19,7 @@ def read_file(path: Path, *, bytes_max: int, is_ours: bool = False) -> bytes:
         OSError: it cannot be read.
     """
     # Opening a pipe would wait for its writer.
-    flags = os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK
-    with os.fdopen(os.open(path, flags), "rb") as file:
+    with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
         state = os.fstat(file.fileno())
         if not stat.S_ISREG(state.st_mode):
             raise InvalidAgent(str(path), why="not a regular file")

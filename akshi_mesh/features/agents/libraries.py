@@ -146,7 +146,7 @@ def make_environment(folder: Path, requirements: str) -> None:
 
 def read_text(path: Path) -> str:
     """Return a file beside the source. Raises as `read_file`."""
-    return read_file(path, bytes_max=SOURCE_BYTES_MAX).decode(errors="replace")
+    return read_file(path, bytes_max=SOURCE_BYTES_MAX).decode("utf-8-sig", errors="replace")
 
 
 def _ask(libraries: Sequence[Library]) -> None:

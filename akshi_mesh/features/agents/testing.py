@@ -6,6 +6,7 @@ the test answer the agent's host calls, so no node is needed.
 
 import os
 import secrets
+import shlex
 import sys
 import tempfile
 import threading
@@ -43,7 +44,7 @@ def run_tests(folder: Path, arguments: Sequence[str], *, plain: bool) -> None:
     try:
         pytest = import_module("pytest")
     except ImportError as missing:
-        hint = f"{sys.executable} -m pip install pytest"
+        hint = f"{shlex.quote(sys.executable)} -I -m pip install pytest"  # -I: not a pip.py here
         raise UsageError("pytest is not installed", hint=hint) from missing
     host: Any = import_module("akshi_testing")
     host.install()

@@ -320,16 +320,23 @@ class ClientService:
         """Return a right in its stored form.
 
         Raises:
-            MalformedRight, MalformedCap: it is malformed.
+            BadRequest, MalformedRight, MalformedCap: it is malformed.
+            NotKnown: no trusted node has the name in it.
         """
         act, _, target = text.partition(":")
         if text in SCOPES and target:
             return text
-        if act == "inference" and target:
+        if act not in SCOPES or not target:
+            kinds = ", ".join(kind if ":" in kind else f"{kind}:NAME" for kind in SCOPES)
+            raise BadRequest(f"right {text[:80]!r}: want one of {kinds}")
+        if act == "inference":
             return str(CapRight.parse(text))
         if act != "a2a":
             return str(Right.parse(text))
         node_and_agent = target if "/" in target else f"self/{target}"
+        node = node_and_agent.partition("/")[0]
+        if node != "self" and is_petname(node):
+            self._trust.find(node)
         (cap,) = read_scope([f"a2a:{node_and_agent}"], None, self._trust.store).caps
         return str(cap)
 

@@ -218,7 +218,8 @@ class InviteService:
         at = tuple(map(Address.parse, addresses)) or self._reached_at()
         if not at:
             raise Denied(
-                "no other node can reach this one", hint="akshi-node run --listen 0.0.0.0:4820"
+                "no other node can reach this one; stop it, and start it with an address",
+                hint="akshi-node run --listen 0.0.0.0:4820",
             )
         rights = tuple(sorted(set(map(Right.parse, allow))))
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:

@@ -63,17 +63,18 @@ def install(path: Path, program: Assistant, url: str, token: str) -> None:
         Refused: the file is no JSON object, or cannot be written.
     """
     try:
-        text = path.read_text(encoding="utf-8") if path.exists() else "{}"
+        text = path.read_text(encoding="utf-8-sig") if path.exists() else "{}"
         found = json.loads(text or "{}")
         if type(found) is not dict or type(found.setdefault(program.key, {})) is not dict:
             raise ValueError("it holds no object")
         found[program.key][NAME] = entry(url, token)
         path.parent.mkdir(parents=True, exist_ok=True)
-        fresh = path.with_name(f"{path.name}.new")
+        real = path.resolve()  # a link may lead to another file system
+        fresh = real.with_name(f"{real.name}.new")
         fresh.unlink(missing_ok=True)
         fresh.touch(0o600, exist_ok=False)  # it has the token
         fresh.write_text(json.dumps(found, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
-        fresh.replace(path.resolve())
+        fresh.replace(real)
     except (OSError, ValueError, RecursionError) as failure:
         raise Refused(f"{path} is not changed: {failure}") from failure
 
@@ -114,7 +115,7 @@ def _post(ask: Callable[[dict[str, str], str], tuple[int, bytes]], token: str, l
         why = "the node knows no such token" if status == 401 else f"the node says http {status}"
     except (OSError, http.client.HTTPException) as failure:
         why = f"the node does not answer: {failure}"
-    except (ValueError, AttributeError):
+    except (ValueError, AttributeError, LookupError, TypeError):
         why = "this is no message"
     error = {"code": INTERNAL_ERROR, "message": why}
     return json.dumps({"jsonrpc": "2.0", "id": request_id, "error": error})

@@ -135,8 +135,12 @@ def _refuse_node(home: Home) -> None:
 def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> None:
     from sync.storage.database import Database
 
+    def without_hard_links(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        archive.inodes.clear()  # type: ignore[attr-defined]  # so the next name gets a copy, too
+        return _private(member)
+
     def add(path: Path, name: str) -> None:
-        archive.add(path, name, filter=_private)
+        archive.add(path.resolve(), name, filter=without_hard_links)
 
     for old in home.cache_path.glob("backup-*"):
         if time.time() - old.stat().st_mtime > STALE_S:
@@ -221,11 +225,12 @@ def _copied(path: Path, folder: Path) -> list[Path]:
 
 def _with_agents(config: "Config", add: Any) -> str:
     """Add the files of all agents, and return runtime.toml with the names that they have there."""
+    from akshi_mesh.config.toml_text import decode_text
     from sandbox.runtimes.python.source import LIBRARIES
 
     source = Path(config.source or "")
     folder = source.parent.resolve()
-    text = source.read_text("utf-8-sig")
+    text = decode_text(source.read_bytes(), file=source.name)
     written = {agent.get("name"): agent for agent in tomllib.loads(text).get("agents", ())}
     added: set[str] = set()
     for spec in config.agents:
@@ -247,7 +252,7 @@ def _with_agents(config: "Config", add: Any) -> str:
             text = _renamed(text, key, written[spec.name][key], name)
         libraries = path.parent / LIBRARIES
         places = {name: path}
-        if spec.source and path.is_file() and libraries.is_dir():
+        if spec.source and path.is_file() and libraries.is_dir() and not libraries.is_symlink():
             places[str(PurePosixPath(name).with_name(LIBRARIES))] = libraries
         for place, found in places.items():
             if place not in added:

@@ -270,7 +270,8 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     except OperatorError as failure:
         yield _bad("node", str(failure), failure.hint)
         return
-    yield _good("node", f"runs as process {status['pid']}, listens on {status['listen']}")
+    listens = f"listens on {status['listen']}" if status["listen"] else "does not listen"
+    yield _good("node", f"runs as process {status['pid']}, {listens}")
     for peer in status["peers"]:
         name = peer["name"] or peer["did"]
         if peer["state"] == "linked" or not peer["why"]:

@@ -199,7 +199,10 @@ async def _show_on_desktop(message: Notice) -> None:
     title = "A question waits" if count == 1 else f"{count} questions wait"
     words = ["notify-send", "--app-name=Akshi", title, "akshi-node approvals list"]
     try:
-        done = await trio.run_process(words, check=False, capture_stderr=True)
+        with trio.fail_after(ANSWER_S):
+            done = await trio.run_process(words, check=False, capture_stderr=True)
+    except trio.TooSlowError:
+        raise NotDelivered(f"notify-send did not answer in {ANSWER_S:g} s") from None
     except OSError as failure:
         raise NotDelivered("no program notify-send: apt install libnotify-bin") from failure
     if done.returncode:

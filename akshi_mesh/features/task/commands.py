@@ -12,7 +12,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file, given_text, span_s
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, operation_command
-from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
+from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
@@ -327,18 +327,31 @@ def _save_files(session: Session, task: TaskInfo, folder: Path | None) -> None:
         if not session.as_json and any("data" not in part for part in parts):
             output.hint(f"the answer has files: akshi-node task get {task['id'][:8]} --save DIR")
         return
+    names, failures = set[str](), list[OperatorError]()
     for number, part in enumerate(parts, start=1):
         name = part.get("filename", "")  # the agent chooses it
-        path = folder / (name if _PLAIN_NAME.fullmatch(name) else f"part-{number}")
-        data = session.node().download(task["id"], part)
+        if name in names or not _PLAIN_NAME.fullmatch(name):
+            name = f"part-{number}"
+        names.add(name)
         try:
-            folder.mkdir(parents=True, exist_ok=True)
-            with path.open("xb") as file:
-                file.write(data)
-        except OSError as failure:
-            hint = f"akshi-node task get {task['id'][:8]} --save DIR"
-            raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
-        output.note(f"saved {path}")
+            _save(folder / name, session.node().download(task["id"], part), task)
+        except (UsageError, BadNews) as failure:  # the other files are still saved
+            failures.append(failure)
+    for later in failures[1:]:
+        output.error(str(later))
+    if failures:
+        raise failures[0]
+
+
+def _save(path: Path, data: bytes, task: TaskInfo) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with path.open("xb") as file:
+            file.write(data)
+    except OSError as failure:
+        hint = f"akshi-node task get {task['id'][:8]} --save DIR"
+        raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
+    output.note(f"saved {path}")
 
 
 def _a2a(state: str) -> str:

@@ -18,6 +18,7 @@ from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_S, read_bytes
+from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.push import Push
@@ -207,6 +208,18 @@ async def test_a_token_from_a_clock_that_was_ahead_lives_no_longer_for_it(
         await trio.sleep(60)
         is_known.append(service.caller(made.token) is not None)
     assert is_known == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("right", "why"),
+    [("approvals:write", "want one of .* approvals:answer"), ("a2a:bob/x", "no trusted node")],
+)
+async def test_a_wrong_right_is_refused_in_the_words_of_clients(
+    right: str, why: str, tmp_path: Path
+) -> None:
+    service = clients_at(tmp_path, [0], [])
+    with pytest.raises(UsageError, match=why):
+        await service.add("editor", allow=[right], caps=(), spend=None, until_ms=None)
 
 
 async def test_a_client_that_waits_in_all_its_requests_leaves_places_for_others() -> None:

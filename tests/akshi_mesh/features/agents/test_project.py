@@ -39,6 +39,7 @@ def write(folder: Path, files: dict[str, str]) -> Path:
             "node a.js -q",
         ),
         (NODE | {"package.json": '{"bin":{"a":"b.js"}}', "b.js": ""}, "", "Node", "node b.js"),
+        (NODE | {"package.json": '\ufeff{"main":"b.js"}', "b.js": ""}, "", "Node", "node b.js"),
         (NODE | {"package.json": "[]", "a.mjs": ""}, "a.mjs", "Node", "node a.mjs"),
         ({"clerk": "\x7fELF"}, "clerk", "binary", "./clerk"),
         ({"clerk": "\x7fELF", "README": ""}, "", "binary", "./clerk"),

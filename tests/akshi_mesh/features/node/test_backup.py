@@ -117,6 +117,23 @@ def test_a_native_program_stays_outside_the_restored_home(tmp_path: Path, run: R
     assert (new.path / "programs/clerk/clerk/agent.py").read_text() == AGENT
 
 
+def test_a_backup_has_every_agent_that_the_node_can_read(tmp_path: Path, run: Run) -> None:
+    """Files behind links were left out without a word."""
+    assert run("old", "init") == 0
+    home, first = Home(tmp_path / "old"), tmp_path / ".first.py"
+    first.write_text(AGENT)
+    (home.path / "linked.py").symlink_to(first)
+    (home.path / "twin.py").hardlink_to(first)
+    sources = {"a": "linked.py", "b": "twin.py"}
+    text = "".join(
+        f'[[agents]]\rname = "{key}"\rsource = "{one}"\r' for key, one in sources.items()
+    )
+    home.config_path.write_text(f"{text}\x1a")  # as old editors end lines and files
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    assert [(tmp_path / "new" / one).read_text() for one in sources.values()] == [AGENT, AGENT]
+
+
 def test_secrets_open_on_a_machine_without_the_keyring(
     tmp_path: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,7 +14,7 @@ import trio
 
 from akshi_mesh.features.notify import service
 from akshi_mesh.features.notify.config import NotifyConfig
-from akshi_mesh.features.notify.service import NotDelivered, Notice, NotifyService
+from akshi_mesh.features.notify.service import ANSWER_S, NotDelivered, Notice, NotifyService
 from akshi_mesh.node_context import Waiting
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode, PortRefused
@@ -199,6 +199,17 @@ async def test_text_format_and_a_desktop_that_gets_no_content(
     receiver.server.shutdown()
     receiver.server.server_close()
     with pytest.raises(NotDelivered, match="cannot be reached"):
+        await notify._send(Notice("clerk asks", "?", ()))
+
+
+async def test_a_desktop_that_does_not_answer_is_given_up(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    """Otherwise no later message would be sent, to the webhook either."""
+    monkeypatch.setattr(trio, "run_process", lambda *_, **__: trio.sleep(10 * ANSWER_S))
+    config, nothing = NotifyConfig(desktop=True), cast(Any, None)
+    notify = NotifyService(config, nothing, secrets=nothing, cleaned=str)
+    with pytest.raises(NotDelivered, match="did not answer"):
         await notify._send(Notice("clerk asks", "?", ()))
 
 

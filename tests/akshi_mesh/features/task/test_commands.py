@@ -2,10 +2,12 @@
 
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
+from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.cli.config_check import COMPONENT
 from akshi_mesh.cli.main import main
 from akshi_mesh.cli.session import Session
@@ -121,3 +123,20 @@ def test_watch_distinguishes_a_stopped_node_from_a_missing_one(
     with pytest.raises(Unreachable, match="the node ended before the task did"):
         commands.watch(session, "64f24a2f")
     assert capsys.readouterr().out == "working  half way\n"
+
+
+def test_one_file_of_an_answer_does_not_spoil_the_others(tmp_path: Path) -> None:
+    def download(_task: str, part: dict[str, str]) -> bytes:
+        if part["raw"] == "gone":
+            raise NotKnown("no large part")
+        return part["raw"].encode()
+
+    named = (("a", "gone"), ("b", "one"), ("b", "two"), ("mine", "three"), ("c", "four"))
+    parts = [{"filename": name, "raw": raw} for name, raw in named]
+    task: Any = {**info(), "result": {"artifacts": [{"parts": parts}]}}
+    session: Any = SimpleNamespace(node=lambda: SimpleNamespace(download=download))
+    (tmp_path / "mine").write_text("mine")
+    with pytest.raises(NotKnown):
+        commands._save_files(session, task, tmp_path)
+    saved = {path.name: path.read_text() for path in tmp_path.iterdir()}
+    assert saved == {"b": "one", "part-3": "two", "mine": "mine", "c": "four"}
