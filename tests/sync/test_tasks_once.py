@@ -5,8 +5,9 @@ import pytest
 from identity.cbor import dumps
 from identity.envelope import Kind, open_envelope
 from sync import errors
-from sync.tasks.events import AttemptEnded, EnvelopeArrived
+from sync.tasks.events import AttemptEnded, EnvelopeArrived, TaskLimits
 from sync.tasks.messages import Completed, TaskState, split_traceparent, text_parts
+from sync.tasks.running import DELETED_AT_ONCE
 from sync.tasks.sender import Origin
 from tests.sync.task_nodes import (
     NETWORK,
@@ -93,6 +94,19 @@ def test_one_message_in_two_envelopes_is_done_once_and_answered_twice() -> None:
     assert b"world" in envelope.body
     assert envelope.in_reply_to.hex().encode() in envelope.body  # type: ignore[union-attr]
     assert bob.begun == [first]
+
+
+def test_no_answer_outlives_a_task_with_very_many_calls() -> None:
+    ann, bob = pair()
+    linked(ann, bob)
+    task = ann.submit(bob)
+    deliver(ann, bob)
+    with bob.db.transaction():
+        for number in range(2 * DELETED_AT_ONCE + 1):
+            bob.store.running.remember(task, number, b"", b"o")
+    bob.finish(task, "world")
+    pass_time(2 * TaskLimits().sweep_s, ann, bob)
+    assert bob.db.value("SELECT count(*) FROM task_calls") == 0
 
 
 def test_a_failed_transaction_leaves_memory_as_it_was() -> None:

@@ -248,6 +248,7 @@ def test_answers_of_a_long_task_are_deleted_in_pieces_and_only_after_its_end(
         running.forget(TWO)
         raise InterruptedError
     with database.transaction():
+        assert not running.free(), "the task has not ended after all"
         database.execute("UPDATE tasks_received SET finished_ms = 1 WHERE id = ?", (ONE,))
         running.forget(ONE)
         assert database.value(left, (ONE,)) == 5
