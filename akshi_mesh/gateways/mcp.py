@@ -20,7 +20,7 @@ from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import BadRequest, ControlError
 from akshi_mesh.api.http_server import while_connected
 from akshi_mesh.api.operation import EVERYTHING, Caller
-from akshi_mesh.api.server import Api, read_body
+from akshi_mesh.api.server import BODY_BYTES_MAX, Api, parse_message, read_bytes
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.client import operations as client_operations
@@ -99,7 +99,7 @@ class McpServer:
         if request.method != "POST":  # no stream is kept open, and no session can be ended
             return Response(status_code=405, headers={"allow": "POST"})
         try:
-            message = await read_body(request)
+            message = parse_message(await read_bytes(request, bytes_max=BODY_BYTES_MAX))
         except BadRequest as malformed:
             return self._json(RpcError(NOT_JSON, str(malformed)).answer(None), status=400)
         server = ToolServer(INSTRUCTIONS, partial(self._list, caller), partial(self._call, caller))

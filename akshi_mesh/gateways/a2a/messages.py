@@ -127,7 +127,7 @@ def push_of(push: Push) -> Json:
 
 
 def _hash(text: str) -> str:
-    return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()
+    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def _part(part: Any) -> Json:

@@ -23,7 +23,7 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import ControlError, DeniedForNow, NotKnown
 from akshi_mesh.api.http_server import Stream, while_connected
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
-from akshi_mesh.api.server import Api, parse_body
+from akshi_mesh.api.server import Api, parse_message
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo
@@ -404,9 +404,7 @@ def _is_request_id(value: object) -> bool:
     """Return whether an answer of JSON-RPC can repeat `value` as its id."""
     if type(value) is float:
         return math.isfinite(value)
-    if type(value) is str:
-        return value.encode(errors="replace").decode() == value  # no lone surrogate
-    return value is None or type(value) is int
+    return value is None or type(value) in {str, int}
 
 
 def _numbered(events: Iterable[Json], first: int, *, after: str) -> list[tuple[str, Json]]:
@@ -447,7 +445,7 @@ async def _read_object(bodies: LargeBodies, caller: Caller, request: Request) ->
     if media not in MEDIA_TYPES:
         raise A2AError(errors.CONTENT_TYPE, "want application/json")
     try:
-        body = parse_body(await bodies.read(caller, request))
+        body = parse_message(await bodies.read(caller, request))
     except ControlError as malformed:
         raise A2AError(errors.NOT_JSON, str(malformed)) from malformed
     if type(body) is not dict:

@@ -470,6 +470,13 @@ def test_a_part_that_only_python_reads_is_refused(echo: Asking, part: str) -> No
     assert echo.http.post(f"{echo.url}/message:send", content=sent).status_code == 400
 
 
+@pytest.mark.parametrize("half", [b"\\ud800", b"\\uDC00", b"\xed\xa0\x80"])
+def test_half_of_a_surrogate_pair_is_no_json(echo: Asking, half: bytes) -> None:
+    body = b'{"jsonrpc":"2.0","id":"%b","method":"ping"}' % half
+    for url in (echo.url, f"{echo.url.partition('/a2a/')[0]}/mcp"):
+        assert echo.http.post(url, content=body).json()["error"]["code"] == -32700
+
+
 def test_every_form_of_protojson_is_read(slow: Asking) -> None:
     context = str(uuid.uuid4())
     parts = [{"raw": "-_8", "media_type": "image/png"}, {"raw": ""}, {"data": None}]
