@@ -863,8 +863,8 @@ class OutboxTable:
     def offer_kept(self, peer: bytes) -> bool:
         """Make acknowledged envelopes due again; return False if the peer has no envelope.
 
-        `waiting` changes the rows when it reads them, since 10,000 at once take 0.1 s. A crash in
-        between loses nothing: each start offers all of them again.
+        `waiting` changes the rows when it reads them, since 10,000 at once take 20 ms or more. A
+        crash in between loses nothing: each start offers all of them again.
         """
         last = self._db.value("SELECT max(number) FROM tasks_outbox WHERE peer = ?", (peer,))
         if last is not None:

@@ -127,19 +127,26 @@ def reload(
 
     Example: akshi-node agents reload reader
     """
-    from akshi_mesh.client import NoNode
-
     if approve:
-        from akshi_mesh.features.agents.add import tell_outside
         from akshi_mesh.features.agents.libraries import install_libraries
         from akshi_mesh.features.agents.service import file_cid
 
         spec = _spec(session, agent)
         if spec.is_python:
             install_libraries(Path(spec.source))
-        elif spec.command:
-            tell_outside(Path(spec.source), spec.command)
         cid = file_cid(spec)
+    for spec in session.last_config().agents if cid else ():
+        if spec.name == agent and spec.command:
+            from akshi_mesh.features.agents.add import tell_outside
+
+            tell_outside(Path(spec.source), spec.command)
+    _load(session, agent, cid)
+
+
+def _load(session: Session, agent: str, cid: str | None) -> None:
+    """Load an agent again; with `cid`, approve this file, also for a node that does not run."""
+    from akshi_mesh.client import NoNode
+
     try:
         info = session.call(operations.reload, agent, cid=cid)
     except NoNode:
@@ -198,7 +205,7 @@ def add(
     else:
         install_libraries(source)
         cid = write_agent(session, source, name, allow or ())
-    reload(session, name, cid=cid)
+    _load(session, name, cid)
 
 
 def run_pytest(

@@ -17,6 +17,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.add import _asked, _uses, entry, uses_of
 from akshi_mesh.features.agents.rights import read_allowed, refuse_journal_of_others
 from identity.trust import Capability
+from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import read_source
 from tests.promises import world
 from tests.promises.world import Node
@@ -194,7 +195,12 @@ def test_the_owner_is_told_what_a_program_could_read_outside_its_folder(
     (folder / "run").write_text(f"#!{shutil.copy('/bin/true', other / 'bin')}\n")
     (folder / "run").chmod(0o755)
     assert main(["init", "--home", home]) == 0
-    for words in (("add", str(folder), "--tier", "2"), ("reload", "clerk", "--approve")):
+    cid = ProgramFolder(folder).cid(("./run",))
+    for words in (
+        ("add", str(folder), "--tier", "2"),
+        ("reload", "clerk", "--approve"),
+        ("reload", "clerk", "--cid", cid),
+    ):
         capsys.readouterr()
         assert main(["agents", *words, "--home", home]) == 0
         told = re.findall(r"it may also read (.*)", capsys.readouterr().err)
