@@ -32,8 +32,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, cast
 
-import h11
-
 from akshi_mesh.api.connection import (
     CONNECT_S,
     Blocking,
@@ -47,6 +45,7 @@ from akshi_mesh.api.connection import (
 )
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, BadToken, ControlError
+from akshi_mesh.api.http_messages import write_head
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.feature import has, load
@@ -74,6 +73,7 @@ WAIT_S: Final = 20.0  # for an answer, in one request
 AGAIN_S: Final = 0.5  # between two attempts to reach a node that has gone
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
 _PROXY_ERRORS: Final = {502, 503, 504}  # of a proxy that does not reach the node
+_ENCODER: Final = json.JSONEncoder(default=plain)
 
 
 class NodeBug(ControlError):
@@ -121,7 +121,9 @@ def connect(
     token = token or os.environ.get(TOKEN_VARIABLE)
     if not token:
         raise UsageError("there is no token", hint="akshi-node client add NAME --allow a2a:AGENT")
-    return Connecting(RemoteNode(url), token, patience_s)
+    if not token.strip().isprintable():
+        raise UsageError("the token has a line break in it", hint="copy the token again")
+    return Connecting(RemoteNode(url), token.strip(), patience_s)
 
 
 class Client:
@@ -339,9 +341,9 @@ class _Requests:
     def __init__(self, place: "Place", token: str, waits: "Waits", patience_s: float) -> None:
         self._place = place
         self._headers = [
-            ("Host", place.host),
-            ("Authorization", f"Bearer {token}"),
-            ("Content-Type", "application/json"),
+            (b"host", place.host.encode()),
+            (b"authorization", f"Bearer {token}".encode()),
+            (b"content-type", b"application/json"),
         ]
         self._waits = waits
         self._patience_s = patience_s
@@ -444,16 +446,17 @@ class _Requests:
         """
         # `wait_s` is the time that the node itself may wait before it answers.
         timeout_s = operation.timeout_s + passed.get("wait_s", 0.0)
-        body = json.dumps(passed, default=plain).encode()
-        headers = [*self._headers, ("Content-Length", str(len(body))), *_trace_headers()]
-        head = h11.Request(method="POST", target=self._place.path + operation.name, headers=headers)
+        body = _ENCODER.encode(passed).encode()
+        headers = [*self._headers, (b"content-length", b"%d" % len(body)), *_trace_headers()]
+        line = f"POST {self._place.path}{operation.name} HTTP/1.1"
+        request = write_head(line.encode(), headers) + body
         end_s = time.monotonic() + timeout_s
         while True:
             connection = self._reusable() or await self._connection()
             connection.timeout_s = timeout_s
             try:
                 with self._place.failures(timeout_s):
-                    status = await connection.ask(head, body)
+                    status = await connection.ask(request)
                 self._answered_s = time.monotonic()
                 if status == HTTPStatus.OK:
                     return connection
@@ -556,7 +559,7 @@ def _refusal(status: int, body: bytes) -> ControlError:
     return NodeBug(status) if kind is None else kind(message, hint=hint)
 
 
-def _trace_headers() -> list[tuple[str, str]]:
+def _trace_headers() -> list[tuple[bytes, bytes]]:
     """Return the header that puts a request into the trace of a program with OpenTelemetry."""
     api = sys.modules.get("opentelemetry.trace")
     if api is None:
@@ -565,7 +568,7 @@ def _trace_headers() -> list[tuple[str, str]]:
     if not span.is_valid:
         return []
     text = f"00-{span.trace_id:032x}-{span.span_id:016x}-{span.trace_flags:02x}"
-    return [("traceparent", text)]
+    return [(b"traceparent", text.encode())]
 
 
 def _blob_operations() -> Any:

@@ -3,8 +3,7 @@
 A connection reads and writes only when its socket is ready, and leaves the wait to a `Waits`. So
 the same code serves programs with and without an event loop.
 
-Every command loads this module, so it loads ssl and anyio only when they are needed; h11 takes as
-long to import as `http.client`.
+Every command loads this module, so it loads ssl and anyio only when they are needed.
 """
 
 import os
@@ -23,12 +22,12 @@ from contextlib import (
     suppress,
 )
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final, Protocol, TypeVar
 
-import h11
-
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.api.http_messages import END, End, Head, MalformedHttp, MessageReader
 from akshi_mesh.errors import UsageError
 
 ResultT = TypeVar("ResultT")
@@ -54,7 +53,10 @@ class NodeConnection:
         self.timeout_s = CONNECT_S  # for each wait
         self._socket = connected
         self._waits = waits
-        self._h11 = h11.Connection(h11.CLIENT)
+        self._receive = partial(connected.recv, READ_BYTES)
+        self._reader = MessageReader(requests=False)
+        self._head: Head | None = None  # of the answer that is being read
+        self.is_free = False  # the last answer was read to its end, and another request may follow
         self.close = weakref.finalize(self, connected.close)
 
     @property
@@ -62,31 +64,39 @@ class NodeConnection:
         """Return True if something has arrived, such as the end of the connection."""
         return _is_ready(self._socket, select.POLLIN, 0.0)
 
-    @property
-    def is_free(self) -> bool:
-        """Return True if the last answer was read to its end, and another request may follow."""
-        return self._h11.our_state is self._h11.their_state is h11.DONE
-
-    async def ask(self, head: h11.Request, body: bytes) -> int:
-        """Send a request, and return the status of its answer."""
-        if self.is_free:
-            self._h11.start_next_cycle()
-        events = (head, h11.Data(data=body), h11.EndOfMessage())
-        left = memoryview(b"".join(self._h11.send(event) or b"" for event in events))
+    async def ask(self, request: bytes) -> int:
+        """Send a request, and return the status of its answer. Raises OSError, MalformedHttp."""
+        self.is_free = False
+        left = memoryview(request)
         while left:
             left = left[await self._do(partial(self._socket.send, left), to_write=True) :]
-        while not isinstance(event := await self._event(), h11.Response):
-            pass  # 100 Continue, and others that come before the answer
-        return event.status_code
+        while True:  # 100 Continue, and others, may come before the answer
+            event = await self._event()
+            if event is None:
+                raise MalformedHttp("the connection ended without an answer")
+            if isinstance(event, Head) and event.status >= HTTPStatus.OK:
+                self._head = event
+                return event.status
 
     async def read(self) -> bytes:
-        """Return the next part of the answer, or nothing at its end."""
+        """Return the next part of the answer, or nothing at its end. Raises as `ask`."""
+        assert self._head is not None, "an answer has begun"
         event = await self._event()
-        return bytes(event.data) if isinstance(event, h11.Data) else b""
+        if isinstance(event, bytes):
+            return event
+        if event is END:
+            self.is_free = self._head.keeps_alive and not self._reader.has_more
+        elif dict(self._head.headers).keys() & {b"content-length", b"transfer-encoding"}:
+            raise MalformedHttp("the connection ended in the middle of an answer")
+        return b""
 
-    async def _event(self) -> object:
-        while (event := self._h11.next_event()) is h11.NEED_DATA:
-            self._h11.receive_data(await self._do(partial(self._socket.recv, READ_BYTES)))
+    async def _event(self) -> Head | bytes | End | None:
+        """Return the next event, or None at the end of the connection."""
+        while (event := self._reader.next()) is None:
+            data = await self._do(self._receive)
+            if not data:
+                return None
+            self._reader.feed(data)
         return event
 
     async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
@@ -161,7 +171,7 @@ class LocalNode:
             raise NoNode("no node is running here") from failure
         except PermissionError as failure:
             raise NoNode(str(failure).lower()) from failure
-        except (OSError, h11.RemoteProtocolError) as failure:
+        except (OSError, MalformedHttp) as failure:
             raise NoNode("the node ended before it answered", hint="akshi-node status") from failure
 
 
@@ -215,7 +225,7 @@ class RemoteNode:
             yield
         except TimeoutError as failure:
             raise self._gone(f"no answer within {timeout_s:g} s") from failure
-        except (OSError, h11.RemoteProtocolError) as failure:
+        except (OSError, MalformedHttp) as failure:
             raise self._gone(str(failure)) from failure
 
     def _gone(self, why: str) -> NoNode:
@@ -273,7 +283,7 @@ class Suspending:
         import anyio.to_thread
 
         self._anyio = anyio
-        self._places = anyio.Semaphore(CALLS_MAX)
+        self._places = anyio.Semaphore(CALLS_MAX, fast_acquire=True)
         self.connecting: AbstractAsyncContextManager[Any] = anyio.Lock()
         self.sleep = anyio.sleep
 
@@ -286,8 +296,9 @@ class Suspending:
 
     async def ready(self, connected: socket.socket, *, to_write: bool, timeout_s: float) -> None:
         wait = self._anyio.wait_writable if to_write else self._anyio.wait_readable
-        with self._anyio.fail_after(timeout_s):
-            await wait(connected)
+        with self._anyio.move_on_after(timeout_s):
+            return await wait(connected)
+        raise TimeoutError
 
     async def run(self, function: Callable[[], ResultT]) -> ResultT:
         return await self._anyio.to_thread.run_sync(function, abandon_on_cancel=True)

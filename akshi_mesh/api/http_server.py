@@ -17,18 +17,26 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 from urllib.parse import unquote
 
-import h11
 import structlog
 import trio
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from akshi_mesh.api.http_messages import (
+    END,
+    HEAD_BYTES_MAX,
+    End,
+    Head,
+    Headers,
+    MalformedHttp,
+    MessageReader,
+    write_head,
+)
 from sandbox.rate import LoopShare, settle
 from sandbox.spans import continuing
 
 UMASK: Final = 0o177  # the socket has mode 0600 from the start
-HEAD_BYTES_MAX: Final = 65_536
 READ_BYTES: Final = 65_536
 BACKLOG: Final = 100
 FULL_PAUSE_S: Final = 0.1  # before the next attempt if no file descriptor is free
@@ -37,6 +45,9 @@ IDLE_S: Final = 75.0  # the time until its next one; longer than clients keep a 
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
 QUIET_S: Final = 15.0  # a stream that is silent for longer may be cut by a proxy
 REST_S: Final = 2.0  # the time to read the rest of a request that was refused
+WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
+_STATUS_LINES: Final = {one: f"HTTP/1.1 {one.value} {one.phrase}".encode() for one in HTTPStatus}
+_WITHOUT_BODY: Final = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
 log = structlog.get_logger()
 
 
@@ -172,28 +183,29 @@ async def _converse(
     wait_s = HEAD_S
     try:
         while True:
-            request = None
+            scope = None
             with places.waiting(connection, wait_s):
-                request = await connection.request()
-            if request is None:
+                scope = await connection.request()
+            if scope is None:
                 return
-            await _run(app, connection, _scope(request))
-            with places.waiting(connection, REST_S):
-                await connection.take_rest()
-            if not connection.begin_next():
+            await _run(app, connection, scope)
+            if connection.is_in_body:
+                with places.waiting(connection, REST_S):
+                    await connection.take_rest()
+            if not connection.may_go_on:
                 return
             wait_s = IDLE_S
-    except h11.RemoteProtocolError as malformed:
+    except MalformedHttp as malformed:
         if not connection.is_over:
             log.warning("api.warning", message=str(malformed))
-            await connection.refuse(malformed.error_status_hint)
+            await connection.refuse(malformed.status)
     finally:
         trio.lowlevel.notify_closing(connected)
 
 
 async def _run(app: ASGIApp, connection: "_Connection", scope: Scope) -> None:
     """Run `app` for one request. An exception ends only this request and goes to the log."""
-    traceparent = next((text for name, text in scope["headers"] if name == b"traceparent"), b"")
+    traceparent = dict(scope["headers"]).get(b"traceparent", b"")
     try:
         with continuing(traceparent.decode("latin-1")):
             await app(scope, connection.receive, connection.send)
@@ -204,22 +216,71 @@ async def _run(app: ASGIApp, connection: "_Connection", scope: Scope) -> None:
         await connection.refuse(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
-def _scope(request: h11.Request) -> Scope:
+def _scope(request: Head, body: bytes | None) -> Scope:
     path, _, query = request.target.partition(b"?")
     return {
         "type": "http",
         "asgi": {"version": "3.0"},
-        "http_version": request.http_version.decode(),
+        "http_version": request.version,
         "method": request.method.decode(),
         "scheme": "http",
         "path": unquote(path.decode("ascii")),
         "raw_path": path,
         "query_string": query,
         "root_path": "",
-        "headers": list(request.headers),
+        "headers": request.headers,
         "client": None,
         "server": None,
+        WHOLE_BODY: body,
     }
+
+
+class _ResponseWriter:
+    """Frames the response to one request; `request` is None if that could not be read."""
+
+    def __init__(self, request: Head | None) -> None:
+        self.has_begun = False
+        self.is_complete = False
+        self.keeps_alive = request is not None and request.keeps_alive and request.version == "1.1"
+        self._has_body = request is None or request.method != b"HEAD"
+        self._is_chunked = False
+        self._left: int | None = None  # bytes of a body whose length was announced
+
+    @property
+    def is_stream(self) -> bool:
+        """Return True if the length of the body is not known."""
+        return self._left is None
+
+    def head(self, status: int, headers: Headers) -> bytes:
+        """Return the bytes of the head."""
+        assert not self.has_begun, "a response has one head"
+        headers = list(headers)
+        length = dict(headers).get(b"content-length")
+        if status in _WITHOUT_BODY:
+            self._has_body = False
+        elif length is not None:
+            self._left = int(length)
+        elif self.keeps_alive:  # else the body ends with the connection
+            self._is_chunked = True
+            headers.append((b"transfer-encoding", b"chunked"))
+        if not self.keeps_alive:
+            headers.append((b"connection", b"close"))
+        line = _STATUS_LINES.get(status) or b"HTTP/1.1 %d " % status  # type: ignore[call-overload]
+        head = write_head(line, headers)
+        self.has_begun = True
+        return head
+
+    def part(self, body: bytes, *, is_last: bool) -> bytes:
+        """Return the bytes of the next part of the body."""
+        if not self._has_body:
+            return b""
+        if self._left is not None:
+            self._left -= len(body)
+            assert self._left == 0 if is_last else self._left >= 0, "not the announced length"
+        if not self._is_chunked:
+            return body
+        chunk = b"%x\r\n%s\r\n" % (len(body), body) if body else b""
+        return chunk + b"0\r\n\r\n" if is_last else chunk
 
 
 class _Connection:
@@ -227,66 +288,99 @@ class _Connection:
 
     def __init__(self, connected: socket.socket) -> None:
         self.is_over = False  # True once the client sends nothing more
+        self.is_in_body = False  # True while the end of a request has not been read
         self.falls_silent: Callable[[], None] = _stay  # called when everything it has sent is read
         self._socket = connected
-        self._h11 = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_BYTES_MAX)
+        self._reader = MessageReader(requests=True)
+        self._writer = _ResponseWriter(None)
+        self._body: bytes | None = None  # the whole one, until `receive` returns it
+        self._awaits_continue = False
         self._head = b""  # of an answer, until its body follows
 
-    async def request(self) -> h11.Request | None:
-        """Return the head of the request, or None if the client closes the connection first."""
-        event = await self._event()
-        return event if isinstance(event, h11.Request) else None
+    @property
+    def may_go_on(self) -> bool:
+        """Return True if the last request is over, and the client may send another one."""
+        writer = self._writer
+        return writer.is_complete and writer.keeps_alive and not (self.is_over or self.is_in_body)
+
+    async def request(self) -> Scope | None:
+        """Return the next request, or None if the client closes the connection first."""
+        self._writer = _ResponseWriter(None)
+        if self._reader.has_more:  # a client may send thousands without waiting for an answer
+            await trio.lowlevel.checkpoint()
+            await settle()
+        head = await self._event()
+        if not isinstance(head, Head):
+            return None
+        self._writer = _ResponseWriter(head)
+        self._body = self._reader.whole_body()
+        self.is_in_body = self._body is None
+        self._awaits_continue = self.is_in_body and _expects_continue(head)
+        return _scope(head, self._body)
 
     async def receive(self) -> Message:
         """Return the next part of the body; after the last part, wait until the client is gone."""
-        if self._h11.their_state is h11.SEND_BODY:
-            if self._h11.they_are_waiting_for_100_continue:
-                await self._say(h11.InformationalResponse(status_code=100, headers=[]))
+        if self._body is not None:
+            body, self._body = self._body, None
+            return {"type": "http.request", "body": body, "more_body": False}
+        if self.is_in_body:
+            if self._awaits_continue and not self._writer.has_begun:
+                self._awaits_continue = False
+                await self._write(write_head(_STATUS_LINES[HTTPStatus.CONTINUE], ()))
             try:
-                event = await self._event()
-            except h11.RemoteProtocolError:  # the body is incomplete or malformed
+                part = await self._part()
+            except MalformedHttp:  # the body is incomplete or malformed
                 return {"type": "http.disconnect"}
-            data = bytes(event.data) if isinstance(event, h11.Data) else b""
-            return {"type": "http.request", "body": data, "more_body": bool(data)}
+            return {"type": "http.request", "body": part, "more_body": bool(part)}
         # What arrives now is the next request, or the end of the connection.
-        while len(self._h11.trailing_data[0]) < HEAD_BYTES_MAX and (data := await self._read()):
-            self._h11.receive_data(data)
+        while self._reader.unparsed_bytes < HEAD_BYTES_MAX and (data := await self._read()):
+            self._reader.feed(data)
         return {"type": "http.disconnect"}
 
-    def begin_next(self) -> bool:
-        """Prepare for the next request; return False if this connection must close."""
-        if self.is_over or not self._h11.our_state is self._h11.their_state is h11.DONE:
-            return False
-        self._h11.start_next_cycle()
-        return True
-
     async def send(self, message: Mapping[str, Any]) -> None:
-        """Send a part of the answer. A body of known length leaves in one piece with its head."""
+        """Send a part of the answer. A body of known length leaves in one piece with its head.
+
+        If the client has gone, `receive` reports that.
+        """
+        writer = self._writer
         if message["type"] == "http.response.start":
-            head = h11.Response(status_code=message["status"], headers=message["headers"])
-            if b"content-length" in dict(message["headers"]):
-                self._head = self._h11.send(head)
+            head = writer.head(message["status"], message["headers"])
+            if writer.is_stream:
+                await self._write(head)
             else:
-                await self._say(head)
+                self._head = head
             return
-        await self._say(h11.Data(data=body) if (body := message.get("body")) else None)
-        if not message.get("more_body"):  # only now: an answer that was cut must not count as sent
-            await self._say(h11.EndOfMessage())
+        is_last = not message.get("more_body")
+        head, self._head = self._head, b""
+        await self._write(head + writer.part(message.get("body", b""), is_last=is_last))
+        writer.is_complete = is_last  # only now: an answer that was cut must not count as sent
 
     async def refuse(self, status: int) -> None:
         """Answer with `status` alone, unless an answer has begun."""
-        if self._h11.our_state in {h11.IDLE, h11.SEND_RESPONSE}:
-            await self.send({"type": "http.response.start", "status": status, "headers": []})
+        if not self._writer.has_begun:
+            headers = [(b"content-length", b"0")]
+            await self.send({"type": "http.response.start", "status": status, "headers": headers})
             await self.send({"type": "http.response.body"})
 
     async def take_rest(self) -> None:
         """Read the rest of the request, since some clients send everything before they read."""
-        while self._h11.their_state is h11.SEND_BODY:
-            await self._event()
+        while self.is_in_body:
+            await self._part()
 
-    async def _event(self) -> object:
-        while (event := self._h11.next_event()) is h11.NEED_DATA:
-            self._h11.receive_data(await self._read())
+    async def _part(self) -> bytes:
+        """Return the next part of the body, or nothing at its end. Raises MalformedHttp."""
+        event = await self._event()
+        if isinstance(event, bytes):
+            return event
+        if event is not END:
+            raise MalformedHttp("the request is incomplete")
+        self.is_in_body = False
+        return b""
+
+    async def _event(self) -> Head | bytes | End | None:
+        """Return the next event, or None at the end of the connection. Raises MalformedHttp."""
+        while (event := self._reader.next()) is None and (data := await self._read()):
+            self._reader.feed(data)
         return event
 
     async def _read(self) -> bytes:
@@ -304,14 +398,6 @@ class _Connection:
             self.is_over = not data
             return data
 
-    async def _say(self, event: h11.Event | None) -> None:
-        """Send a waiting head and `event`. If the client has gone, `receive` reports that."""
-        data, self._head = self._head, b""
-        if event is not None:
-            data += self._h11.send(event) or b""
-        if data:
-            await self._write(data)
-
     async def _write(self, data: bytes) -> None:
         left = memoryview(data)
         while left:
@@ -321,6 +407,11 @@ class _Connection:
                 await trio.lowlevel.wait_writable(self._socket)
             except OSError:
                 return
+
+
+def _expects_continue(request: Head) -> bool:
+    expected = dict(request.headers).get(b"expect", b"")
+    return request.version == "1.1" and expected.lower() == b"100-continue"
 
 
 class _TlsConnection(_Connection):

@@ -17,7 +17,15 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from starlette.types import Receive, Scope, Send
 
-from akshi_mesh.api.http_server import HEAD_S, _Connection, _Places, answer_requests, serve
+from akshi_mesh.api.http_messages import Head
+from akshi_mesh.api.http_server import (
+    HEAD_S,
+    _Connection,
+    _Places,
+    _ResponseWriter,
+    answer_requests,
+    serve,
+)
 from sandbox import rate
 from sandbox.rate import LoopShare
 from tests.sandbox.http.test_client import HOST, server_tls
@@ -290,3 +298,48 @@ async def test_an_answer_leaves_at_once_and_in_one_piece(monkeypatch: pytest.Mon
                 assert (await stream.receive_some()).endswith(b"/a b")
             nursery.cancel_scope.cancel()
     assert is_prompt == [True]
+
+
+async def test_requests_that_are_sent_ahead_are_answered_in_turns(path: Path) -> None:
+    """Thousands fit into one read."""
+    turns = Turns()
+    async with serving(path, turns):
+        told = await say(path, 50 * post("/a", b"", headers=b"") + post("/last", b""))
+    assert told.count(b"/a ") == 50
+    assert turns.count > 50
+
+
+async def test_an_offer_of_http_2_is_declined(path: Path) -> None:
+    offer = b"Connection: Upgrade, close\r\nUpgrade: h2c\r\n"
+    async with serving(path):
+        assert (await say(path, post("/a", b"hello", headers=offer))).endswith(b"/a hello")
+
+
+async def test_a_malformed_request_gets_its_status(path: Path) -> None:
+    async with serving(path):
+        told = await say(path, post("/a", b"", headers=b"") + b"GET / HTTP/1.1\r\n\r\n")
+    assert told.startswith(b"HTTP/1.1 200 ")
+    assert told.endswith(b" 400 Bad Request\r\ncontent-length: 0\r\nconnection: close\r\n\r\n")
+
+
+@pytest.mark.parametrize(
+    ("method", "version", "status", "length", "wanted"),
+    [
+        (b"GET", "1.1", 200, b"3", b"200 OK\r\ncontent-length: 3\r\n\r\nabc"),
+        (b"HEAD", "1.1", 200, b"3", b"200 OK\r\ncontent-length: 3\r\n\r\n"),
+        (b"GET", "1.1", 304, None, b"304 Not Modified\r\n\r\n"),
+        (b"GET", "1.0", 299, None, b"299 \r\nconnection: close\r\n\r\nabc"),
+        (
+            *(b"GET", "1.1", 200, None),
+            b"200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n",
+        ),
+    ],
+)
+def test_a_response_is_framed_for_its_request(
+    method: bytes, version: str, status: int, length: bytes | None, wanted: bytes
+) -> None:
+    writer = _ResponseWriter(Head(method, b"/", 0, version, [], keeps_alive=True))
+    data = writer.head(status, [(b"content-length", length)] if length else [])
+    for part in (b"ab", b"", b"c"):
+        data += writer.part(part, is_last=part == b"c")
+    assert data == b"HTTP/1.1 " + wanted
