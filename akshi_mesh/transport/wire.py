@@ -26,7 +26,6 @@ Spec: docs/spec/handshake.md §6.
 import struct
 from collections import deque
 from collections.abc import Sequence
-from operator import ge
 from typing import Final
 
 from nacl.bindings import (
@@ -76,11 +75,11 @@ FIRST_LANE: Final = 0  # control and tasks
 SYNC_LANE: Final = 1
 WINDOW_BYTES: Final = 65_536
 QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
-# Credit is returned for at least this many bytes, by lane. The remaining window still has space for
-# the largest message of that lane, so a sender never waits forever. Each credit is a packet if the
-# link is idle, so the small messages of the sync lane share one.
-CREDIT_THRESHOLD_BYTES: Final = (512, 4_000)
-SYNC_BODY_BYTES_MAX: Final = 61_440  # of a message in the sync lane
+# Credit leaves with any other message, and alone only for so many bytes: a packet for it costs a
+# tenth of a short task. The remaining window still has space for the largest message, so a sender
+# never waits forever.
+CREDIT_THRESHOLD_BYTES: Final = 4_000
+SENT_BODY_BYTES_MAX: Final = 61_440  # of a message that a node sends; an envelope has no more
 TURN_MESSAGES_MAX: Final = 256  # messages in one delivery, even if they are small
 
 _HEADER = struct.Struct(">BH")
@@ -285,8 +284,8 @@ class SendQueue:
     def is_waiting(self) -> bool:
         """Return True if a message is queued, even if there is no credit for it."""
         first, sync = self._queues
-        return bool(self._transport or first or sync) or any(
-            map(ge, self._handled, CREDIT_THRESHOLD_BYTES)
+        return (
+            bool(self._transport or first or sync) or max(self._handled) >= CREDIT_THRESHOLD_BYTES
         )
 
     def put(self, message_type: int, body: bytes) -> bool:
@@ -308,7 +307,7 @@ class SendQueue:
     def handled(self, lane: int, size: int) -> bool:
         """Count handled bytes of the peer; return True if it is time to send credit."""
         self._handled[lane] += size
-        return self._handled[lane] >= CREDIT_THRESHOLD_BYTES[lane]
+        return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
     def granted(self, lane: int, amount: int) -> None:
         """Add the credit that the peer returns.
@@ -340,7 +339,7 @@ class SendQueue:
             self._queued[lane] -= spent
         # Add credit if a record is sent anyway, or if enough bytes were handled.
         for lane, handled in enumerate(self._handled):
-            is_due = out or handled >= CREDIT_THRESHOLD_BYTES[lane]
+            is_due = out or handled >= CREDIT_THRESHOLD_BYTES
             if handled and is_due and budget >= _CREDIT_MESSAGE_BYTES:
                 budget -= _CREDIT_MESSAGE_BYTES
                 out.insert(first_of_node, pack_credit(lane, handled))

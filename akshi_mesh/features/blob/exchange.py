@@ -16,7 +16,7 @@ import trio
 
 from akshi_mesh.features.blob.store import BlobStore, Upload
 from akshi_mesh.process.containment import contained
-from akshi_mesh.transport.wire import BLOB, SYNC_BODY_BYTES_MAX
+from akshi_mesh.transport.wire import BLOB, SENT_BODY_BYTES_MAX
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, SCHEME, BlobRef, blobs_in
 from identity.cbor import Between, Length, Record
@@ -40,7 +40,7 @@ log = structlog.get_logger()
 class BlobPiece(Record):
     """The request for a piece of a blob; with `data`, the answer."""
 
-    BYTES_MAX: ClassVar = SYNC_BODY_BYTES_MAX
+    BYTES_MAX: ClassVar = SENT_BODY_BYTES_MAX
 
     task_id: Annotated[bytes, 1, Length(ID_BYTES)]
     cid: Annotated[str, 2, Length(59)]

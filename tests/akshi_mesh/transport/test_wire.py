@@ -22,6 +22,7 @@ from akshi_mesh.transport.wire import (
     RecordWriter,
     SendQueue,
 )
+from identity.envelope import ENVELOPE_BYTES_MAX
 from identity.keys import x25519_public
 from sync.journal.messages import MESSAGE_BYTES_MAX
 from tests.akshi_mesh.transport.world import key_of
@@ -249,10 +250,10 @@ class TwoEnds(RuleBasedStateMachine):
         self.queued: tuple[deque[bytes], deque[bytes]] = (deque(), deque())
         self.number = 0
 
-    @rule(kind=st.sampled_from(KINDS), size=st.sampled_from([4, 300, 9_000, wire.BODY_BYTES_MAX]))
+    @rule(
+        kind=st.sampled_from(KINDS), size=st.sampled_from([4, 300, 9_000, wire.SENT_BODY_BYTES_MAX])
+    )
     def put(self, kind: int, size: int) -> None:
-        if wire.lane_of(kind):
-            size = min(size, wire.SYNC_BODY_BYTES_MAX)
         body = b"%d" % self.number + bytes(size - len(b"%d" % self.number))
         self.number += 1
         if self.ours.put(kind, body):
@@ -306,11 +307,9 @@ TestTwoEnds.settings = settings(stateful_step_count=40, deadline=None)
 
 
 def test_credit_is_returned_early_enough_for_the_largest_message() -> None:
-    for due, largest in zip(
-        CREDIT_THRESHOLD_BYTES, (wire.BODY_BYTES_MAX, wire.SYNC_BODY_BYTES_MAX), strict=True
-    ):
-        assert WINDOW_BYTES - due + 1 >= largest + wire.HEADER_BYTES
-    assert wire.SYNC_BODY_BYTES_MAX >= MESSAGE_BYTES_MAX
+    left = WINDOW_BYTES - CREDIT_THRESHOLD_BYTES + 1
+    assert left >= wire.SENT_BODY_BYTES_MAX + wire.HEADER_BYTES
+    assert max(MESSAGE_BYTES_MAX, ENVELOPE_BYTES_MAX) <= wire.SENT_BODY_BYTES_MAX
 
 
 SPEC = Path(__file__).parents[3] / "docs" / "spec" / "handshake.md"
