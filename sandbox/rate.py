@@ -188,8 +188,9 @@ class LoopShare:
         """Measure this task until the end of the block, and all tasks that it starts there."""
         import trio
 
-        trio.lowlevel.add_instrument(_meter())  # only the first call in a run has an effect
+        meter, task = _meter(), trio.lowlevel.current_task()
         outer = _charged.get()
+        meter.watch(task)
         if outer is not None:
             outer._stop_timer()
         token = _charged.set(self)
@@ -201,6 +202,8 @@ class LoopShare:
             _charged.reset(token)
             if outer is not None:
                 outer._start_timer()
+            else:
+                meter.task_exited(task)
 
     def take_over(self) -> None:
         """Move the current task from the share of its `charged` block to this one.
@@ -264,20 +267,58 @@ def charge(used_ms: float) -> None:
 _charged: ContextVar[LoopShare | None] = ContextVar("charged", default=None)
 
 
+class _Meter:
+    """The instrument of trio that measures the steps of charged tasks.
+
+    It is installed only while there are any: it makes each step of every task 3 µs longer.
+    """
+
+    def __init__(self) -> None:
+        self._tasks: set[trio.lowlevel.Task] = set()
+
+    def watch(self, task: "trio.lowlevel.Task") -> None:
+        import trio
+
+        if not self._tasks:
+            trio.lowlevel.add_instrument(self)  # type: ignore[arg-type]
+        self._tasks.add(task)
+
+    def task_spawned(self, task: "trio.lowlevel.Task") -> None:
+        if task.context.get(_charged) is not None:
+            self._tasks.add(task)
+
+    def task_exited(self, task: "trio.lowlevel.Task") -> None:
+        """Stop watching `task`; its last step counts."""
+        if task in self._tasks:
+            self.after_task_step(task)
+            self._tasks.remove(task)
+            if not self._tasks:
+                import trio
+
+                trio.lowlevel.remove_instrument(self)  # type: ignore[arg-type]
+
+    def before_task_step(self, task: "trio.lowlevel.Task") -> None:
+        share = task.context.get(_charged)
+        if share is not None:
+            share._start_timer()
+
+    def after_task_step(self, task: "trio.lowlevel.Task") -> None:
+        share = task.context.get(_charged)
+        if share is not None and task in self._tasks:
+            share._stop_timer()
+
+
 @cache
-def _meter() -> "trio.abc.Instrument":
-    """Return the instrument that measures charged tasks; each step of another costs 0.1 µs."""
+def _meters() -> "trio.lowlevel.RunVar[_Meter]":
     import trio
 
-    class Meter(trio.abc.Instrument):
-        def before_task_step(self, task: trio.lowlevel.Task) -> None:
-            share = task.context.get(_charged)
-            if share is not None:
-                share._start_timer()
+    return trio.lowlevel.RunVar("meter")
 
-        def after_task_step(self, task: trio.lowlevel.Task) -> None:
-            share = task.context.get(_charged)
-            if share is not None:
-                share._stop_timer()
 
-    return Meter()
+def _meter() -> _Meter:
+    """Return the meter of the current event loop."""
+    try:
+        return _meters().get()
+    except LookupError:
+        _meters().set(meter := _Meter())
+        return meter

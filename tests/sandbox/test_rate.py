@@ -9,7 +9,7 @@ import trio.testing
 
 from identity.trust import Capability
 from sandbox.errors import MalformedInput
-from sandbox.rate import TURN_MS, LoopShare, Rate, budgets, settle
+from sandbox.rate import TURN_MS, LoopShare, Rate, _meter, budgets, settle
 
 
 @pytest.mark.parametrize("text", ["1/s", "60/min", "999999999/h", "5/d"])
@@ -152,6 +152,20 @@ async def test_a_task_is_charged_with_all_that_it_starts(
         assert trio.current_time() == 0
     await share.settle()
     assert trio.current_time() == pytest.approx(4 * (0.2 - 0.05) + 4 * 0.001)
+
+
+async def test_steps_are_measured_only_while_a_task_is_charged() -> None:
+    """Also one that outlives its block."""
+    share, done = LoopShare(), trio.Event()
+    async with trio.open_nursery() as nursery:
+        with share.charged():
+            nursery.start_soon(done.wait)
+        await trio.testing.wait_all_tasks_blocked()
+        trio.lowlevel.remove_instrument(_meter())  # it is there, or this raises
+        trio.lowlevel.add_instrument(_meter())  # type: ignore[arg-type]
+        done.set()
+    with pytest.raises(KeyError):
+        trio.lowlevel.remove_instrument(_meter())
 
 
 async def test_charged_task_waits_where_it_reads(autojump_clock: trio.testing.MockClock) -> None:
