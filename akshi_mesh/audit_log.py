@@ -143,36 +143,42 @@ class AuditLog:
             )
         )
 
-    def record(self, record: AuditRecord) -> None:
-        """Append `record`, in the open transaction if there is one.
+    def record(self, *records: AuditRecord) -> None:
+        """Append all of `records` or none, in the open transaction if there is one.
 
         Raises:
-            AuditUnavailable: it could not be stored; what it announces must not happen.
+            AuditUnavailable: they could not be stored; what they announce must not happen.
         """
-        salt, data = self.draw(SALT_BYTES), record.without_secrets(self.cleaned).to_cbor()
-        row = (leaf_hash(salt + data), salt, data)
-        fsync = record.event in DURABLE or HIGH in record.facts
+        values: list[bytes] = []
+        fsync = False
+        for record in records:
+            salt, data = self.draw(SALT_BYTES), record.without_secrets(self.cleaned).to_cbor()
+            values += (leaf_hash(salt + data), salt, data)
+            fsync = fsync or record.event in DURABLE or HIGH in record.facts
         try:
             try:
-                self._append(row, fsync=fsync)
+                if records:
+                    self._append(values, fsync=fsync)
             except StoreFull:
-                reserve = self.reserve
-                if reserve is None or record.event not in URGENT or self.database.in_transaction:
+                reserve, is_urgent = self.reserve, all(one.event in URGENT for one in records)
+                if reserve is None or not is_urgent or self.database.in_transaction:
                     raise
                 with reserve.lent():
-                    self._append(row, fsync=fsync)
+                    self._append(values, fsync=fsync)
         except DatabaseDamaged:
             raise  # the store is damaged and must not be used any more
         except StoreError as failure:
             raise AuditUnavailable(why=str(failure)) from failure
 
-    def _append(self, row: tuple[bytes, bytes, bytes], *, fsync: bool) -> None:
+    def _append(self, values: list[bytes], *, fsync: bool) -> None:
+        """Insert the rows with these values, three for each, in one statement."""
+        count = len(values) // 3
+        marks = ", ".join(["(?, ?, ?)"] * count)
         with self.database.joined(fsync=fsync):
-            seq = self.database.value(
-                "INSERT INTO audit (leaf, salt, record) VALUES (?, ?, ?) RETURNING seq", row
-            )
-            # If this fails and the row stays, the next call of `_grow` writes the missing hash.
-            if not seq & (TILE_WIDTH - 1):
+            self.database.execute(f"INSERT INTO audit (leaf, salt, record) VALUES {marks}", values)  # noqa: S608
+            seq = self.database.last_row
+            # If this fails and the rows stay, the next call of `_grow` writes the missing hash.
+            if seq & (TILE_WIDTH - 1) < count:
                 with self.database.transaction():
                     self._grow(seq)
 

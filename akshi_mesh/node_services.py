@@ -105,6 +105,7 @@ class NodeServices(NodeContext):
                 "minimum": config.sandbox.minimum,
                 "why": refusal or host.why,
             },
+            not_begun=self._agent_host.attempts.not_begun,
             journals=self.journal.listed,
             approvals_waiting=self._approvals.views.waiting,
             read_config=read_config,

@@ -444,6 +444,10 @@ def _commit_alone(engine: SyncEngine, change: Change) -> None:
         change.failure = failure
 
 
+def _go_on_waiting(_raise_cancel: object) -> trio.lowlevel.Abort:
+    return trio.lowlevel.Abort.FAILED
+
+
 class CommitWindow:
     """The shared transactions of one node; start it with ``await nursery.start(window.run)``.
 
@@ -457,7 +461,7 @@ class CommitWindow:
         self._engine = engine
         self._is_busy = is_busy
         self._is_running = False
-        self._waiting: list[tuple[Change, trio.Event]] = []
+        self._waiting: list[tuple[Change, trio.lowlevel.Task]] = []
         self._opened = trio.Event()
 
     @property
@@ -473,11 +477,11 @@ class CommitWindow:
         if not self.is_shared:
             with self._engine.transaction():
                 return make()
-        change, committed = Change(make), trio.Event()
-        self._waiting.append((change, committed))
+        change = Change(make)
+        self._waiting.append((change, trio.lowlevel.current_task()))
         self._opened.set()
-        with trio.CancelScope(shield=True):
-            await committed.wait()
+        # An event in a shielded scope does the same, at four times the cost.
+        await trio.lowlevel.wait_task_rescheduled(_go_on_waiting)
         charge(1_000 * change.used_s)
         if change.failure is not None:
             raise change.failure
@@ -515,7 +519,7 @@ class CommitWindow:
         late_s = time.perf_counter() + TURN_S
         changes = [change for change, _ in self._waiting]
         made = commit_together(self._engine, changes, is_late=lambda: time.perf_counter() >= late_s)
-        for _, committed in self._waiting[:made]:
-            committed.set()
+        for _, caller in self._waiting[:made]:
+            trio.lowlevel.reschedule(caller)
         del self._waiting[:made]
         return made

@@ -10,6 +10,7 @@ guest that is refused ten thousand times costs one line a second, and the count 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from identity import cbor
@@ -159,7 +160,7 @@ class AuditRecord:
             self.agent,
             self.originator,
             self.detail,
-            *(t for fact in self.facts for t in fact),
+            *chain.from_iterable(self.facts),
         )
         whole = "\n".join(texts)
         # Usually nothing is found, and one search is cheaper than twenty.
@@ -235,14 +236,15 @@ def _ordered(facts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
     Raises:
         MalformedInput: a duplicate name, or one that is empty or too long.
     """
-    names = {name for name, _ in facts}
-    if len(names) < len(facts) or not all(0 < len(n) <= FACT_NAME_CHARS_MAX for n in names):
+    found = dict(facts)
+    lengths = list(map(len, found))
+    if len(found) < len(facts) or not min(lengths) or max(lengths) > FACT_NAME_CHARS_MAX:
         raise MalformedInput("a fact is given twice, or its name is too long", what="audit record")
     if len(facts) > FACTS_MAX:
         left_out = len(facts) - FACTS_MAX + 1
         facts = (*facts[: FACTS_MAX - 1], ("more", f"{left_out} facts left out"))
-    cut = [(name, value[:WHOLE_CHARS_MAX]) for name, value in facts]
-    return tuple(sorted(cut, key=lambda fact: (len(name := fact[0].encode()), name)))
+    cut = [(len(key := name.encode()), key, name, value[:WHOLE_CHARS_MAX]) for name, value in facts]
+    return tuple([fact[2:] for fact in sorted(cut)])
 
 
 def _read_facts(value: object) -> tuple[tuple[str, str], ...]:

@@ -11,7 +11,7 @@ of the method are committed or rolled back together with the stored answer and t
 the call. Messages to other nodes leave after the commit.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from typing import Protocol
@@ -127,8 +127,8 @@ class CallMemory(Protocol):
     def has_suspects(self) -> bool:
         """Return True if the node crashed during a task that has not ended yet."""
 
-    def began(self, task_ids: Sequence[bytes]) -> None:
-        """Store that attempts begin, in a separate transaction.
+    def began(self, task_id: bytes) -> None:
+        """Store that an attempt begins, in a separate transaction.
 
         If the node dies repeatedly during a task, the task waits for a person.
         """

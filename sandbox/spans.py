@@ -13,7 +13,7 @@ import re
 import secrets
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -21,6 +21,7 @@ from typing import Final, Self
 
 _TRACEPARENT: Final = re.compile(r"00-([0-9a-f]{32})-([0-9a-f]{16})-([0-9a-f]{2})")
 _SAMPLED: Final = 1
+_NO_SPAN: Final = nullcontext()
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +93,6 @@ class Tracer:
         self._ended = ended
         self.is_on = True
 
-    @contextmanager
     def span(
         self,
         name: str,
@@ -100,15 +100,14 @@ class Tracer:
         *,
         began_ns: int | None = None,
         **facts: str,
-    ) -> Iterator[Span | None]:
+    ) -> AbstractContextManager[Span | None]:
         """Record the time of this block below the current span; None if nobody wants to know it.
 
         `facts` may have any text: secrets are removed later.
         """
         above = CURRENT.get()
         if self._ended is None or not (above is None or above.is_sampled):
-            yield None
-            return
+            return _NO_SPAN
         trace_id = secrets.token_hex(16) if above is None else above.trace_id
         span = Span(
             name,
@@ -118,17 +117,22 @@ class Tracer:
             time.time_ns() if began_ns is None else began_ns,
             facts,
         )
-        token = CURRENT.set(span.context)
-        try:
-            yield span
-        except BaseException as failure:
-            span.error = span.error or type(failure).__name__
-            raise
-        finally:
-            CURRENT.reset(token)
-            span.ended_ns = time.time_ns()
-            if span.is_kept:
-                self._ended(span)
+        return _recorded(span, self._ended)
+
+
+@contextmanager
+def _recorded(span: Span, ended: Callable[[Span], None]) -> Iterator[Span]:
+    token = CURRENT.set(span.context)
+    try:
+        yield span
+    except BaseException as failure:
+        span.error = span.error or type(failure).__name__
+        raise
+    finally:
+        CURRENT.reset(token)
+        span.ended_ns = time.time_ns()
+        if span.is_kept:
+            ended(span)
 
 
 def current_traceparent() -> str:
@@ -136,13 +140,14 @@ def current_traceparent() -> str:
     return str(CURRENT.get() or "")
 
 
-@contextmanager
-def continuing(traceparent: object) -> Iterator[None]:
+def continuing(traceparent: object) -> AbstractContextManager[None]:
     """Put what happens in this block into the trace that a caller has named, if that is valid."""
-    context = SpanContext.read(traceparent)
-    if context is None:
-        yield
-        return
+    context = SpanContext.read(traceparent) if traceparent else None
+    return _NO_SPAN if context is None else _within(context)
+
+
+@contextmanager
+def _within(context: SpanContext) -> Iterator[None]:
     token = CURRENT.set(context)
     try:
         yield

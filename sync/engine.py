@@ -131,6 +131,8 @@ class SyncEngine:
         # Returns True for a verified envelope of a peer that counts as lost for now (ADR 0028).
         # It gets cancels, and envelopes that may name a blob.
         self.holds_back: Callable[[bytes, envelope.Envelope], bool] = lambda _peer, _opened: False
+        # Called in the transaction that starts an attempt, so it may store something with it.
+        self.on_start: Callable[[task_events.StartAttempt], None] = lambda _attempt: None
         self._network = network
         self._epoch = epoch
         self._database = database
@@ -179,8 +181,10 @@ class SyncEngine:
         for effect in effects:
             if isinstance(effect, task_events.DropStaged):
                 self.journals.drop_staged(effect.task_id)
-            else:
-                self._to_say.append(effect)
+                continue
+            if isinstance(effect, task_events.StartAttempt):
+                self.on_start(effect)
+            self._to_say.append(effect)
 
     def tell_tasks(self, event: task_events.Event) -> None:
         with self.transaction():

@@ -17,7 +17,7 @@ import contextlib
 import math
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import NoReturn
 
@@ -179,7 +179,6 @@ class Agent:
         self._slots = trio.CapacityLimiter(spec.workers)  # borrowed by the ids of tasks
         self._admitted: dict[bytes, bool] = {}  # accepted tasks, each with whether it was cancelled
         self._waits: dict[bytes, trio.CancelScope] = {}  # of accepted tasks, for a slot
-        self._begun: set[bytes] = set()  # accepted tasks that are stored as running
         self._expected_s = AHEAD_S  # the time that a task takes
         self._changed = trio.Event()  # set and replaced whenever a waiting task should check again
         self._stopped_why = ""
@@ -245,8 +244,10 @@ class Agent:
     def _rests(self) -> bool:
         return bool(self._stopped_why or self._held_why)
 
-    async def run_task(self, task: TaskRun) -> Outcome:
+    async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
         """Run a task when a worker is free, and return its outcome.
+
+        If `is_begun`, the caller has stored the task as running already.
 
         Raises:
             AgentBusy: the queue of the agent is full.
@@ -258,7 +259,7 @@ class Agent:
         try:
             if await self._take_slot(task.id):
                 try:
-                    outcome = await self._attempts(task)
+                    outcome = await self._attempts(task, is_begun=is_begun)
                 finally:
                     self._slots.release_on_behalf_of(task.id)
             else:
@@ -267,7 +268,6 @@ class Agent:
             outcome = self._not_run(self._stopped_why)
         finally:
             del self._admitted[task.id]
-            self._begun.discard(task.id)
         if isinstance(outcome, AttemptFailed):
             self._usage.failed += 1
         else:
@@ -432,15 +432,16 @@ class Agent:
         return bool(self._admitted)
 
     @property
-    def status(self) -> AgentStatus:
+    def condition(self) -> Condition:
         if self._rests:
-            condition = Condition.STOPPED
-        elif self._pool.is_pausing:
-            condition = Condition.BACKING_OFF
-        elif self._pool.idle or self.sessions:
-            condition = Condition.READY
-        else:
-            condition = Condition.STARTING
+            return Condition.STOPPED
+        if self._pool.is_pausing:
+            return Condition.BACKING_OFF
+        return Condition.READY if self._pool.idle or self.sessions else Condition.STARTING
+
+    @property
+    def status(self) -> AgentStatus:
+        condition = self.condition
         trouble = self._pool.trouble if condition != Condition.READY else ""
         image = self._pool.image
         return AgentStatus(
@@ -459,7 +460,7 @@ class Agent:
 
     # One task.
 
-    async def _attempts(self, task: TaskRun) -> Outcome:
+    async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
         whose, left = _whose(task), ATTEMPTS_MAX
         while left:
             if not await self._may_run(task):
@@ -476,7 +477,9 @@ class Agent:
             session = WorkerSession(lease.worker, Attempt(self._agent_context, task))
             began_s = trio.current_time()
             try:
-                self._note_begun(task.id)
+                if not is_begun:
+                    self._agent_context.boundary.ports.memory.began(task.id)
+                    is_begun = True
                 self.sessions[task.id] = session
                 with self._agent_context.boundary.deadlines.watch(session):
                     outcome = await session.outcome(self._pool.limits)
@@ -503,13 +506,6 @@ class Agent:
                 return AttemptFailed("worker-fault", outcome.why)
             left -= 1
         return AttemptFailed("worker-fault", "its process ended too often")
-
-    def _note_begun(self, task_id: bytes) -> None:
-        """Store that a task begins, and with it those that follow within milliseconds."""
-        if task_id not in self._begun:
-            waiting = [one for one in self.waiting if one not in self._begun]
-            self._agent_context.boundary.ports.memory.began(waiting)
-            self._begun.update(waiting)
 
     async def _may_run(self, task: TaskRun) -> bool:
         """Wait until the agent is ready; return False if the task is cancelled before that.
@@ -546,7 +542,9 @@ class Agent:
 
     async def _take_slot(self, task_id: bytes) -> bool:
         """Wait for a free slot; return False if the task is cancelled before that."""
-        # This yields even if a slot is free, so tasks that start together share `_note_begun`.
+        if self._slots.available_tokens > 0:  # so nobody waits
+            self._slots.acquire_on_behalf_of_nowait(task_id)
+            return True
         with trio.CancelScope() as scope:
             self._waits[task_id] = scope
             try:
@@ -612,9 +610,9 @@ class Agent:
 def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
     match outcome:
         case AttemptCompleted(parts):
-            return replace(outcome, trace=attempt.trace(("ok", parts)))
+            return AttemptCompleted(parts, attempt.trace(("ok", parts)))
         case AttemptFailed(code, why):
-            return replace(outcome, trace=attempt.trace((code, why)))
+            return AttemptFailed(code, why, attempt.trace((code, why)))
         case _:
             return outcome
 
@@ -720,8 +718,8 @@ class Supervisor:
         self._contexts = [one for one in self._contexts if one.spec.name != name]
         self._close_ledgers(gone)
 
-    async def run_task(self, task: TaskRun) -> Outcome:
-        """Run a task and return its outcome. If this call is cancelled, there is none.
+    async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
+        """Run a task as `Agent.run_task` does. If this call is cancelled, there is no outcome.
 
         Raises:
             AgentBusy: the agent's queue is full.
@@ -731,7 +729,7 @@ class Supervisor:
         self._ran.set()
         try:
             if runner := self._runners.get(task.agent):
-                return await runner.run_task(task)
+                return await runner.run_task(task, is_begun=is_begun)
             return AttemptFailed("agent-stopped", f"no agent {task.agent} on this node")
         finally:
             self._ran.set()
@@ -760,6 +758,11 @@ class Supervisor:
         """Return how many tasks of an agent to pass to `run_task` at a time."""
         runner = self._runners.get(agent)
         return 0 if runner is None else runner.places
+
+    def is_ready(self, agent: str) -> bool:
+        """Return True if the agent has a worker, idle or at work."""
+        runner = self._runners.get(agent)
+        return runner is not None and runner.condition is Condition.READY
 
     def waiting(self) -> list[bytes]:
         """Return the tasks that were passed to `run_task`, and that no worker has begun."""

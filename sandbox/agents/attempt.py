@@ -649,8 +649,8 @@ def _completed(text: str) -> Outcome:
 
 def task_json(task: TaskRun) -> str:
     """Return the argument for the guest's `run`. The message is JSON already."""
-    head = guest_json.write({"id": task.id.hex(), "from": task.sender})
-    return f'{head[:-1]},"message":{task.message_json}}}'
+    sender = guest_json.write(task.sender)
+    return f'{{"id":"{task.id.hex()}","from":{sender},"message":{task.message_json}}}'
 
 
 def limits_of(spec: AgentSpec) -> AttemptLimits:

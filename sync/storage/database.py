@@ -311,6 +311,11 @@ class Database:
         """The number of rows that this connection has changed."""
         return self._connection.total_changes()
 
+    @property
+    def last_row(self) -> int:
+        """The number of the row that this connection has inserted last."""
+        return self._connection.last_insert_rowid()
+
     def changes(self) -> int:
         """Return the number of rows that the last INSERT, UPDATE or DELETE changed."""
         return self._connection.changes()

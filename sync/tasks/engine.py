@@ -240,7 +240,7 @@ class TaskEngine:
         """Return the tasks for an agent of this node that have no result yet."""
         rows, most = self._store.received, 2 * self._limits.waiting_max
         waiting = [rows.waiting(agent, queue, 0, most) for queue in rows.queues(agent)]
-        return [task.id for queue in waiting for _, task in queue]
+        return [task_id for queue in waiting for _, task_id in queue]
 
     def clock_high_ms(self, now: Moment) -> int:
         """Return the highest wall clock ever seen; tasks that expired before it stay expired."""
@@ -271,6 +271,7 @@ class TaskEngine:
     def _receipts(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Tell each half of the engine how the peer has answered its envelopes."""
         effects: list[Effect] = []
+        signed: list[Outgoing] = []
         for line in ReceiptBody.decode(envelope.body).receipts:
             outgoing = self._outbox.offered(envelope.author, line.id)
             if outgoing is None:
@@ -284,9 +285,13 @@ class TaskEngine:
                 elif self._outbox.delivery.rest(peer, outgoing.id, now.mono_s, reason):
                     effects.append(TaskTurnedAway(peer, f"not taken by the peer now: {reason}"))
             elif is_result:
-                self._receiver.acknowledged(outgoing, line, envelope)
+                self._receiver.acknowledged(outgoing)
+                if line.disposition is Disposition.DONE:
+                    signed.append(outgoing)
             else:
                 effects += self._sender.acknowledged(outgoing, line, now)
+        if signed:
+            self._outbox.observer.results_acknowledged(signed, envelope)
         return effects + self._outbox.pump(envelope.author, now)
 
     def _progress_made(self, task_id: bytes, text: str, now: Moment) -> list[Effect]:

@@ -7,7 +7,7 @@ policy, and an observer.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from identity.envelope import Envelope
 from identity.trust import Scope
@@ -160,8 +160,7 @@ class SendEnvelope:
     id: bytes | None = None  # the id, if the envelope is repeated until the peer answers
 
 
-@dataclass(frozen=True, slots=True)
-class StartAttempt:
+class StartAttempt(NamedTuple):
     """Run the agent on this task; exactly one `AttemptEnded` or `AttemptLost` must follow."""
 
     task_id: bytes
@@ -272,8 +271,8 @@ class TaskObserver:
     ) -> None:
         """Handle a result that this node has signed for a peer."""
 
-    def result_acknowledged(self, offered: Outgoing, receipt: Envelope) -> None:
-        """Handle the peer's signed receipt for a result."""
+    def results_acknowledged(self, offered: Sequence[Outgoing], receipt: Envelope) -> None:
+        """Handle the peer's signed receipt for these results."""
 
     def result_received(self, task: SentTask, result: Envelope, state: TaskState) -> None:
         """Handle a signed result for a task that this node sent."""

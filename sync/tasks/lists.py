@@ -10,9 +10,9 @@ from typing import Final, Generic, TypeVar
 
 from identity.envelope import ID_BYTES
 from sync.sql import SqlConnection
-from sync.tasks.store import RECEIVED, SENT, ReceivedTask, RecordRows, SentTask
+from sync.tasks.store import RECEIVED, SENT, ReceivedTask, RecordRows, Row, SentTask
 
-RecordT = TypeVar("RecordT")
+RecordT = TypeVar("RecordT", bound=Row)
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
 Place = tuple[int, int]  # of a client's task: the time of its last update, and its row
 # Without the answers, which may be long.

@@ -209,6 +209,12 @@ CANCEL_BODY = b"\xa0"  # CBOR: the empty map
 def load_task(data: bytes, author: bytes) -> TaskBody:
     """Return the task in `data`. The last hop must name `author`, the proven key."""
     body = TaskBody.decode(data)
+    check_task(body, author)
+    return body
+
+
+def check_task(body: TaskBody, author: bytes) -> None:
+    """Refuse `body` unless its agent is a name, and its chain is one that ends at `author`."""
     if not AGENT.fullmatch(body.agent):
         raise MalformedTask("the agent is not a name")
     chain, is_whole = body.chain, is_begun_by_node(body.chain)
@@ -219,7 +225,6 @@ def load_task(data: bytes, author: bytes) -> TaskBody:
     hops = [_node(chain[0]), *map(_hop, chain[1:])] if is_whole else [_hop(hop) for hop in chain]
     if hops and hops[-1] != author:
         raise MalformedTask("the last hop is not the author's")
-    return body
 
 
 def is_begun_by_node(chain: Sequence[str]) -> bool:
@@ -257,6 +262,10 @@ _TASK = {"id", "contextId", "status", "artifacts", "history", "metadata"}
 _ARTIFACT = {"artifactId", "name", "description", "parts", "metadata", "extensions"}
 _UPDATE = {"taskId", "contextId", "status", "metadata"}
 _STATES = {state.value: state for state in TaskState}
+# The start of a Task as `result_task` writes it. A checked text has no key twice.
+_STATE_FIRST = re.compile(
+    r'\{"id":"[0-9a-f]*","contextId":"[^"\\]*","status":\{"state":"([A-Z_]+)"'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -321,7 +330,8 @@ def check_update(text: str, task_id: str) -> TaskState:
 
 def state_of(text: str) -> TaskState:
     """Return the state in a checked Task or update."""
-    return TaskState(json.loads(text)["status"]["state"])
+    found = _STATE_FIRST.match(text)  # a result may have 60 KB
+    return _STATES[found[1] if found else json.loads(text)["status"]["state"]]
 
 
 def words_of(text: str) -> str:

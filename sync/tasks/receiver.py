@@ -41,7 +41,6 @@ from sync.tasks.messages import (
     Failed,
     JsonBody,
     Outcome,
-    Receipt,
     Rejected,
     TaskBody,
     load_task,
@@ -170,8 +169,8 @@ class TaskReceiver:
         self._acknowledge(envelope, Disposition.DONE, "", now)
         return self._stop(task, "cancelled by its sender", now)
 
-    def acknowledged(self, result: Outgoing, line: Receipt, receipt: Envelope) -> None:
-        """Handle the peer's answer to a result: the line of its `receipt`."""
+    def acknowledged(self, result: Outgoing) -> None:
+        """Handle the peer's answer to a result."""
         self._outbox.drop(result.peer, result.number)
         self._store.received.set_outbox(result.task_id, None)
         # Of a long result for this node itself, drop the receiver's copy. Otherwise one agent could
@@ -180,8 +179,6 @@ class TaskReceiver:
         if result.peer == self._me and len(result.data) > fit:
             freed = self._store.received.drop_answer(result.task_id)
             self._store.count(result.peer, kept_bytes=-freed)
-        if line.disposition is Disposition.DONE:
-            self._outbox.observer.result_acknowledged(result, receipt)
 
     def date_again(self, result: Outgoing, now: Moment) -> list[Effect]:
         """Replace a result from a time when our clock was ahead: the peer would take it then."""
@@ -391,6 +388,8 @@ class TaskReceiver:
         total = sum(waiting.values())
         if peer == self._me and not is_of_agents:
             return total < most + most // 8
+        if total < most - total:  # whoever has sent them
+            return True
         sponsor = self._sponsor(peer)
         own = sum(
             count
@@ -407,7 +406,7 @@ class TaskReceiver:
     ) -> list[Effect]:
         """Refuse the task now and whenever it is repeated."""
         row = offer.row(now, copy=True)
-        self._add(replace(row, finished_ms=now.wall_ms, disposition=disposition, reason=reason))
+        self._add(row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason))
         self._acknowledge(offer.envelope, disposition, reason, now)
         return [TaskTurnedAway(row.peer, reason)]
 
@@ -427,9 +426,9 @@ class TaskReceiver:
         """Fill the free slots of the agent: take the oldest task of each sponsor in turn."""
         effects: list[Effect] = []
         while agent in self._ready_agents:
-            running = sum(1 for name, _ in self._running.values() if name == agent)
-            most = min(self._policy.slots(agent), self._store.received.unfinished(agent))
-            row = self._next_task(agent) if running < most else None
+            running = [name for name, _ in self._running.values()].count(agent)
+            waits = running < self._store.received.unfinished(agent)
+            row = self._next_task(agent) if waits and running < self._policy.slots(agent) else None
             if row is None:
                 break
             effects += self._start(row, now)
@@ -458,9 +457,9 @@ class TaskReceiver:
         """Return the oldest task of the queue that can start."""
         begun = self._started_rows.setdefault(agent, {})
         while rows := self._store.received.waiting(agent, queue, begun.get(queue, 0), 1):
-            ((begun[queue], row),) = rows
-            if row.id not in self._running and row.id not in self._held_tasks:
-                return row
+            ((begun[queue], task_id),) = rows
+            if task_id not in self._running and task_id not in self._held_tasks:
+                return self._store.received.get(task_id)
         return None
 
     def _start(self, row: ReceivedTask, now: Moment) -> list[Effect]:

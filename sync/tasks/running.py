@@ -17,7 +17,6 @@ Recordings of finished tasks are kept, so that they can be replayed. The newest 
 recordings are kept, with at most TRACES_BYTES_MAX bytes in all.
 """
 
-import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
@@ -147,12 +146,12 @@ class RunningTasks:
             )
         return len(self.waiting())
 
-    def began(self, *task_ids: bytes) -> None:
-        """Record that these tasks start to run."""
+    def began(self, task_id: bytes) -> None:
+        """Record that a task starts to run."""
         self._db.execute(
-            "INSERT INTO tasks_running SELECT unhex(value), 1, 0, 0, '' FROM json_each(?)"
-            " WHERE true ON CONFLICT DO UPDATE SET is_running = 1",
-            (json.dumps([task_id.hex() for task_id in task_ids]),),
+            "INSERT INTO tasks_running VALUES (?, 1, 0, 0, '')"
+            " ON CONFLICT DO UPDATE SET is_running = 1",
+            (task_id,),
         )
 
     def forget(self, task_id: bytes) -> None:

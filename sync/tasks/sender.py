@@ -14,6 +14,7 @@ import hashlib
 import json
 import math
 from dataclasses import dataclass, replace
+from typing import NamedTuple
 
 from identity.envelope import Author, Envelope, Kind
 from identity.trust import Scope
@@ -35,8 +36,8 @@ from sync.tasks.messages import (
     Receipt,
     Rejected,
     TaskBody,
+    check_task,
     is_begun_by_node,
-    load_task,
     words_of,
 )
 from sync.tasks.outbox import Outbox, TaskClock
@@ -60,8 +61,7 @@ class Origin:
         return hashlib.sha256(named).hexdigest()
 
 
-@dataclass(frozen=True, slots=True)
-class NewTask:
+class NewTask(NamedTuple):
     """A request to send a task to an agent on another node, or on this one.
 
     Attributes:
@@ -333,7 +333,9 @@ class TaskSender:
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, at most {BODY_BYTES_MAX} fit an envelope"
             raise SubmitRefused(f"the task has {too_long}")
-        load_task(body, self._author.public_key)
+        if order.scope is not None:  # the only field whose limits are checked when it is read
+            TaskBody.decode(body)
+        check_task(said, self._author.public_key)
         body_hash = said.hash(body)
         if order.traceparent:
             traced = replace(

@@ -23,10 +23,9 @@ only one `TaskStore` may write these tables. A rollback empties its memory.
 import hashlib
 import json
 from collections import Counter
-from collections.abc import Callable, Hashable, Sequence
-from dataclasses import asdict, dataclass, fields
-from operator import attrgetter
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import cache
+from typing import Any, Generic, NamedTuple, TypeVar, get_type_hints
 
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
@@ -162,10 +161,10 @@ SCHEMA = (
 )
 
 # --- rows as values -------------------------------------------------------------------------------
+# They are named tuples: a frozen dataclass with so many fields takes five times as long to make.
 
 
-@dataclass(frozen=True, slots=True)
-class SentTask:
+class SentTask(NamedTuple):
     """A task that this node sent to an agent, here or on another node."""
 
     id: bytes
@@ -200,8 +199,7 @@ class SentTask:
         return self.ended_ms or max(self.created_ms, self.progress_ms)
 
 
-@dataclass(frozen=True, slots=True)
-class ReceivedTask:
+class ReceivedTask(NamedTuple):
     """A task that a peer sent to an agent of this node; the row also protects from replay."""
 
     id: bytes
@@ -233,8 +231,7 @@ class ReceivedTask:
         return _read_provenance(self.provenance)[1]
 
 
-@dataclass(frozen=True, slots=True)
-class Outgoing:
+class Outgoing(NamedTuple):
     """A sealed envelope that is sent until the peer answers it."""
 
     peer: bytes
@@ -247,8 +244,7 @@ class Outgoing:
     kept: bool = False  # acknowledged; sent again only if the peer starts a new epoch
 
 
-@dataclass(frozen=True, slots=True)
-class PeerTotals:
+class PeerTotals(NamedTuple):
     """The account of one peer. The first four counters must add up after every commit."""
 
     sent: int = 0
@@ -287,7 +283,7 @@ def _read_provenance(text: str) -> tuple[tuple[str, ...], Scope | None]:
 
 Row = tuple[Any, ...]
 Queue = tuple[bytes, bool]  # a peer, and whether its agents have sent the tasks, or its people
-RecordT = TypeVar("RecordT")
+RecordT = TypeVar("RecordT", bound=Row)
 
 
 class RecordRows(Generic[RecordT]):
@@ -295,19 +291,15 @@ class RecordRows(Generic[RecordT]):
 
     def __init__(self, record: type[RecordT], **columns: str) -> None:
         """Create the converter; `columns` names the columns of fields with other names."""
-        found = fields(record)  # type: ignore[arg-type]
-        converted: dict[int, Callable[[Any], Any]] = {
-            at: field.type
-            for at, field in enumerate(found)
-            if field.type in {bool, DeliveryStatus, Kind}
-        }
+        found = get_type_hints(record)
         self._record = record
-        self._converted = tuple(converted.items())
-        self.columns = ", ".join(columns.get(field.name, field.name) for field in found)
-        self.marks = ", ".join("?" * len(found))
-        self.write: Callable[[RecordT], Row] = attrgetter(
-            *(f"{field.name}.value" if field.type is Kind else field.name for field in found)
+        self._converted: tuple[tuple[int, Callable[[Any], Any]], ...] = tuple(
+            (at, kind)
+            for at, kind in enumerate(found.values())
+            if kind in {bool, DeliveryStatus, Kind}
         )
+        self.columns = ", ".join(columns.get(name, name) for name in found)
+        self.marks = ", ".join("?" * len(found))
 
     def read(self, row: Row) -> RecordT:
         values = list(row)
@@ -320,16 +312,16 @@ SENT = RecordRows(SentTask)
 RECEIVED = RecordRows(ReceivedTask, provenance="chain")
 _OUTGOING = RecordRows(Outgoing)
 _TOTALS = RecordRows(PeerTotals)
-_NO_ACCOUNT = asdict(PeerTotals())
+_NO_ACCOUNT = PeerTotals()._asdict()
 ACCOUNTS_MAX = 256  # in memory; beyond this, all are read again
 AGENTS_MAX = 256  # whose queues are in memory; likewise
 NEW_ROWS_MAX = 64  # of each table; a row has up to 60 KB
 
 
 class NewRows(Generic[RecordT]):
-    """The latest rows of a table as they were inserted; most are read again within milliseconds.
+    """The latest rows of a table; most are read again within milliseconds.
 
-    Whoever changes or deletes a row calls `drop` or `clear` first.
+    Whoever changes or deletes a row calls `drop` or `clear` first, and may `add` the changed row.
     """
 
     def __init__(self, database: SqlConnection) -> None:
@@ -343,8 +335,8 @@ class NewRows(Generic[RecordT]):
         if len(self._rows) > NEW_ROWS_MAX:
             del self._rows[next(iter(self._rows))]
 
-    def drop(self, key: Hashable) -> None:
-        self._rows.pop(key, None)
+    def drop(self, key: Hashable) -> RecordT | None:
+        return self._rows.pop(key, None)
 
 
 # --- tables ---------------------------------------------------------------------------------------
@@ -374,7 +366,7 @@ class TaskStore:
 
     def peer(self, peer: bytes) -> PeerTotals:
         """Return the account of `peer`; all counters are 0 if there was no task."""
-        return PeerTotals(**self._account(peer))
+        return PeerTotals._make(self._account(peer).values())
 
     def sponsor(self, peer: bytes, sponsor: bytes) -> None:
         """Count the tasks of `peer` for its sponsor, too, even after the sponsor has dropped it."""
@@ -484,18 +476,18 @@ class SentTable:
         self._db = database
         self._new = NewRows[SentTask](database)
 
-    def _update(self, task_id: bytes, columns: str, *params: object) -> None:
-        self._new.drop(task_id)
-        self._db.execute(f"UPDATE tasks_sent SET {columns} WHERE id = ?", (*params, task_id))
+    def _update(self, task_id: bytes, **changes: Any) -> None:
+        new = self._new.drop(task_id)
+        self._db.execute(_update_of("tasks_sent", *changes), (*changes.values(), task_id))
+        if new is not None:
+            self._new.add(task_id, new._replace(**changes))
 
     def _where(self, condition: str, *params: object) -> list[SentTask]:
         sql = f"SELECT {SENT.columns} FROM tasks_sent WHERE {condition}"
         return list(map(SENT.read, self._db.rows(sql, params)))
 
     def add(self, task: SentTask) -> None:
-        self._db.execute(
-            f"INSERT INTO tasks_sent ({SENT.columns}) VALUES ({SENT.marks})", SENT.write(task)
-        )
+        self._db.execute(f"INSERT INTO tasks_sent ({SENT.columns}) VALUES ({SENT.marks})", task)
         self._new.add(task.id, task)
 
     def get(self, task_id: bytes) -> SentTask | None:
@@ -578,15 +570,19 @@ class SentTable:
         return min((at for at in (queued, acknowledged) if at is not None), default=None)
 
     def set_counted(self, task_id: bytes, counted: DeliveryStatus) -> None:
-        self._update(task_id, "counted = ?", counted)
+        self._update(task_id, counted=counted)
 
     def set_progress(self, task_id: bytes, update: str, issued_ms: int) -> None:
-        columns = "progress = ?, progress_ms = ?, progress_count = progress_count + 1"
-        self._update(task_id, columns, update, issued_ms)
+        self._new.drop(task_id)
+        self._db.execute(
+            "UPDATE tasks_sent SET progress = ?, progress_ms = ?,"
+            " progress_count = progress_count + 1 WHERE id = ?",
+            (update, issued_ms, task_id),
+        )
 
     def set_cancel(self, task_id: bytes, outbox: int | None) -> None:
         """Store that the task was cancelled, and the row of the request until the peer answers."""
-        self._update(task_id, "cancel = 1, cancel_outbox = ?", outbox)
+        self._update(task_id, cancel=True, cancel_outbox=outbox)
 
     def end(
         self,
@@ -600,9 +596,14 @@ class SentTable:
     ) -> None:
         self._update(
             task_id,
-            "counted = ?, ended_ms = ?, answered = ?, reason = ?, result = ?,"
-            " progress = NULL, outbox = NULL, cancel_outbox = NULL",
-            *(counted, ended_ms, answered, reason, result),
+            counted=counted,
+            ended_ms=ended_ms,
+            answered=answered,
+            reason=reason,
+            result=result,
+            progress=None,
+            outbox=None,
+            cancel_outbox=None,
         )
 
     def purge(self, before_ms: int, keep: int, limit: int) -> None:
@@ -610,6 +611,7 @@ class SentTable:
 
         Tasks whose creator still runs are kept: otherwise a new attempt would send them again.
         """
+        self._new.clear()
         self._db.execute(
             """
             DELETE FROM tasks_sent WHERE number IN (
@@ -661,7 +663,7 @@ class ReceivedTable:
         self._db.execute(
             f"INSERT INTO tasks_received ({RECEIVED.columns}, message_key)"
             f" VALUES ({RECEIVED.marks}, ?)",
-            (*RECEIVED.write(task), key),
+            (*task, key),
         )
         if task.finished_ms is None:
             self._new.add(task.id, task)
@@ -673,20 +675,20 @@ class ReceivedTable:
     def by_message_id(self, peer: bytes, agent: str, message_id: str) -> ReceivedTask | None:
         return self._one("message_key = ?", _message_key(peer, agent, message_id))
 
-    def waiting(
-        self, agent: str, queue: Queue, after: int, limit: int
-    ) -> list[tuple[int, ReceivedTask]]:
-        """Return unfinished tasks of a queue, with their row numbers, oldest first."""
-        rows = self._db.rows(
-            f"SELECT number, {RECEIVED.columns} FROM tasks_received"
+    def waiting(self, agent: str, queue: Queue, after: int, limit: int) -> list[tuple[int, bytes]]:
+        """Return the row numbers and ids of unfinished tasks of a queue, oldest first."""
+        return self._db.rows(
+            "SELECT number, id FROM tasks_received"
             " WHERE finished_ms IS NULL AND agent = ? AND peer = ? AND (chain <> '') = ?"
             " AND number > ? ORDER BY number LIMIT ?",
             (agent, *queue, after, limit),
         )
-        return [(row[0], RECEIVED.read(row[1:])) for row in rows]
 
-    def queues(self, agent: str) -> dict[Queue, int]:
-        """Return the number of unfinished tasks for the agent in each queue that has some."""
+    def queues(self, agent: str) -> Mapping[Queue, int]:
+        """Return the number of unfinished tasks for the agent in each queue that has some.
+
+        The result is no copy: it changes with the next task.
+        """
         if agent not in self._queues:
             if len(self._queues) >= AGENTS_MAX:
                 self._queues.clear()
@@ -696,7 +698,7 @@ class ReceivedTable:
                 (agent,),
             )
             self._queues[agent] = Counter({(row[0], bool(row[1])): row[2] for row in rows})
-        return dict(self._queues[agent])
+        return self._queues[agent]
 
     def unfinished(self, agent: str) -> int:
         """Return the number of unfinished tasks for the agent."""
@@ -816,11 +818,12 @@ class OutboxTable:
         return list(map(_OUTGOING.read, self._db.rows(sql, params)))
 
     def add(self, outgoing: Outgoing) -> None:
+        peer, number, id_, kind, *rest = outgoing
         self._db.execute(
             f"INSERT INTO tasks_outbox ({_OUTGOING.columns}) VALUES ({_OUTGOING.marks})",
-            _OUTGOING.write(outgoing),
+            (peer, number, id_, kind.value, *rest),
         )
-        self._new.add((outgoing.peer, outgoing.number), outgoing)
+        self._new.add((peer, number), outgoing)
 
     def get(self, peer: bytes, number: int) -> Outgoing | None:
         if new := self._new.get((peer, number)):
@@ -872,10 +875,15 @@ class OutboxTable:
         return last is not None
 
     def drop(self, peer: bytes, number: int) -> Outgoing | None:
-        outgoing = self.get(peer, number)
-        self._new.drop((peer, number))
+        outgoing = self._new.drop((peer, number)) or self.get(peer, number)
         self._db.execute("DELETE FROM tasks_outbox WHERE peer = ? AND number = ?", (peer, number))
         return outgoing
+
+
+@cache
+def _update_of(table: str, *columns: str) -> str:
+    """Return the statement that sets `columns` of the row with an id."""
+    return f"UPDATE {table} SET {', '.join(f'{name} = ?' for name in columns)} WHERE id = ?"
 
 
 def _message_key(peer: bytes, agent: str, message_id: str) -> bytes:

@@ -1,7 +1,7 @@
 """Read-only queries about tasks: their state, and the reasons for it."""
 
 from dataclasses import dataclass
-from typing import Literal
+from typing import Literal, NamedTuple
 
 from sync.clock import Moment
 from sync.errors import UnknownTask
@@ -18,8 +18,7 @@ Fact = str | int | bool | None
 LIST_ROWS_MAX = 1_000
 
 
-@dataclass(frozen=True, slots=True)
-class TaskView:
+class TaskView(NamedTuple):
     """A task from the point of view of this node."""
 
     id: bytes

@@ -87,6 +87,21 @@ def test_every_changed_column_is_noticed(database: Database, audit: AuditLog, co
     assert AuditReader(database).check() == ["audit record 1 was changed"]
 
 
+@pytest.mark.parametrize("at_once", [7, 128, 300])
+def test_records_that_are_written_together_give_the_same_tree(
+    database: Database, audit: AuditLog, at_once: int
+) -> None:
+    records = [record(number) for number in range(600)]
+    for start in range(0, len(records), at_once):
+        audit.record(*records[start : start + at_once])
+    other = replace(audit, database=Database.open(":memory:", schemas=SCHEMA))
+    for one in records:
+        other.record(one)
+    for table in ("audit", "audit_tiles"):
+        sql = f"SELECT * FROM {table}"
+        assert database.rows(sql) == other.database.rows(sql) != []
+
+
 def test_a_missing_record_is_noticed(database: Database, audit: AuditLog) -> None:
     for number in range(3):
         audit.record(record(number))

@@ -104,9 +104,9 @@ class FakeNode:
         begun = self.state.calls[task_id, number]
         self.state.calls[task_id, number] = RememberedAnswer(begun.request_hash, answer)
 
-    def began(self, task_ids: Sequence[bytes]) -> None:
+    def began(self, task_id: bytes) -> None:
         if self.refuse is None:
-            self.begun += task_ids
+            self.begun.append(task_id)
 
     # TaskPort
 

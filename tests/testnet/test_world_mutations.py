@@ -5,7 +5,6 @@ the list in words.
 """
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -145,7 +144,7 @@ def made_again(patch: pytest.MonkeyPatch) -> None:
     submit = TaskSender.submit
 
     def anonymous(self: Any, order: Any, now: Any) -> Any:
-        return submit(self, replace(order, origin=None), now)
+        return submit(self, order._replace(origin=None), now)
 
     patch.setattr(TaskSender, "submit", anonymous)
 

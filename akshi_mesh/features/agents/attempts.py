@@ -121,6 +121,8 @@ class Attempts:
         self._is_stopping = False
         self._ongoing: set[bytes] = set()
         self._cancelled: set[bytes] = set()  # the cancelled tasks among `_ongoing`
+        self._begun: set[bytes] = set()  # stored as running by `_note_start`, and not run yet
+        self.mesh.on_start = self._note_start
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Finish the tasks that ended before a crash, then run new ones until cancelled."""
@@ -135,10 +137,22 @@ class Attempts:
                 finally:
                     self._is_stopping = True
 
+    def not_begun(self) -> list[bytes]:
+        """Return the tasks that have started, and that no worker has begun."""
+        return [*self._begun, *self.supervisor.waiting()]
+
     @property
     def ongoing(self) -> int:
         """The number of tasks that have started and not ended."""
         return len(self._ongoing)
+
+    def _note_start(self, attempt: StartAttempt) -> None:
+        """Store a task as running with its start, if a worker is ready. That saves a commit."""
+        if self.supervisor.is_ready(attempt.agent) and not self.running.suspects:
+            self.running.began(attempt.task_id)
+            self._begun.add(attempt.task_id)
+        else:  # an earlier start of it may have been rolled back
+            self._begun.discard(attempt.task_id)
 
     def start(self, attempt: StartAttempt) -> None:
         assert self._nursery is not None, "attempts start while the service runs"
@@ -199,7 +213,7 @@ class Attempts:
         with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=came_ns, **about):
             with tracer.span(f"queue {name}", began_ns=came_ns):
                 pass
-            await self._attempt(replace(attempt, message=message))
+            await self._attempt(attempt._replace(message=message))
 
     async def _attempt(self, attempt: StartAttempt) -> None:
         with self.tracer.span(f"run {attempt.agent}") as span:
@@ -246,7 +260,7 @@ class Attempts:
         cleaned = self.secrets.cleaned if is_owners else self.secrets.cleaned_for_others
         match outcome:
             case messages.Completed(parts):
-                return replace(outcome, parts=cleaned(parts))
+                return messages.Completed(cleaned(parts))
             case messages.Failed(_, why):
                 return replace(outcome, why=cleaned(why))
             case _:
@@ -287,8 +301,8 @@ class Attempts:
         """Store the effects and the result of the task together, in the caller's transaction."""
         now = self.clock()
         if isinstance(outcome, messages.Completed):
-            self.mesh.journals.commit_staged(attempt.task_id)
-            self.mesh.say(self.mesh.journals.flush(now))
+            if self.mesh.journals.commit_staged(attempt.task_id):
+                self.mesh.say(self.mesh.journals.flush(now))
         else:
             self.mesh.journals.drop_staged(attempt.task_id)
         self.mesh.say(self.mesh.tasks.handle(AttemptEnded(attempt.task_id, outcome), now))
@@ -304,10 +318,13 @@ class Attempts:
             self._traced[attempt.task_id] = trace
 
     async def _outcome(self, attempt: StartAttempt) -> messages.Outcome | None:
+        is_begun = attempt.task_id in self._begun
+        self._begun.discard(attempt.task_id)
         if attempt.task_id in self._cancelled:
             return messages.Cancelled()
+        task = task_run(attempt, self.mesh.me)
         try:
-            ended = await self.supervisor.run_task(task_run(attempt, self.mesh.me))
+            ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:
             return messages.Failed("busy", str(busy))
         match ended:
@@ -451,9 +468,9 @@ class CallLog:
     def has_suspects(self) -> bool:
         return bool(self.running.suspects)
 
-    def began(self, task_ids: Sequence[bytes]) -> None:
+    def began(self, task_id: bytes) -> None:
         with self.transaction():
-            self.running.began(*task_ids)
+            self.running.began(task_id)
 
 
 class TaskChanges(Protocol):

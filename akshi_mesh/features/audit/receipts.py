@@ -9,10 +9,10 @@ first. The table has a maximum size. Old rows are deleted together with old audi
 """
 
 import hashlib
+import json
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
-from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from akshi_mesh.audit_log import AuditLog, as_store_error
 from identity.envelope import Envelope
@@ -59,12 +59,12 @@ _COLUMNS = (
     " receipt, other, at_ms, standing"
 )
 _REPLACED = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", ")[2:])
-_row = attrgetter(*_COLUMNS.split(", "))
+# What the audit record of a task has of its row.
+_RECORDED = "peer, task_id, asked, agent, state, request, answer, result_id, receipt_id"
 _STATE_PREFIX = "TASK_STATE_"
 
 
-@dataclass(frozen=True, slots=True)
-class HeldReceipts:
+class HeldReceipts(NamedTuple):
     """The envelopes of one task. If `asked`, this node asked and the peer did the work.
 
     `request` and `answer` are the SHA-256 hashes of the bodies. Ids and envelopes are empty until
@@ -85,18 +85,6 @@ class HeldReceipts:
     other: bytes
     at_ms: int
     standing: str
-
-    @property
-    def facts(self) -> tuple[tuple[str, str], ...]:
-        """Return the facts of the audit record; see docs/spec/audit.md, "Two-sided receipts"."""
-        return (
-            ("peer", str(Did(self.peer))),
-            ("role", "asked" if self.asked else "did"),
-            ("request", self.request.hex()),
-            ("answer", self.answer.hex()),
-            ("result", self.result_id.hex()),
-            ("receipt", self.receipt_id.hex()),
-        )
 
 
 @dataclass(eq=False, repr=False)
@@ -129,8 +117,9 @@ class ReceiptStore(TaskObserver):
         # Keep an agreed row: the peer asks again only because it has lost its own data.
         self._put(held, over=f"standing <> '{AGREED}'")
 
-    def result_acknowledged(self, offered: Outgoing, receipt: Envelope) -> None:
-        self._sign((receipt.id, receipt.raw, offered.peer, offered.task_id, False, offered.id))
+    def results_acknowledged(self, offered: Sequence[Outgoing], receipt: Envelope) -> None:
+        results = [(one.task_id, one.id) for one in offered]
+        self._sign(offered[0].peer, results, receipt.id, receipt.raw, asked=False)
 
     def result_received(self, task: SentTask, result: Envelope, state: TaskState) -> None:
         if task.peer == self.me:
@@ -158,11 +147,13 @@ class ReceiptStore(TaskObserver):
     def receipt_sealed(
         self, peer: bytes, lines: Sequence[Receipt], receipt_id: bytes, data: bytes
     ) -> None:
-        for line in lines:
-            if line.disposition is not Disposition.DONE or line.id not in self._unsealed:
-                continue
-            task_id = self._unsealed.pop(line.id)
-            self._sign((receipt_id, data, peer, task_id, True, line.id))
+        results = [
+            (self._unsealed.pop(line.id), line.id)
+            for line in lines
+            if line.disposition is Disposition.DONE and line.id in self._unsealed
+        ]
+        if results:
+            self._sign(peer, results, receipt_id, data, asked=True)
 
     def result_missed(self, task: SentTask) -> None:
         if task.peer == self.me or one(self.database, task.peer, task.id, asked=True) is not None:
@@ -231,21 +222,32 @@ class ReceiptStore(TaskObserver):
 
     # --- inside -----------------------------------------------------------------------------------
 
-    def _sign(self, signed: tuple[bytes, bytes, bytes, bytes, bool, bytes]) -> None:
-        """Store a receipt. If nothing contradicts it, record that both sides have signed.
+    def _sign(
+        self,
+        peer: bytes,
+        results: Sequence[tuple[bytes, bytes]],
+        receipt_id: bytes,
+        receipt: bytes,
+        *,
+        asked: bool,
+    ) -> None:
+        """Store a receipt. For each task that nothing contradicts, record that both have signed.
 
-        `signed` has the id and bytes of the receipt, the peer and id of the task, the role of this
-        node, and the id of the result.
+        `results` has the ids of each task and of its result. All tasks together take one statement
+        here, and one in the audit log.
         """
-        row = self.database.row(
+        pairs = json.dumps([(task_id.hex(), result_id.hex()) for task_id, result_id in results])
+        rows = self.database.rows(
             f"UPDATE audit_receipts SET receipt_id = ?, receipt = ?, standing = '{AGREED}'"  # noqa: S608
-            " WHERE peer = ? AND task_id = ? AND asked = ? AND result_id = ?"
-            f" AND standing <> '{AGREED}' AND NOT (asked AND standing = '{CONTRADICTED}')"
-            f" RETURNING {_COLUMNS}",
-            signed,
+            " WHERE number IN (SELECT number FROM json_each(?) CROSS JOIN audit_receipts"
+            " ON peer = ? AND task_id = unhex(value ->> 0) AND result_id = unhex(value ->> 1))"
+            f" AND asked = ? AND standing <> '{AGREED}'"
+            f" AND NOT (asked AND standing = '{CONTRADICTED}') RETURNING {_RECORDED}",
+            (receipt_id, receipt, pairs, peer, asked),
         )
-        if row is not None:
-            self._leaf(AuditEvent.RECEIPT, _held(row), "")
+        now_ms = self.wall_ms()
+        with as_store_error():
+            self.audit.record(*(_record(AuditEvent.RECEIPT, row, now_ms) for row in rows))
 
     def _leaf(
         self,
@@ -254,17 +256,9 @@ class ReceiptStore(TaskObserver):
         why: str,
         more: tuple[tuple[str, str], ...] = (),
     ) -> None:
-        record = AuditRecord.of_change(
-            at_ms=self.wall_ms(),
-            event=event,
-            agent="" if held.asked else held.agent,
-            task_id=held.task_id,
-            code=held.state,
-            detail=why,
-            facts=(*held.facts, *more),
-        )
+        row = tuple(getattr(held, name) for name in _RECORDED.split(", "))
         with as_store_error():
-            self.audit.record(record)
+            self.audit.record(_record(event, row, self.wall_ms(), why, more))
 
     def _stand(self, held: HeldReceipts, standing: str) -> None:
         self.database.execute(
@@ -279,9 +273,33 @@ class ReceiptStore(TaskObserver):
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
             f" ON CONFLICT (peer, task_id) DO UPDATE SET {_REPLACED}"
             f" WHERE asked <> excluded.asked OR {over}",
-            _row(held),
+            held,
         )
         return self.database.changes() > 0
+
+
+def _record(
+    event: AuditEvent, row: Row, at_ms: int, why: str = "", more: tuple[tuple[str, str], ...] = ()
+) -> AuditRecord:
+    """Return the record for the `_RECORDED` columns; see "Two-sided receipts" of the spec."""
+    peer, task_id, asked, agent, state, request, answer, result_id, receipt_id = row
+    return AuditRecord.of_change(
+        at_ms=at_ms,
+        event=event,
+        agent="" if asked else agent,
+        task_id=task_id,
+        code=state,
+        detail=why,
+        facts=(
+            ("peer", str(Did(peer))),
+            ("role", "asked" if asked else "did"),
+            ("answer", answer.hex()),
+            ("result", result_id.hex()),
+            ("receipt", receipt_id.hex()),
+            ("request", request.hex()),
+            *more,
+        ),
+    )
 
 
 def _word(state: TaskState) -> str:

@@ -11,7 +11,7 @@ A request is never repeated, so its answer is not stored.
 import json
 import math
 import secrets
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -70,7 +70,7 @@ class _NoMemory:
     def conclude(self, task_id: bytes, number: int, answer: bytes) -> None:
         """Store nothing."""
 
-    def began(self, task_ids: Sequence[bytes]) -> None:
+    def began(self, task_id: bytes) -> None:
         """Store nothing."""
 
 

@@ -197,6 +197,7 @@ class NodeService:
         supervisor: of its agents.
         databases: of its agents.
         running: the tasks that run, and those that wait for a person.
+        not_begun: returns the tasks that are stored as running, but that no worker has begun.
         agents: returns what is known of each agent.
         journals: returns what is known of each journal.
         approvals_waiting: returns the number of questions that wait for a person.
@@ -226,6 +227,7 @@ class NodeService:
         supervisor: Supervisor,
         databases: Databases,
         running: RunningTasks,
+        not_begun: Callable[[], list[bytes]],
         agents: Callable[[], list[AgentInfo]],
         journals: Callable[[], list[JournalInfo]],
         approvals_waiting: Callable[[], int],
@@ -250,6 +252,7 @@ class NodeService:
         self._supervisor = supervisor
         self._databases = databases
         self._running = running
+        self._not_begun = not_begun
         self._agents = agents
         self._journals = journals
         self._approvals_waiting = approvals_waiting
@@ -312,7 +315,7 @@ class NodeService:
     def interrupt_tasks(self, *, by_owner: bool) -> None:
         """Record that no task ends this node; if `by_owner`, the running ones wait for a person."""
         try:
-            self._running.interrupt(by_owner=by_owner, not_begun=self._supervisor.waiting())
+            self._running.interrupt(by_owner=by_owner, not_begun=self._not_begun())
         except StorageUnavailable as trouble:  # the next start counts one crash
             log.error("store.trouble", why=str(trouble), hint=trouble.hint)
 
@@ -364,6 +367,7 @@ def build(
     databases: Databases,
     *,
     isolation: SandboxInfo,
+    not_begun: Callable[[], list[bytes]],
     journals: Callable[[], list[JournalInfo]],
     approvals_waiting: Callable[[], int],
     read_config: Callable[[], Config],
@@ -399,6 +403,7 @@ def build(
         supervisor=supervisor,
         databases=databases,
         running=node.tasks.running,
+        not_begun=not_begun,
         agents=agents.all,
         journals=journals,
         approvals_waiting=approvals_waiting,

@@ -17,7 +17,7 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import Any, Final
@@ -104,6 +104,7 @@ PAGE_CHARS: Final = 1 << 20  # of answers, which end a page: writing them takes 
 TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
 COUNTED_MAX: Final = 1_000  # tasks of a client are not counted beyond
 STEP_CURSOR: Final = re.compile(r"[0-9]{1,18}")
+_COMPACT: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"))
 PAGE_CURSOR: Final = re.compile(r"[0-9]{1,18}\.[0-9]{1,18}")
 
 
@@ -261,7 +262,7 @@ class TaskService:
             order = NewTask(
                 peer=peer,
                 agent=agent,
-                parts=json.dumps(parts, ensure_ascii=False, separators=(",", ":")),
+                parts=_COMPACT.encode(parts),
                 chain=() if caller.client is None else self._client_chain(caller.client),
                 context_id=context_id,
                 message_id=message_id,
@@ -319,8 +320,8 @@ class TaskService:
         if wait_s <= 0 or view.is_ended:
             return self._info(view)
         traceparent = self._traced.get(view.id)
-        span = self.tracer.span(f"wait {view.agent}") if traceparent else nullcontext()
-        with continuing(traceparent), span:
+        tracer = self.tracer if traceparent else OFF
+        with continuing(traceparent), tracer.span(f"wait {view.agent}"):
             with trio.move_on_after(wait_s):
                 while not view.is_ended:
                     await self.wait_changed([view.id])

@@ -182,16 +182,20 @@ async def test_more_tasks_are_passed_on_while_they_are_short(start: ...) -> None
     assert places("nobody") == 0
 
 
-async def test_tasks_that_wait_for_a_worker_are_stored_as_running_at_once(start: ...) -> None:
+async def test_a_task_is_stored_as_running_once_before_a_worker_gets_it(start: ...) -> None:
     world = await start(hostile(wall_clock_s=0.1))
-    async with trio.open_nursery() as nursery:
-        for number in range(3):
-            nursery.start_soon(world.run, "spin", number)
-        await world.wait_until(lambda: world.status().running == 1)
-        assert len(world.node.begun) == 3
-        assert set(world.supervisor.waiting()) < set(world.node.begun)
-        assert len(world.supervisor.waiting()) == 2
-    assert len(world.node.begun) == 3
+    stored, new = (world.task("spin", number, agent="hostile") for number in range(2))
+    await world.supervisor.run_task(stored, is_begun=True)
+    await world.supervisor.run_task(new)
+    assert world.node.begun == [new.id]
+
+
+async def test_an_agent_is_ready_only_while_it_has_a_worker(start: ...) -> None:
+    world = await start(echo())
+    await world.wait_until(lambda: world.supervisor.is_ready("echo"))
+    world.supervisor.agent("echo").hold("by its owner")
+    assert not world.supervisor.is_ready("echo")
+    assert not world.supervisor.is_ready("nobody")
 
 
 async def test_a_cancelled_task_does_not_wait_for_those_before_it(start: ...) -> None:

@@ -1,7 +1,6 @@
 """Both logs hold what both have signed about a task, and say so where a signature lacks."""
 
 import hashlib
-from dataclasses import replace
 
 import pytest
 
@@ -196,9 +195,9 @@ def test_a_receipt_about_an_earlier_sealing_does_not_sign_this_one() -> None:
     offered = bob.store.outbox.get(ann.me, 1)
     assert offered is not None
     result = open_envelope(before.result, network=NETWORK, me=ann.me, now_ms=START_MS)
-    bob.receipts.result_acknowledged(replace(offered, id=b"x" * 32), result)
+    bob.receipts.results_acknowledged([offered._replace(id=b"x" * 32)], result)
     assert held(bob, task_id).standing == OPEN
-    bob.receipts.result_acknowledged(offered, result)
+    bob.receipts.results_acknowledged([offered], result)
     assert held(bob, task_id).standing == AGREED
 
 
@@ -212,16 +211,16 @@ def test_a_result_that_is_sealed_anew_takes_the_place_of_one_that_nobody_has_sig
     assert offered is not None
     result = open_envelope(offered.data, network=NETWORK, me=ann.me, now_ms=START_MS)
     bob.receipts.result_offered(
-        task, replace(offered, id=b"x" * 32), result.body, TaskState.COMPLETED
+        task, offered._replace(id=b"x" * 32), result.body, TaskState.COMPLETED
     )
     assert held(bob, task_id).result_id == b"x" * 32
     bob.receipts.result_offered(task, offered, result.body, TaskState.COMPLETED)
-    bob.receipts.result_acknowledged(offered, result)
+    bob.receipts.results_acknowledged([offered], result)
     signed = held(bob, task_id)
     bob.receipts.result_offered(
-        task, replace(offered, id=b"x" * 32), result.body, TaskState.COMPLETED
+        task, offered._replace(id=b"x" * 32), result.body, TaskState.COMPLETED
     )
-    bob.receipts.result_acknowledged(offered, result)
+    bob.receipts.results_acknowledged([offered], result)
     assert held(bob, task_id) == signed
     assert [leaf.event.value for leaf in bob.leaves] == ["receipt"]
 

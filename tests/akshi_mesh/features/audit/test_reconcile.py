@@ -172,11 +172,11 @@ def test_a_lacking_row_or_signature_is_one_sided() -> None:
     assert compare(None, THEIRS).why == "only the other node has it"
     assert compare(OURS, None).why == "only this node has it"
     for standing in (OPEN, LATE):
-        assert compare(replace(OURS, standing=standing), THEIRS).verdict == ONE_SIDED
+        assert compare(OURS._replace(standing=standing), THEIRS).verdict == ONE_SIDED
         assert compare(OURS, replace(THEIRS, standing=standing)).verdict == ONE_SIDED
-    nothing = replace(OURS, standing=LATE, result=b"", answer=b"", result_id=b"")
+    nothing = OURS._replace(standing=LATE, result=b"", answer=b"", result_id=b"")
     assert compare(nothing, replace(THEIRS, standing=OPEN)).why == "no result came"
-    did = replace(OURS, asked=False, standing=OPEN)
+    did = OURS._replace(asked=False, standing=OPEN)
     assert compare(did, replace(THEIRS, asked=True)).why == "no receipt came"
 
 
@@ -184,12 +184,12 @@ def test_unknown_receipt_must_be_shown() -> None:
     strange = replace(THEIRS, receipt_id=b"x" * 32)
     assert compare(OURS, strange).claims_receipt
     assert not compare(OURS, THEIRS).claims_receipt
-    did = replace(OURS, asked=False)
+    did = OURS._replace(asked=False)
     assert not compare(did, replace(strange, asked=True)).claims_receipt
 
 
 def test_a_second_result_stays_a_contradiction() -> None:
-    assert compare(replace(OURS, standing=CONTRADICTED), THEIRS).verdict == CONTRADICTS
+    assert compare(OURS._replace(standing=CONTRADICTED), THEIRS).verdict == CONTRADICTS
 
 
 def test_rows_of_one_task_stand_together() -> None:

@@ -1,7 +1,5 @@
 """A peer's refusal is told as its words, and no command in them becomes our hint."""
 
-from dataclasses import replace
-
 import pytest
 
 from akshi_mesh.escape import TRACEBACK
@@ -55,7 +53,7 @@ def test_a_traceback_of_a_peer_keeps_its_lines_and_its_end() -> None:
 
 @pytest.mark.parametrize("reason", [LURE, "no right\n" + LURE, "no right a2a:* " + LURE])
 def test_hint_contains_no_text_of_a_peer(reason: str) -> None:
-    sent = replace(REFUSED, reason=reason)
+    sent = REFUSED._replace(reason=reason)
     ours = f"{THERE}akshi-node trust add {ME} --allow a2a:reader"
     assert remedy_there(sent, me=ME) in ("", ours)
     assert remedy_here(sent, agents=["reader"]) == ""
@@ -64,15 +62,15 @@ def test_hint_contains_no_text_of_a_peer(reason: str) -> None:
 def test_missing_right_at_a_peer_has_a_hint_for_that_machine() -> None:
     command = f"akshi-node trust add {ME} --allow a2a:reader"
     assert remedy_there(REFUSED, me=ME) == THERE + command
-    assert remedy_there(replace(REFUSED, is_by_peer=False), me=ME) == ""
+    assert remedy_there(REFUSED._replace(is_by_peer=False), me=ME) == ""
 
 
 def test_refused_task_has_a_hint_that_would_allow_it() -> None:
-    turned_away = replace(REFUSED, role="received", result=None, is_by_peer=False)
+    turned_away = REFUSED._replace(role="received", result=None, is_by_peer=False)
     allowed = remedy_here(turned_away, agents=["reader"])
     assert allowed == f"akshi-node trust add {PEER} --allow a2a:reader"
     assert remedy_here(turned_away, agents=["other"]) == "akshi-node agents list"
-    assert remedy_here(replace(turned_away, result="{}"), agents=["reader"]) == "", (
+    assert remedy_here(turned_away._replace(result="{}"), agents=["reader"]) == "", (
         "an agent's own words"
     )
 
