@@ -14,7 +14,8 @@ a repeated task gets the stored answer instead of a second run.
 
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import Self
+from functools import partial
+from typing import Any, Self
 
 from identity.envelope import Envelope, Kind
 from identity.keys import Did
@@ -59,6 +60,10 @@ WHY_CHARACTERS_MAX = 2_000  # of the reason for a failure; longer texts are cut
 _PURGE_ROWS = 500  # rows deleted in one transaction
 _FREED_ROWS = 64  # rows cleared in one transaction: up to 4 MB
 
+_TURNS_MAX = 16_384  # remembered ones; keys are free. Beyond, all turns begin anew
+# Who takes turns with whom: the people or the agents of a sponsor, then its peers, then origins.
+_Turn = tuple[tuple[bytes, bool], bytes, str]
+
 
 class TaskReceiver:
     """The tasks that peers send to this node. Call its methods in a transaction."""
@@ -95,8 +100,8 @@ class TaskReceiver:
         self._started_rows: dict[str, dict[Queue, int]] = {}
         # Untrusted peers, and the last row whose storage was freed.
         self._to_free: dict[bytes, int] = {}
-        # Whose task each agent started last: the sponsor (by None), and the queue (by its sponsor).
-        self._last_turn: dict[tuple[str, Queue | None], Queue] = {}
+        # Whose task each agent started last: each step of a `_Turn`, by the steps before it.
+        self._last_turn: dict[tuple[str, tuple[object, ...]], Any] = {}
         # Agents with tasks that are expired according to a clock that was changed recently.
         self._maybe_expired: set[str] = set()
 
@@ -393,8 +398,8 @@ class TaskReceiver:
         sponsor = self._sponsor(peer)
         own = sum(
             count
-            for (other, is_its_agents), count in waiting.items()
-            if self._sponsor(other) == sponsor and (other != self._me or is_its_agents)
+            for (other, origin), count in waiting.items()
+            if self._sponsor(other) == sponsor and (other != self._me or origin)
         )
         return own < most - total
 
@@ -435,27 +440,36 @@ class TaskReceiver:
         return effects
 
     def _next_task(self, agent: str) -> ReceivedTask | None:
-        """Return the next task to start: sponsors take turns, and so do the queues of each."""
-        sponsored: dict[Queue, list[Queue]] = {}
-        for peer, is_of_agents in self._store.received.queues(agent):
-            group = self._sponsor(peer), is_of_agents
-            sponsored.setdefault(group, []).append((peer, is_of_agents))
-        for group in self._in_turn(agent, None, sponsored):
-            for queue in self._in_turn(agent, group, sponsored[group]):
-                row = self._next_of(queue, agent)
-                if row is not None:
-                    self._last_turn[agent, None] = group
-                    self._last_turn[agent, group] = queue
-                    return row
+        """Return the next task to start: sponsors take turns, their peers, and origins of each."""
+        turns: list[_Turn] = [
+            ((self._sponsor(peer), bool(origin)), peer, origin)
+            for peer, origin in self._store.received.queues(agent)
+        ]
+        if len(self._last_turn) > _TURNS_MAX:
+            self._last_turn.clear()
+        if len(turns) > 1:
+            turns.sort(key=partial(self._place_of, agent))
+        for turn in turns:
+            row = self._next_of(Queue(*turn[1:]), agent)
+            if row is not None:
+                for depth, step in enumerate(turn):
+                    self._last_turn[agent, turn[:depth]] = step
+                return row
         return None
 
-    def _in_turn(self, agent: str, group: Queue | None, queues: Iterable[Queue]) -> list[Queue]:
-        last = self._last_turn.get((agent, group), (b"", False))
-        return sorted(queues, key=lambda queue: (queue <= last, queue))
+    def _place_of(self, agent: str, turn: _Turn) -> list[tuple[bool, Any]]:
+        """Return a key that sorts each step of `turn` after the last one, in a circle."""
+        place = []
+        for depth, step in enumerate(turn):
+            last = self._last_turn.get((agent, turn[:depth]))
+            place.append((last is not None and last >= step, step))
+        return place
 
     def _next_of(self, queue: Queue, agent: str) -> ReceivedTask | None:
         """Return the oldest task of the queue that can start."""
         begun = self._started_rows.setdefault(agent, {})
+        if len(begun) > 2 * self._limits.waiting_max:  # a peer can invent any number of origins
+            begun.clear()
         while rows := self._store.received.waiting(agent, queue, begun.get(queue, 0), 1):
             ((begun[queue], task_id),) = rows
             if task_id not in self._running and task_id not in self._held_tasks:

@@ -25,7 +25,7 @@ import json
 from collections import Counter
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import cache
-from typing import Any, Generic, NamedTuple, TypeVar, get_type_hints
+from typing import Any, Generic, NamedTuple, Self, TypeVar, get_type_hints
 
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
@@ -282,7 +282,26 @@ def _read_provenance(text: str) -> tuple[tuple[str, ...], Scope | None]:
 
 
 Row = tuple[Any, ...]
-Queue = tuple[bytes, bool]  # a peer, and whether its agents have sent the tasks, or its people
+
+
+class Queue(NamedTuple):
+    """The unfinished tasks for one agent that have one source.
+
+    Attributes:
+        origin: their provenance, up to the first agent or client in it; empty for people.
+    """
+
+    peer: bytes
+    origin: str = ""
+
+    @classmethod
+    def of(cls, peer: bytes, provenance: str) -> Self:
+        """Return the queue of a task. Its first hop with a slash names an agent or a client."""
+        before, slash, rest = provenance.partition("/")
+        name, quote, _ = rest.partition('"')
+        return cls(peer, before + slash + name + quote)
+
+
 RecordT = TypeVar("RecordT", bound=Row)
 
 
@@ -643,7 +662,7 @@ class ReceivedTable:
     def _count(self, task: ReceivedTask, change: int) -> None:
         """Change the length of the task's queue, if that is in memory."""
         if (queues := self._queues.get(task.agent)) is not None:
-            queue = task.peer, bool(task.provenance)
+            queue = Queue.of(task.peer, task.provenance)
             queues[queue] += change
             if not queues[queue]:
                 del queues[queue]
@@ -680,8 +699,8 @@ class ReceivedTable:
         return self._db.rows(
             "SELECT number, id FROM tasks_received"
             " WHERE finished_ms IS NULL AND agent = ? AND peer = ? AND (chain <> '') = ?"
-            " AND number > ? ORDER BY number LIMIT ?",
-            (agent, *queue, after, limit),
+            " AND substr(chain, 1, ?) = ? AND number > ? ORDER BY number LIMIT ?",
+            (agent, queue.peer, bool(queue.origin), len(queue.origin), queue.origin, after, limit),
         )
 
     def queues(self, agent: str) -> Mapping[Queue, int]:
@@ -693,11 +712,10 @@ class ReceivedTable:
             if len(self._queues) >= AGENTS_MAX:
                 self._queues.clear()
             rows = self._db.rows(
-                "SELECT peer, chain <> '' AS is_of_agents, count(*) FROM tasks_received"
-                " WHERE finished_ms IS NULL AND agent = ? GROUP BY peer, is_of_agents",
+                "SELECT peer, chain FROM tasks_received WHERE finished_ms IS NULL AND agent = ?",
                 (agent,),
             )
-            self._queues[agent] = Counter({(row[0], bool(row[1])): row[2] for row in rows})
+            self._queues[agent] = Counter(Queue.of(*row) for row in rows)
         return self._queues[agent]
 
     def unfinished(self, agent: str) -> int:

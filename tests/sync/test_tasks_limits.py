@@ -16,7 +16,7 @@ from sync.tasks.messages import (
     user_message,
 )
 from sync.tasks.sender import NewTask, Origin
-from sync.tasks.store import TaskStore
+from sync.tasks.store import Queue, TaskStore
 from tests.sync.task_nodes import (
     START_MS,
     Clock,
@@ -264,7 +264,7 @@ def test_peers_together_leave_room_for_the_node_itself() -> None:
     assert bob.store.received.unfinished("echo") <= 16
     bob.submit(bob)
     deliver(ann, bob, eve)
-    assert bob.store.received.queues("echo")[bob.me, False] == 1
+    assert bob.store.received.queues("echo")[Queue(bob.me)] == 1
 
 
 def test_keys_that_share_a_grant_share_the_queue_and_the_turns() -> None:
@@ -284,6 +284,42 @@ def test_keys_that_share_a_grant_share_the_queue_and_the_turns() -> None:
     assert set(bob.begun[1:5]) >= set(asked)
 
 
+def chain_of(node: Node, client: str) -> tuple[str, str]:
+    did = str(Did(node.me))
+    return did, f"{did}/client.{client}"
+
+
+@pytest.mark.parametrize("is_read_again", [False, True])
+def test_the_programs_of_a_peer_take_turns(is_read_again: bool) -> None:
+    ann, bob = pair()
+    linked(ann, bob)
+    flood = [ann.submit(bob, chain=chain_of(ann, "flood")) for _ in range(20)]
+    asked = [ann.submit(bob, chain=chain_of(ann, "flood2")) for _ in range(2)]
+    deliver(ann, bob)
+    if is_read_again:
+        bob.store.received._queues.clear()
+    while bob.running:
+        bob.finish(next(iter(bob.running)))
+    assert set(bob.begun[:5]) >= set(asked)
+    assert [task for task in bob.begun if task in flood] == flood
+
+
+def test_a_peer_gets_no_more_turns_by_inventing_programs() -> None:
+    """Not even at the cost of another holder of the same grant."""
+    ann, bob = pair()
+    eve = Node("eve", ann.clock, ann.limits)
+    bob.policy.sponsors = {ann.me: eve.me}
+    linked(ann, bob, eve)
+    for number in range(20):
+        eve.submit(bob, chain=chain_of(eve, str(number)))
+    deliver(ann, bob, eve)
+    asked = [ann.submit(bob, chain=chain_of(ann, "one")) for _ in range(3)]
+    deliver(ann, bob, eve)
+    for _ in range(6):
+        bob.finish(next(iter(bob.running)))
+    assert set(bob.begun) >= set(asked)
+
+
 def test_a_place_in_a_full_queue_is_for_a_peer_that_has_none() -> None:
     ann, bob = pair(TaskLimits(waiting_max=8))
     eves = [Node(f"eve {number}", ann.clock, ann.limits) for number in range(4)]
@@ -298,7 +334,7 @@ def test_a_place_in_a_full_queue_is_for_a_peer_that_has_none() -> None:
     deliver(ann, bob, *eves)
     ann.submit(bob)
     deliver(ann, bob, *eves)
-    assert bob.store.received.queues("echo")[ann.me, False] == 1
+    assert bob.store.received.queues("echo")[Queue(ann.me)] == 1
 
 
 def test_agents_leave_room_in_the_outbox_for_people() -> None:
