@@ -79,8 +79,8 @@ def _attempt(services: NodeServices, origin: str) -> Attempt:
         message_json='{"messageId":"m","role":"ROLE_USER","parts":[{"text":""}]}',
         expires_ms=now().wall_ms + 60_000,
     )
-    # Only the supervisor has access to the boundary, so the benchmark reads a private attribute.
-    return Attempt(services.supervisor._boundary.agent_context(spec), task)
+    # Only the supervisor has access to this context, so the benchmark reads a private attribute.
+    return Attempt(services.supervisor._host_context.agent_context(spec), task)
 
 
 async def _mean_us(act: Callable[[], Awaitable[None]], times: int = FETCHES) -> float:

@@ -27,7 +27,9 @@ from sync.errors import (
 FAMILIES = (IdentityError, SandboxError, SyncError, TransportError)
 
 
-def told(error: IdentityError | SandboxError | SyncError | TransportError) -> ControlError:
+def as_control_error(
+    error: IdentityError | SandboxError | SyncError | TransportError,
+) -> ControlError:
     """Return `error` as the `ControlError` with its exit code and HTTP status."""
     kind: type[ControlError]
     match error:

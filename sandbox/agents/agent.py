@@ -27,7 +27,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
 from sandbox.agents.pool import WorkerPool
 from sandbox.agents.replay import Replayed, rerun
-from sandbox.agents.task_context import AgentContext, Boundary, Usage
+from sandbox.agents.task_context import AgentContext, HostContext, Usage
 from sandbox.audit import AuditEvent
 from sandbox.errors import (
     AgentBusy,
@@ -119,7 +119,7 @@ class AgentRecords:
     def __init__(self, agent_context: AgentContext, stop: Callable[[str], None]) -> None:
         self._agent_context = agent_context
         self._name = agent_context.spec.name
-        self._ports = agent_context.boundary.ports
+        self._ports = agent_context.host_context.ports
         self._stop = stop
 
     def stopped(self, why: str) -> None:
@@ -215,7 +215,7 @@ class Agent:
             return
         try:
             cid = await self._runtime.cid(self.spec)
-            problem = self._agent_context.boundary.ports.modules.changed(self.spec, cid)
+            problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
         except (InvalidAgent, OSError, AuditUnavailable):
             return  # `_serve` meets the same error and reports it
         if problem is not None:
@@ -278,7 +278,7 @@ class Agent:
     def places(self) -> int:
         """Return how many tasks to pass to `run_task` at a time: one for each worker, or more."""
         workers = self.spec.workers
-        if self._agent_context.boundary.ports.memory.has_suspects:
+        if self._agent_context.host_context.ports.memory.has_suspects:
             return workers  # so that it is clear under which task the node crashes
         ahead = max(1, min(AHEAD_MAX, int(AHEAD_S / max(self._expected_s, AHEAD_S / AHEAD_MAX))))
         return workers + min(self.spec.queue, workers * (ahead - 1))
@@ -390,12 +390,12 @@ class Agent:
             raise ModuleRefused(self.spec.name, why=f"its file is {cid}, and not {approved}")
         if approved is not None and not self.spec.is_pinned:
             return
-        problem = self._agent_context.boundary.ports.modules.changed(self.spec, cid)
+        problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
         if problem is not None:
             raise ModuleRefused(self.spec.name, why=problem.why, hint=problem.hint)
 
     def _approve(self, cid: str, approved: str | None) -> None:
-        modules = self._agent_context.boundary.ports.modules
+        modules = self._agent_context.host_context.ports.modules
         if approved is not None and not self.spec.is_pinned:
             modules.approve(self.spec.name, cid)
         else:
@@ -478,10 +478,10 @@ class Agent:
             began_s = trio.current_time()
             try:
                 if not is_begun:
-                    self._agent_context.boundary.ports.memory.began(task.id)
+                    self._agent_context.host_context.ports.memory.began(task.id)
                     is_begun = True
                 self.sessions[task.id] = session
-                with self._agent_context.boundary.deadlines.watch(session):
+                with self._agent_context.host_context.deadlines.watch(session):
                     outcome = await session.outcome(self._pool.limits)
             except PortRefused as refused:  # the disk cannot be written; the caller tries again
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
@@ -563,7 +563,7 @@ class Agent:
         """
         is_approved = False
         try:
-            problem = self._agent_context.boundary.ports.modules.problem(self.spec, image.cid)
+            problem = self._agent_context.host_context.ports.modules.problem(self.spec, image.cid)
             if problem is None:
                 is_approved = True
                 self._records.admitted(image.contents)
@@ -627,7 +627,7 @@ class Supervisor:
 
     Args:
         agents: the configured agents; their names are distinct.
-        boundary: the node's side of host calls.
+        host_context: the node's side of host calls.
         runtime: runs their code.
         refusal: why no agent may start on this host (the jail is missing), or None.
     """
@@ -636,13 +636,13 @@ class Supervisor:
         self,
         agents: Sequence[AgentSpec],
         *,
-        boundary: Boundary,
+        host_context: HostContext,
         runtime: Runtime,
         refusal: str | None = None,
     ) -> None:
         assert len({spec.name for spec in agents}) == len(agents), "agents have distinct names"
         self._specs = tuple(agents)
-        self._boundary = boundary
+        self._host_context = host_context
         self._runtime = runtime
         self._refusal = refusal
         self._runners: dict[str, Agent] = {}
@@ -667,7 +667,7 @@ class Supervisor:
                 hint = f"akshi-node agents start {spec.name}"
                 self._runners[spec.name].hold(self._held_why, hint=hint)
         try:
-            with self._boundary.deadlines.running():
+            with self._host_context.deadlines.running():
                 async with trio.open_nursery() as nursery:
                     self._nursery = nursery
                     async with trio.open_nursery() as starting:
@@ -677,14 +677,14 @@ class Supervisor:
                             else:
                                 runner.stop(self._refusal)
                     task_status.started()
-                    await self._keep_ledgers()
+                    await self._write_audit()
         finally:
             self.stop_now("the node is stopping")
-            self._close_ledgers(self._contexts)
-        raise AssertionError("unreachable: ledgers are kept until cancelled")
+            self._close_audit(self._contexts)
+        raise AssertionError("unreachable: audit records are written until cancelled")
 
     def _construct(self, spec: AgentSpec) -> Agent:
-        agent_context = self._boundary.agent_context(spec)
+        agent_context = self._host_context.agent_context(spec)
         self._contexts.append(agent_context)
         runner = self._runners[spec.name] = Agent(spec, agent_context, self._runtime)
         return runner
@@ -716,7 +716,7 @@ class Supervisor:
             scope.cancel()
         gone = [one for one in self._contexts if one.spec.name == name]
         self._contexts = [one for one in self._contexts if one.spec.name != name]
-        self._close_ledgers(gone)
+        self._close_audit(gone)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
         """Run a task as `Agent.run_task` does. If this call is cancelled, there is no outcome.
@@ -745,7 +745,7 @@ class Supervisor:
         """
         if self._stopped_why is None:
             self._stopped_why = why
-        self._boundary.stop(why)
+        self._host_context.stop(why)
         for runner in self._runners.values():
             runner.stop(why, node_stops=True)
         self._runtime.kill_all()
@@ -783,26 +783,26 @@ class Supervisor:
             raise UnknownAgent(name)
         return runner
 
-    async def _keep_ledgers(self) -> NoReturn:
+    async def _write_audit(self) -> NoReturn:
         """Write merged records while tasks run and until all are written; sleep otherwise."""
         while True:
             await self._ran.wait()
             if not any(runner.is_busy for runner in self._runners.values()):
                 self._ran = trio.Event()
             await trio.sleep(FLUSH_S)
-            self._flush_ledgers()
+            self._flush_audit()
 
-    def _flush_ledgers(self) -> None:
-        now_ms = self._boundary.wall_ms()
+    def _flush_audit(self) -> None:
+        now_ms = self._host_context.wall_ms()
         for agent_context in self._contexts:
             try:
-                agent_context.ledger.flush(now_ms)
+                agent_context.audit_writer.flush(now_ms)
             except AuditUnavailable as unavailable:
-                self._boundary.ports.log.note("audit.unavailable", why=str(unavailable))
+                self._host_context.ports.log.note("audit.unavailable", why=str(unavailable))
 
-    def _close_ledgers(self, contexts: Sequence[AgentContext]) -> None:
+    def _close_audit(self, contexts: Sequence[AgentContext]) -> None:
         for agent_context in contexts:
             try:
-                agent_context.ledger.close()
+                agent_context.audit_writer.close()
             except AuditUnavailable as unavailable:
-                self._boundary.ports.log.note("audit.unavailable", why=str(unavailable))
+                self._host_context.ports.log.note("audit.unavailable", why=str(unavailable))

@@ -136,7 +136,7 @@ class Attempt:
         self._told_chars = 0
         self._priced: set[int] = set()  # calls that may have a reservation of money
         self._next = 0
-        self._ports = agent_context.boundary.ports
+        self._ports = agent_context.host_context.ports
         self._answers = AnswerMemory(self._ports.memory, task.id)
 
     @property
@@ -342,7 +342,7 @@ class Attempt:
         assert self._ports.approvals is not None, "somebody was asked"
         state = self._context.state(step.request)
         subject = self._context.subject(step.request, state, step.target).hash
-        now_ms = self.agent_context.boundary.wall_ms()
+        now_ms = self.agent_context.host_context.wall_ms()
         self._ports.approvals.consume(step.approval, subject, now_ms=now_ms)
 
     def _reserve(self, step: Reserve) -> None:
@@ -412,7 +412,7 @@ class Attempt:
         facts: tuple[tuple[str, str], ...] = (),
     ) -> bool:
         record = AuditRecord(
-            self.agent_context.boundary.wall_ms(),
+            self.agent_context.host_context.wall_ms(),
             event,
             self.task.agent,
             self.task.originator,
@@ -424,7 +424,7 @@ class Attempt:
             request.hash,
             facts=facts,
         )
-        return self.agent_context.ledger.record(record, now_s=trio.current_time())
+        return self.agent_context.audit_writer.record(record, now_s=trio.current_time())
 
     def _charge_frame(self, size: int) -> None:
         self.agent_context.share.charge(MS_PER_MIB * size / (1 << 20))

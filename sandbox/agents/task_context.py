@@ -1,6 +1,6 @@
 """The context of host calls: the state that they share in a node, in an agent, and in one task.
 
-    Boundary       of all agents: the node's ports, the clock, the risk table
+    HostContext    of all agents: the node's ports, the clock, the risk table
     AgentContext   of one agent: its audit budget, its share of the loop, its mounts
     TaskContext    of one task; the `CallContext` of its calls
 
@@ -167,7 +167,7 @@ class Usage:
         self.fuel_last = fuel
 
 
-class Boundary:
+class HostContext:
     """The parts of the node that all host calls use.
 
     Args:
@@ -224,12 +224,12 @@ class Boundary:
 class AgentContext:
     """The shared state of one agent's calls: audit budget, share of the loop, mounts."""
 
-    def __init__(self, boundary: Boundary, spec: AgentSpec) -> None:
+    def __init__(self, host_context: HostContext, spec: AgentSpec) -> None:
         now_s = trio.current_time()
-        self.boundary = boundary
+        self.host_context = host_context
         self.spec = spec
-        self.mounts = {root: Mount(root, boundary.hidden) for root in spec.filesystem_allowed}
-        self.ledger = AuditWriter(boundary.ports.audit, now_s=now_s)
+        self.mounts = {root: Mount(root, host_context.hidden) for root in spec.filesystem_allowed}
+        self.audit_writer = AuditWriter(host_context.ports.audit, now_s=now_s)
         self.log_chars = TokenBucket(burst=LOG_CHARS_BURST, per_s=LOG_CHARS_PER_S, now_s=now_s)
         self.log_left_out = 0  # lines dropped since the last written one
         self.share = LoopShare(share=LOOP_SHARE, burst_ms=LOOP_BURST_MS)
@@ -241,14 +241,14 @@ class AgentContext:
     @property
     def rules(self) -> Rules:
         """The current rules for the calls of the agent."""
-        return Rules(self.spec, self.boundary.risks)
+        return Rules(self.spec, self.host_context.risks)
 
     def change(self, spec: AgentSpec) -> None:
         """Use another `spec` from now on, also for calls of running tasks."""
         if spec.rates != self.spec.rates:
             self.rates = budgets(spec.rates, now_s=trio.current_time())
         for root in spec.filesystem_allowed:  # earlier ones stay, since a call may be using them
-            self.mounts.setdefault(root, Mount(root, self.boundary.hidden))
+            self.mounts.setdefault(root, Mount(root, self.host_context.hidden))
         self.spec = spec
 
     def note(
@@ -256,7 +256,7 @@ class AgentContext:
     ) -> None:
         """Record an event about the agent itself. Raises AuditUnavailable."""
         record = AuditRecord.of_change(
-            at_ms=self.boundary.wall_ms(),
+            at_ms=self.host_context.wall_ms(),
             event=event,
             agent=self.spec.name,
             originator=task.originator if task else "",
@@ -264,7 +264,7 @@ class AgentContext:
             code=code,
             detail=detail,
         )
-        self.ledger.record(record, now_s=trio.current_time())
+        self.audit_writer.record(record, now_s=trio.current_time())
 
 
 class TaskContext:
@@ -278,14 +278,14 @@ class TaskContext:
         self._rules = agent_context.rules
         self.agent = self._rules.agent
         self.task = task
-        self.ports = agent_context.boundary.ports
+        self.ports = agent_context.host_context.ports
         self.module_cid = agent_context.module_cid  # of this attempt, even after a reload
         self.is_cancelled = False
         self.sent: dict[str, str] = {}
         # By the last call with a price; None: the whole reservation.
         self.spent: Money | None = None
         self._agent_context = agent_context
-        self._node = agent_context.boundary
+        self._node = agent_context.host_context
         self._request: Request | None = None  # the current request, or the last one
         self._waiting: trio.CancelScope | None = None
         self._is_abandoned = False

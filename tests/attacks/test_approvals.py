@@ -45,10 +45,10 @@ class ApprovalSetup:
         self.approvals = self.world.approvals()
 
     def guest(self, agent: AgentSpec | None = None, run: TaskRun | None = None) -> "Guest":
-        boundary = self.node.boundary()
-        boundary.ports = replace(boundary.ports, approvals=self.approvals)
+        host_context = self.node.host_context()
+        host_context.ports = replace(host_context.ports, approvals=self.approvals)
         return Guest(
-            self, Attempt(boundary.agent_context(agent or spec(approval=ALWAYS)), run or task())
+            self, Attempt(host_context.agent_context(agent or spec(approval=ALWAYS)), run or task())
         )
 
     def pass_ms(self, ms: int) -> None:
@@ -240,7 +240,7 @@ async def test_right_removed_before_the_approval(setup: ApprovalSetup) -> None:
 async def test_approval_after_the_node_has_stopped(setup: ApprovalSetup) -> None:
     guest = setup.guest()
     await guest.call(*APPEND)
-    guest._attempt.agent_context.boundary.stop("the kill switch is on")
+    guest._attempt.agent_context.host_context.stop("the kill switch is on")
     setup.say(setup.row)
     await settle()
     assert guest.fault.code is FaultCode.CANCELLED
@@ -375,8 +375,8 @@ async def test_text_at_the_end_of_a_long_request(setup: ApprovalSetup) -> None:
 
 def give_secrets(guest: "Guest", secrets: SecretWorld) -> None:
     """Let the node of `guest` know the values of `secrets`."""
-    boundary = guest._attempt.agent_context.boundary
-    boundary.ports = guest._attempt._ports = replace(boundary.ports, secrets=secrets.broker)
+    host_context = guest._attempt.agent_context.host_context
+    host_context.ports = guest._attempt._ports = replace(host_context.ports, secrets=secrets.broker)
 
 
 async def test_nobody_is_asked_about_a_request_that_holds_a_secret(

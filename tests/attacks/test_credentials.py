@@ -349,9 +349,9 @@ async def test_what_an_agent_writes_for_others_holds_no_secret(
     """Nor what it keeps: each is on a disk for years, or read on another node."""
     world.set("token", SECRET)
     node = FakeNode()
-    boundary = node.boundary()
-    boundary.ports = replace(boundary.ports, secrets=world.broker)
-    attempt = Attempt(boundary.agent_context(spec()), task())
+    host_context = node.host_context()
+    host_context.ports = replace(host_context.ports, secrets=world.broker)
+    attempt = Attempt(host_context.agent_context(spec()), task())
     refused = await attempt.answer(Call.of_guest(0, call[0], call[1:]))
     assert isinstance(refused, Fault)
     assert refused.code is FaultCode.NOT_ALLOWED

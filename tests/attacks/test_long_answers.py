@@ -43,11 +43,11 @@ class Models:
 )
 async def test_an_answer_of_escapes_and_wide_characters(word: str, fits: bool) -> None:
     node = FakeNode()
-    boundary = node.boundary()
-    boundary.ports = replace(boundary.ports, models=Models(word))
+    host_context = node.host_context()
+    host_context.ports = replace(host_context.ports, models=Models(word))
     never = {Capability.INFERENCE: ApprovalRule("never")}
     asking = spec(capabilities=frozenset({Capability.INFERENCE}), approval=never)
-    attempt = Attempt(boundary.agent_context(asking), task())
+    attempt = Attempt(host_context.agent_context(asking), task())
     answer = await attempt.answer(Call.of_guest(0, "inference.prompt", ('{"prompt":"hello"}',)))
     assert encode(Answer(0, answer))  # what the node does with it next
     assert isinstance(answer, str) is fits

@@ -45,7 +45,7 @@ async def test_memory_of_remembered_calls_under_a_flood(
 ) -> None:
     """Forty megabytes of answers are asked for; sixteen are given, and then no more."""
     node = Endless()
-    attempt = Attempt(node.boundary().agent_context(spec()), task())
+    attempt = Attempt(node.host_context().agent_context(spec()), task())
     given, refused = 0, 0
     for number in range(40):
         answer = await attempt.answer(Call(number, "journal.read", (str(number), 1)))
@@ -78,13 +78,13 @@ async def test_memory_of_audit_under_a_flood_of_equal_refusals(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     node = FakeNode()
-    approvals = node.boundary().agent_context(spec(capabilities=frozenset()))
+    approvals = node.host_context().agent_context(spec(capabilities=frozenset()))
     attempt = Attempt(approvals, task())
     for number in range(5_000):
         await attempt.answer(Call(number, "journal.append", ("tag", "text")))
         await trio.lowlevel.checkpoint()  # as between two calls of a real guest
         node.now_ms = NOW_MS + number // 4  # 4,000 calls a second is its pace
-    approvals.ledger.close()
+    approvals.audit_writer.close()
     assert len(node.state.audit) < 10
     assert sum(record.count for record in node.state.audit) == 5_000
     assert {record.event for record in node.state.audit} == {AuditEvent.REFUSED}
@@ -130,9 +130,9 @@ async def test_memory_of_approvals_under_a_flood(nursery: trio.Nursery) -> None:
     """Three hundred tasks ask at once and go away again; eight stay open, few rows stay."""
     node, world = FakeNode(), World(wall_ms=NOW_MS)
     approvals = world.approvals()
-    boundary = node.boundary()
-    boundary.ports = replace(boundary.ports, approvals=approvals)
-    agent = boundary.agent_context(spec(approval={Capability.JOURNAL: ApprovalRule("always")}))
+    host_context = node.host_context()
+    host_context.ports = replace(host_context.ports, approvals=approvals)
+    agent = host_context.agent_context(spec(approval={Capability.JOURNAL: ApprovalRule("always")}))
     answers: list[str | Fault] = []
 
     async def ask(number: int) -> None:

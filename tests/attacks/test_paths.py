@@ -53,7 +53,7 @@ def guest_of(node: FakeNode, root: Path, *, hidden: tuple[str, ...] = ()) -> Ask
     async def ask(path: str, function: str = "filesystem.read-file") -> str | Fault:
         more: tuple[str | int, ...] = ("", 100) if function.endswith("list-files") else ()
         if not attempts:
-            attempts.append(Attempt(node.boundary(hidden=hidden).agent_context(agent), task()))
+            attempts.append(Attempt(node.host_context(hidden=hidden).agent_context(agent), task()))
         return await attempts[0].answer(Call.of_guest(next(numbers), function, (path, *more)))
 
     return ask

@@ -175,7 +175,7 @@ async def test_redirect_while_the_node_stops(agent_for: AgentFor) -> None:
     """The whole policy is asked again for each hop."""
 
     async def stop(stream: trio.abc.Stream, request: bytes) -> bool:
-        agent.boundary.stop("the node stops")
+        agent.host_context.stop("the node stops")
         await stream.send_all(moved("/b"))
         return True
 

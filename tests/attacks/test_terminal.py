@@ -97,7 +97,7 @@ async def test_a_guests_log_line(
     logging(log_format)
     node = FakeNode()
     node.guest_said = AgentLog().guest_said  # type: ignore[method-assign]
-    attempt = Attempt(node.boundary().agent_context(spec()), task_run())
+    attempt = Attempt(node.host_context().agent_context(spec()), task_run())
     said = words.replace("\ud800", "")  # no worker can send half a character
     await attempt.answer(Call(0, "task.log", ("error", said)))
     await attempt.answer(Call(1, "task.log", ("info", "y" * 100_000)))
@@ -126,7 +126,7 @@ def test_a_guest_adds_no_fact_to_its_log_line(
 async def test_a_target_in_the_audit_log(words: str) -> None:
     """In the log it is what was asked, to the byte and no more than a line's length of it."""
     node = FakeNode()
-    attempt = Attempt(node.boundary().agent_context(spec()), task_run())
+    attempt = Attempt(node.host_context().agent_context(spec()), task_run())
     said = words.replace("\ud800", "").replace("\0", "")
     for number, path in enumerate([f"/shelf/{said}", "/shelf/" + "y" * 100_000]):
         await attempt.answer(Call(number, "filesystem.read-file", (path,)))

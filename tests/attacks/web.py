@@ -50,16 +50,16 @@ class Agent:
         self.node = FakeNode()
         self.secrets = secrets or NoSecrets()
         self.fetcher = Fetcher(self.secrets, lookup=lookup)
-        self.boundary = self.node.boundary()
-        ports = replace(self.boundary.ports, http=self.fetcher, secrets=self.secrets)
+        self.host_context = self.node.host_context()
+        ports = replace(self.host_context.ports, http=self.fetcher, secrets=self.secrets)
         if approves:
             ports = replace(ports, approvals=Yes())
-        self.boundary.ports = ports
+        self.host_context.ports = ports
         agent = spec(
             endpoints=tuple(map(EndpointRule.parse, allowed)),
             approval={Capability.HTTP_FETCH: ApprovalRule(approval)},
         )
-        self._attempt = Attempt(self.boundary.agent_context(agent), task())
+        self._attempt = Attempt(self.host_context.agent_context(agent), task())
         self._numbers = itertools.count()
 
     async def call(self, text: str) -> str | Fault:

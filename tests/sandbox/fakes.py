@@ -13,7 +13,7 @@ from identity.keys import SigningKey
 from identity.trust import Capability
 from sandbox import json_cbor
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.task_context import Boundary
+from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.gate import Request, read_request
@@ -194,10 +194,10 @@ class FakeNode:
 
     # What the sandbox is given beside the ports
 
-    def boundary(
+    def host_context(
         self, *, hidden: Sequence[str] = (), random_bytes: Callable[[int], bytes] = bytes
-    ) -> Boundary:
-        return Boundary(
+    ) -> HostContext:
+        return HostContext(
             Ports(memory=self, tasks=self, journals=self, audit=self, log=self, modules=self),
             me=ME,
             resolve=self.trusted.get,

@@ -202,31 +202,31 @@ ALLOWED = replace(RECORD, event=AuditEvent.ALLOWED, function="filesystem.read-fi
 
 def test_audit_budget_refuses_actions_and_combines_refusals() -> None:
     node = FakeNode()
-    ledger = AuditWriter(node, now_s=0)
+    audit_writer = AuditWriter(node, now_s=0)
     for _ in range(RECORDS_BURST):
-        assert ledger.record(ALLOWED, now_s=0)
-    assert not ledger.record(ALLOWED, now_s=0)
+        assert audit_writer.record(ALLOWED, now_s=0)
+    assert not audit_writer.record(ALLOWED, now_s=0)
     node.state.audit.clear()
     for number in range(50):
-        assert ledger.record(replace(RECORD, detail=f"target {number}"), now_s=0)
-    ledger.close()
+        assert audit_writer.record(replace(RECORD, detail=f"target {number}"), now_s=0)
+    audit_writer.close()
     assert [(record.count, record.detail) for record in node.state.audit] == [(1, ""), (49, "")]
-    assert ledger.record(ALLOWED, now_s=60)
+    assert audit_writer.record(ALLOWED, now_s=60)
 
 
 def test_calls_without_effects_are_combined_and_actions_are_not() -> None:
     node = FakeNode()
-    ledger = AuditWriter(node, now_s=0)
+    audit_writer = AuditWriter(node, now_s=0)
     for record in (ALLOWED, replace(ALLOWED, function="task.now"), replace(RECORD, function="")):
         for _ in range(3):
-            ledger.record(replace(record, event=record.event), now_s=0)
+            audit_writer.record(replace(record, event=record.event), now_s=0)
     violation = replace(RECORD, event=AuditEvent.VIOLATION, function="task.now")
-    ledger.record(violation, now_s=0)
-    ledger.record(violation, now_s=0)
+    audit_writer.record(violation, now_s=0)
+    audit_writer.record(violation, now_s=0)
     assert len(node.state.audit) == 3 + 1 + 1 + 2
-    ledger.flush(1_500)
+    audit_writer.flush(1_500)
     assert len(node.state.audit) == 7
-    ledger.flush(2_000)
+    audit_writer.flush(2_000)
     assert [record.count for record in node.state.audit[7:]] == [2, 2]
 
 

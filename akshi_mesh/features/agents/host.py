@@ -31,7 +31,7 @@ from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
-from sandbox.agents.task_context import Boundary
+from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
 from sandbox.http.fetcher import Fetcher
 from sandbox.ports import ApprovalPort, PermissionsPort, Ports
@@ -112,7 +112,10 @@ class AgentHost:
         node.ports = self._ports(permissions, search, approvals)
         node.early_runs.append(node.http.run)
         self.supervisor = Supervisor(
-            node.config.agents, boundary=self._boundary(), runtime=self._runtime(), refusal=refusal
+            node.config.agents,
+            host_context=self._host_context(),
+            runtime=self._runtime(),
+            refusal=refusal,
         )
         self.recordings = Recordings(
             node.database, are_kept=node.config.telemetry.traces, has_secret=secrets.is_in
@@ -163,7 +166,7 @@ class AgentHost:
             tracer=tracer,
         )
 
-    def _boundary(self) -> Boundary:
+    def _host_context(self) -> HostContext:
         node = self._node
 
         def resolve(petname: str) -> str | None:
@@ -171,10 +174,10 @@ class AgentHost:
             return str(trusted.did) if trusted else None
 
         def use(config: Config) -> None:
-            if config.risks.items() != boundary.risks.items():
-                boundary.risks = config.risks
+            if config.risks.items() != host_context.risks.items():
+                host_context.risks = config.risks
 
-        boundary = Boundary(
+        host_context = HostContext(
             node.ports,
             me=str(node.did),
             resolve=resolve,
@@ -186,7 +189,7 @@ class AgentHost:
             hidden=[str(node.home.path)],
         )
         node.follow(use)
-        return boundary
+        return host_context
 
     def _runtime(self) -> TieredRuntime:
         node, shared = self._node, shared_cache(os.environ)

@@ -84,7 +84,7 @@ class HeldReceipts(NamedTuple):
     receipt: bytes
     other: bytes
     at_ms: int
-    standing: str
+    status: str
 
 
 @dataclass(eq=False, repr=False)
@@ -138,7 +138,7 @@ class ReceiptStore(TaskObserver):
                 why = "a second result says something else"
                 self.contradicted(known, result.raw, why)
                 return
-            if known.standing == AGREED:
+            if known.status == AGREED:
                 return
         if len(self._unsealed) >= UNSEALED_MAX:
             self._unsealed.pop(next(iter(self._unsealed)))
@@ -187,7 +187,7 @@ class ReceiptStore(TaskObserver):
                 held = _held(row)
                 why = "no receipt was sent" if held.asked else "no receipt came"
                 self._leaf(AuditEvent.UNCOUNTERSIGNED, held, why)
-                self._stand(held, LATE)
+                self._set_status(held, LATE)
         return len(rows) == ROWS_A_TURN
 
     def prune(self, before_ms: int) -> None:
@@ -208,7 +208,7 @@ class ReceiptStore(TaskObserver):
 
     def contradicted(self, held: HeldReceipts, other: bytes, why: str) -> None:
         """Record, once per task, that the peer has signed the contradicting envelope `other`."""
-        if held.standing == CONTRADICTED:
+        if held.status == CONTRADICTED:
             return
         with self.database.transaction():
             self._leaf(
@@ -260,10 +260,10 @@ class ReceiptStore(TaskObserver):
         with as_store_error():
             self.audit.record(_record(event, row, self.wall_ms(), why, more))
 
-    def _stand(self, held: HeldReceipts, standing: str) -> None:
+    def _set_status(self, held: HeldReceipts, status: str) -> None:
         self.database.execute(
             "UPDATE audit_receipts SET standing = ? WHERE peer = ? AND task_id = ? AND asked = ?",
-            (standing, held.peer, held.task_id, held.asked),
+            (status, held.peer, held.task_id, held.asked),
         )
 
     def _put(self, held: HeldReceipts, *, over: str) -> bool:

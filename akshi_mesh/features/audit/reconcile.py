@@ -32,7 +32,7 @@ PAGE_ROWS: Final = 128
 TASK_ID_BYTES: Final = 32
 STATE_CHARS_MAX: Final = 32
 BODY_BYTES_MAX: Final = 58_000
-_STANDINGS: Final = ("open", "agreed", "late", "contradicted")
+_STATUSES: Final = ("open", "agreed", "late", "contradicted")
 AGREES, ONE_SIDED, CONTRADICTS = "agreed", "one-sided", "contradictory"
 ANSWER_S: Final = 10.0
 QUESTIONS_BURST: Final = 100
@@ -91,7 +91,7 @@ class ReceiptRow:
     result_id: bytes
     receipt_id: bytes
     at_ms: int
-    standing: str
+    status: str
 
     @classmethod
     def of(cls, held: HeldReceipts) -> Self:
@@ -100,7 +100,7 @@ class ReceiptRow:
     def to_list(self) -> list[cbor.Value]:
         return [
             *(self.task_id, int(self.asked), self.state, self.request, self.answer),
-            *(self.result_id, self.receipt_id, self.at_ms, _STANDINGS.index(self.standing)),
+            *(self.result_id, self.receipt_id, self.at_ms, _STATUSES.index(self.status)),
         ]
 
     @classmethod
@@ -109,15 +109,15 @@ class ReceiptRow:
         kinds = (bytes, int, str, bytes, bytes, bytes, bytes, int, int)
         if type(value) is not list or [type(field) for field in value] != list(kinds):
             raise MalformedReconcile("a row has nine fields")
-        task_id, asked, state, request, answer, result, receipt, at_ms, standing = value
+        task_id, asked, state, request, answer, result, receipt, at_ms, status = value
         hashes = (request, answer, result, receipt)
         if len(task_id) != TASK_ID_BYTES or asked not in {0, 1} or at_ms < 0:
             raise MalformedReconcile("a row has an impossible value")
         if any(len(one) not in {0, TASK_ID_BYTES} for one in hashes):
             raise MalformedReconcile("a hash is 32 bytes")
-        if not 0 <= standing < len(_STANDINGS) or not 0 < len(state) <= STATE_CHARS_MAX:
+        if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
             raise MalformedReconcile("a row has an impossible value")
-        said = _STANDINGS[standing]
+        said = _STATUSES[status]
         return cls(task_id, bool(asked), state, request, answer, result, receipt, at_ms, said)
 
 
@@ -193,13 +193,13 @@ def compare(ours: HeldReceipts | None, theirs: ReceiptRow | None) -> ReceiptFind
     why = _difference(ours, theirs)
     if why:
         return ReceiptFinding(ours.task_id, CONTRADICTS, why, ours.at_ms)
-    if ours.standing in {OPEN, LATE}:
+    if ours.status in {OPEN, LATE}:
         return ReceiptFinding(ours.task_id, ONE_SIDED, _lacks(ours), ours.at_ms)
-    if theirs.standing in {OPEN, LATE}:
+    if theirs.status in {OPEN, LATE}:
         return ReceiptFinding(
             ours.task_id, ONE_SIDED, "the other node lacks a signature", ours.at_ms
         )
-    if ours.standing != AGREED:
+    if ours.status != AGREED:
         return ReceiptFinding(
             ours.task_id, CONTRADICTS, "it signed two different results", ours.at_ms
         )

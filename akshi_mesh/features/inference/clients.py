@@ -28,7 +28,7 @@ from identity.trust import Capability, Scope
 from sandbox import json_cbor
 from sandbox.agent_spec import CLIENT, AgentSpec
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.task_context import AgentContext, Boundary
+from sandbox.agents.task_context import AgentContext, HostContext
 from sandbox.capabilities.inference import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import Answer
@@ -111,7 +111,7 @@ class ModelClients:
         self._wall_ms = wall_ms
         self._risks = risks
         self._rate: Rate | None = None  # of the prompts of each client
-        self._boundary: Boundary | None = None
+        self._host_context: HostContext | None = None
         self._contexts: dict[str, AgentContext] = {}
 
         self._asked = trio.Event()
@@ -120,8 +120,8 @@ class ModelClients:
     def change(self, *, risks: RiskTable, rate: Rate | None) -> None:
         """Use the rules of another configuration from now on."""
         self._risks, self._rate = risks, rate
-        if self._boundary is not None:
-            self._boundary.risks = risks
+        if self._host_context is not None:
+            self._host_context.risks = risks
 
     def models(self, caller: Caller) -> list[str]:
         """Return the models that `caller` may ask; the owner sees all."""
@@ -200,10 +200,10 @@ class ModelClients:
                 await trio.sleep(FLUSH_S)
                 now_ms = self._wall_ms()
                 for context in self._contexts.values():
-                    self._write(partial(context.ledger.flush, now_ms))
+                    self._write(partial(context.audit_writer.flush, now_ms))
         finally:
             for context in self._contexts.values():
-                self._write(context.ledger.close)
+                self._write(context.audit_writer.close)
 
     async def _answer(self, caller: Caller, call: Call) -> Answer:
         """Answer `call` as for an agent. It is always settled, even if this is cancelled."""
@@ -257,16 +257,16 @@ class ModelClients:
         if context is None:
             if len(self._contexts) >= CONTEXTS_MAX:
                 oldest = self._contexts.pop(next(iter(self._contexts)))
-                self._write(oldest.ledger.close)
-            context = self._contexts[spec.name] = self._make_boundary().agent_context(spec)
+                self._write(oldest.audit_writer.close)
+            context = self._contexts[spec.name] = self._make_host_context().agent_context(spec)
         elif context.spec != spec:
             context.change(spec)
         return context
 
-    def _make_boundary(self) -> Boundary:
-        if self._boundary is None:
+    def _make_host_context(self) -> HostContext:
+        if self._host_context is None:
             memory, permissions = _NoMemory(self._database), _OwnPermissions()
-            self._boundary = Boundary(
+            self._host_context = HostContext(
                 replace(self._ports, memory=memory, permissions=permissions),
                 me=self._me,
                 resolve=lambda _: None,
@@ -275,7 +275,7 @@ class ModelClients:
                 did_of=lambda _: self._me,
                 risks=self._risks,
             )
-        return self._boundary
+        return self._host_context
 
     def _write(self, record: Callable[[], None]) -> None:
         try:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.api.error_mapping import told
+from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import ALL
 from akshi_mesh.cli import init, output, session
 from akshi_mesh.cli.main import explain, main
@@ -47,7 +47,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
     ],
 )
 def test_exit_code_depends_on_the_error(failure: Exception, code: int) -> None:
-    explained = told(failure)  # type: ignore[arg-type]
+    explained = as_control_error(failure)  # type: ignore[arg-type]
     assert explained.exit_code == code
     assert str(explained) == str(failure)
     assert explained.hint == (failure.hint or "")  # type: ignore[attr-defined]

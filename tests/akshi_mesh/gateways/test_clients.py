@@ -13,7 +13,7 @@ import trio
 from starlette.requests import Request
 
 from akshi_mesh.api.encoding import encode
-from akshi_mesh.api.error_mapping import told
+from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import Caller
@@ -336,7 +336,7 @@ async def test_a_wrong_request_gets_the_error_of_the_specification(sent: Any, co
 async def test_a_client_learns_whether_to_try_again(cause: SyncError, status: int) -> None:
     reply = await ask(
         "/a2a/self/reader/message:send",
-        api=FakeApi({task_operations.send: told(cause)}),
+        api=FakeApi({task_operations.send: as_control_error(cause)}),
         post=SEND["params"],
         authorization="Bearer secret",
         a2a_version="1.0",

@@ -32,16 +32,16 @@ async def start(nursery: trio.Nursery, cache: Path) -> AsyncIterator[Callable[..
     ) -> World:
         node.approved.update(approved or {})
         await nursery.start(zygote.run)
-        boundary = node.boundary(random_bytes=os.urandom)
+        host_context = node.host_context(random_bytes=os.urandom)
         compiler = Compiler(zygote, directory=cache, key=bytes(32))
         supervisor = Supervisor(
             specs or (hostile(), echo()),
-            boundary=boundary,
+            host_context=host_context,
             runtime=WasmRuntime(zygote, compiler),
             **options,  # type: ignore[arg-type]
         )
         await nursery.start(supervisor.run)
-        return World(node, boundary, zygote, supervisor)
+        return World(node, host_context, zygote, supervisor)
 
     yield start
     nursery.cancel_scope.cancel()

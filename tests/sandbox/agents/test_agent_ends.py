@@ -100,7 +100,7 @@ async def test_stop_ends_an_agent_at_once_and_keeps_its_tasks(start: ...) -> Non
         *["the node stops"] * 4,
         *["the operator said stop"] * 2,
     ]
-    assert world.boundary.stopped == "the operator said stop"
+    assert world.host_context.stopped == "the operator said stop"
     assert await world.run("hi", 9, agent="echo") == AttemptInterrupted("the operator said stop")
     assert world.status().condition is Condition.STOPPED
 
@@ -201,7 +201,7 @@ async def test_an_agent_that_cannot_be_recorded_does_not_start(start: ...) -> No
     world.node.audit_full = True
     other = Supervisor(
         [echo(name="late")],
-        boundary=world.boundary,
+        host_context=world.host_context,
         runtime=world.supervisor._runtime,
     )
     async with trio.open_nursery() as nursery:

@@ -40,7 +40,7 @@ ENDED = '{"id":"…","status":{"state":"TASK_STATE_COMPLETED"}}'
 
 def attempt(node: FakeNode, agent: AgentSpec | None = None, run: TaskRun | None = None) -> Attempt:
     return Attempt(
-        node.boundary(random_bytes=lambda n: bytes([7]) * n).agent_context(agent or spec()),
+        node.host_context(random_bytes=lambda n: bytes([7]) * n).agent_context(agent or spec()),
         run or task(),
     )
 
@@ -178,7 +178,7 @@ async def test_ten_thousand_refusals_are_one_line_a_second_with_the_right_count(
     call = guest(node, spec(capabilities=frozenset()))
     for _ in range(1_000):
         await call(*APPEND)
-    call.attempt.agent_context.ledger.close()
+    call.attempt.agent_context.audit_writer.close()
     assert [record.count for record in node.state.audit] == [1, 999]
 
 
@@ -408,9 +408,9 @@ async def test_an_answer_of_the_journal_fits_into_a_frame(monkeypatch: pytest.Mo
 
 async def test_calls_have_no_effect_while_the_node_stops() -> None:
     node = FakeNode()
-    boundary = node.boundary()
-    call = Guest(Attempt(boundary.agent_context(spec()), task()))
-    boundary.stop("the node is stopping")
+    host_context = node.host_context()
+    call = Guest(Attempt(host_context.agent_context(spec()), task()))
+    host_context.stop("the node is stopping")
     for function in (APPEND, SEND, NOW):
         assert await call(*function) == Fault(FaultCode.CANCELLED, "the node is stopping")
     assert not node.state.staged

@@ -10,7 +10,7 @@ import trio
 
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt
-from sandbox.agents.task_context import Boundary
+from sandbox.agents.task_context import HostContext
 from sandbox.capabilities.inference import ModelAnswer, Prompt, Route
 from sandbox.capabilities.spend import Charge
 from sandbox.errors import Fault, FaultCode, PortRefused
@@ -66,9 +66,9 @@ class Models:
         return ModelAnswer("{}", Money(7, "EUR"))
 
 
-def calls(boundary: Boundary, run: TaskRun | None = None, **changes: object) -> Any:
+def calls(host_context: HostContext, run: TaskRun | None = None, **changes: object) -> Any:
     agent = spec(**{"approval": NEVER, "spend": EUR, **changes})
-    attempt = Attempt(boundary.agent_context(agent), run or task())
+    attempt = Attempt(host_context.agent_context(agent), run or task())
     numbers = iter(range(100))
 
     async def call(function: str, *arguments: str | int) -> str | Fault:
@@ -79,9 +79,9 @@ def calls(boundary: Boundary, run: TaskRun | None = None, **changes: object) -> 
 
 async def test_each_charge_is_settled_at_its_own_price() -> None:
     node, spend = FakeNode(), FakeSpend()
-    boundary = node.boundary()
-    boundary.ports = replace(boundary.ports, spend=spend, models=Models())
-    call = calls(boundary)
+    host_context = node.host_context()
+    host_context.ports = replace(host_context.ports, spend=spend, models=Models())
+    call = calls(host_context)
     assert await call("inference.prompt", '{"prompt":"hi"}') == "{}"
     charge = {"amount_micros": 5_000_000, "currency": "EUR", "rail": "card", "payee": "shop"}
     assert await call("spend.charge", json.dumps(charge)) == "{}"
@@ -108,20 +108,20 @@ class AgentContext:
 
 async def test_approval_is_bound_to_the_key_behind_a_name() -> None:
     node = FakeNode()
-    boundary = node.boundary()
+    host_context = node.host_context()
 
     def rename() -> None:
         node.trusted["friend"] = STRANGER
 
-    boundary.ports = replace(boundary.ports, approvals=AgentContext(rename))
+    host_context.ports = replace(host_context.ports, approvals=AgentContext(rename))
     always = {Capability.A2A: ApprovalRule("always")}
-    call = calls(boundary, approval=always, peers_allowed=("friend/*",))
+    call = calls(host_context, approval=always, peers_allowed=("friend/*",))
     refused = await call("a2a.send", "friend/reader", PARTS)
     assert refused == Fault(FaultCode.APPROVAL_DENIED, "approval_denied: something else")
     assert node.state.sent == []
 
-    boundary.ports = replace(boundary.ports, approvals=AgentContext(lambda: None))
-    call = calls(boundary, task(2), approval=always, peers_allowed=("friend/*",))
+    host_context.ports = replace(host_context.ports, approvals=AgentContext(lambda: None))
+    call = calls(host_context, task(2), approval=always, peers_allowed=("friend/*",))
     assert isinstance(await call("a2a.send", "friend/reader", PARTS), str)
     assert node.state.sent == [(f"{STRANGER}/reader", PARTS)]
 
@@ -136,9 +136,11 @@ class TaskOfAPeer:
 async def test_tasks_of_peers_see_only_their_directories(tmp_path: Path) -> None:
     for name in ("open", "closed"):
         (tmp_path / name).mkdir()
-    boundary = FakeNode().boundary()
-    boundary.ports = replace(boundary.ports, permissions=TaskOfAPeer())
-    call = calls(boundary, filesystem_allowed=(str(tmp_path / "open"), str(tmp_path / "closed")))
+    host_context = FakeNode().host_context()
+    host_context.ports = replace(host_context.ports, permissions=TaskOfAPeer())
+    call = calls(
+        host_context, filesystem_allowed=(str(tmp_path / "open"), str(tmp_path / "closed"))
+    )
     listed = await call("filesystem.list-files", "/", "", 10)
     assert [file["name"] for file in json.loads(str(listed))["files"]] == ["open"]
     refused = await call("filesystem.list-files", "/closed", "", 10)
@@ -165,7 +167,7 @@ class Changing(Models):
 
 
 async def test_a_prompt_goes_to_the_route_that_was_judged() -> None:
-    boundary, models = FakeNode().boundary(), Changing()
-    boundary.ports = replace(boundary.ports, spend=FakeSpend(), models=models)
-    assert await calls(boundary)("inference.prompt", '{"prompt":"hi"}') == "{}"
+    host_context, models = FakeNode().host_context(), Changing()
+    host_context.ports = replace(host_context.ports, spend=FakeSpend(), models=models)
+    assert await calls(host_context)("inference.prompt", '{"prompt":"hi"}') == "{}"
     assert models.asked == ["judged"]

@@ -84,9 +84,9 @@ async def test_a_guest_that_spins_ends_on_time_though_the_loop_is_held(start: ..
 
 async def test_a_clock_that_is_ahead_for_a_moment_ends_no_running_task() -> None:
     node = FakeNode()
-    boundary, began_ms = node.boundary(), node.now_ms
-    boundary.settled_ms = lambda: began_ms
-    context = TaskContext(boundary.agent_context(spec()), task(expires_ms=began_ms + 3_600_000))
+    host_context, began_ms = node.host_context(), node.now_ms
+    host_context.settled_ms = lambda: began_ms
+    context = TaskContext(host_context.agent_context(spec()), task(expires_ms=began_ms + 3_600_000))
     node.now_ms += 7 * 24 * 3_600_000
     context.extend_deadline()  # as after each report of progress
     assert context.deadline_s > trio.current_time()

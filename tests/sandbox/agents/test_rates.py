@@ -39,9 +39,9 @@ async def test_a_call_counts_once(
 ) -> None:
     """With a person in between the node looks twice; that is one call all the same."""
     node = FakeNode()
-    boundary = node.boundary()
-    boundary.ports = replace(boundary.ports, approvals=SaysYes())
-    attempt = Attempt(boundary.agent_context(spec(rates=THREE, approval=approval)), task())
+    host_context = node.host_context()
+    host_context.ports = replace(host_context.ports, approvals=SaysYes())
+    attempt = Attempt(host_context.agent_context(spec(rates=THREE, approval=approval)), task())
     numbers = itertools.count()
 
     async def append() -> str | Fault:
@@ -57,7 +57,7 @@ async def test_a_call_counts_once(
 
 async def test_tasks_of_one_agent_share_its_rate(autojump_clock: MockClock) -> None:
     node = FakeNode()
-    agent_context = node.boundary().agent_context(spec(rates=THREE))
+    agent_context = node.host_context().agent_context(spec(rates=THREE))
     answers = [
         await Attempt(agent_context, task(number)).answer(
             Call(0, "journal.append", ("tag", "text"))
@@ -71,9 +71,9 @@ async def test_questions_that_nobody_could_read_count_for_the_share_of_the_agent
     autojump_clock: MockClock,
 ) -> None:
     """Writing out a request of many values takes 15 ms of the loop."""
-    boundary = FakeNode().boundary()
-    boundary.ports = replace(boundary.ports, approvals=SaysYes())
-    context = boundary.agent_context(spec(approval=ALWAYS))
+    host_context = FakeNode().host_context()
+    host_context.ports = replace(host_context.ports, approvals=SaysYes())
+    context = host_context.agent_context(spec(approval=ALWAYS))
     spent_s = itertools.count(0.0, 0.001)  # each look at the clock finds 1 ms more
     context.share = LoopShare(share=0.5, burst_ms=0, clock_s=lambda: next(spent_s))
     attempt = Attempt(context, task())

@@ -103,7 +103,7 @@ class ScriptRuntime:
 
 async def start(nursery: trio.Nursery, runtime: ScriptRuntime, source: str) -> Supervisor:
     agent = spec(name="clerk", wasm_path=source, capabilities=frozenset())
-    supervisor = Supervisor([agent], boundary=FakeNode().boundary(), runtime=runtime)
+    supervisor = Supervisor([agent], host_context=FakeNode().host_context(), runtime=runtime)
     await nursery.start(supervisor.run)
     return supervisor
 

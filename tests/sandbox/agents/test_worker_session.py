@@ -58,7 +58,7 @@ class Played:
         self, *says: Frame | Exception, how: Exit = KILLED, node: FakeNode | None = None
     ) -> None:
         self.worker = ScriptedWorker(says, how)
-        self.attempt = Attempt((node or FakeNode()).boundary().agent_context(spec()), task())
+        self.attempt = Attempt((node or FakeNode()).host_context().agent_context(spec()), task())
         self.session = WorkerSession(self.worker, self.attempt)  # type: ignore[arg-type]
 
     async def outcome(self) -> Outcome | WorkerBroken:

@@ -8,7 +8,7 @@ import trio
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import AgentStatus, Supervisor
-from sandbox.agents.task_context import Boundary
+from sandbox.agents.task_context import HostContext
 from sandbox.ports import Outcome, TaskRun
 from sandbox.runtimes.zygote import Zygote
 from tests.sandbox.fakes import FakeNode, spec, task
@@ -25,7 +25,7 @@ class World:
     """A supervisor and what is below it."""
 
     node: FakeNode
-    boundary: Boundary
+    host_context: HostContext
     zygote: Zygote
     supervisor: Supervisor
 

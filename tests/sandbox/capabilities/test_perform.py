@@ -85,10 +85,10 @@ def outside() -> Outside:
 
 
 def context(outside: Outside | None, agent: AgentSpec | None = None) -> TaskContext:
-    boundary = FakeNode().boundary()
+    host_context = FakeNode().host_context()
     names = ("databases", "http", "models", "tools", "spend")
-    boundary.ports = replace(boundary.ports, **dict.fromkeys(names, outside))
-    return TaskContext(boundary.agent_context(agent or spec()), task())
+    host_context.ports = replace(host_context.ports, **dict.fromkeys(names, outside))
+    return TaskContext(host_context.agent_context(agent or spec()), task())
 
 
 @pytest.mark.parametrize("name", CALLS)

@@ -49,13 +49,13 @@ class Inside:
     def __init__(self, nursery: trio.Nursery, **changes: object) -> None:
         agent = spec(mcp_servers=(SERVER,), **changes)
         self.node = FakeNode()
-        boundary = self.node.boundary()
-        self.ports = boundary.ports
+        host_context = self.node.host_context()
+        self.ports = host_context.ports
         self.ports.http, self.ports.models, self.ports.tools = Weather(), Parrot(), Files()
         frames, received = trio.open_memory_channel[Frame](1)
         self.receive, self.calls = received.receive, HostCalls(frames)
         self.endpoints = Endpoints(agent, lambda: ["small"])
-        session = WorkerSession(self, Attempt(boundary.agent_context(agent), task()))
+        session = WorkerSession(self, Attempt(host_context.agent_context(agent), task()))
         nursery.start_soon(session.outcome, limits_of(agent))
 
     async def send(self, frame: Frame) -> None:

@@ -97,10 +97,10 @@ class Clerk:
 
     async def start(self, agent: AgentSpec) -> None:
         await self.nursery.start(self.runtime.run)
-        boundary = self.node.boundary()
-        boundary.ports.http = Weather()
-        boundary.ports.models = Parrot()
-        self.supervisor = Supervisor([agent], boundary=boundary, runtime=self.runtime)
+        host_context = self.node.host_context()
+        host_context.ports.http = Weather()
+        host_context.ports.models = Parrot()
+        self.supervisor = Supervisor([agent], host_context=host_context, runtime=self.runtime)
         await self.nursery.start(self.supervisor.run)
 
     async def run(self, text: str = "hi", number: int = 1, **facts: Any) -> Outcome:

@@ -33,7 +33,7 @@ def test_both_logs_hold_a_receipt_that_both_have_signed() -> None:
     task_id = done(ann, bob)
     theirs, ours = held(bob, task_id), held(ann, task_id)
     assert (ours.asked, theirs.asked) == (True, False)
-    assert (ours.standing, theirs.standing) == (AGREED, AGREED)
+    assert (ours.status, theirs.status) == (AGREED, AGREED)
     for field in ("request", "answer", "state", "result_id", "result", "receipt_id", "receipt"):
         assert getattr(ours, field) == getattr(theirs, field), field
     result = open_envelope(ours.result, network=NETWORK, me=ann.me, now_ms=START_MS)
@@ -69,9 +69,9 @@ def test_a_receipt_that_is_lost_comes_with_the_next_offer() -> None:
     ann.clock.mono_s += 0.1
     ann.wake()
     ann.wire.clear()  # the receipt is lost
-    assert (held(ann, task_id).standing, held(bob, task_id).standing) == (AGREED, OPEN)
+    assert (held(ann, task_id).status, held(bob, task_id).status) == (AGREED, OPEN)
     pass_time(10, ann, bob)
-    assert held(bob, task_id).standing == AGREED
+    assert held(bob, task_id).status == AGREED
     assert [leaf.event.value for leaf in bob.leaves] == ["receipt"]
 
 
@@ -89,11 +89,11 @@ def test_missing_signature_is_recorded_after_an_hour() -> None:
     assert not bob.receipts.turn()
     (leaf,) = bob.leaves
     assert (leaf.event.value, leaf.detail) == ("uncountersigned", "no receipt came")
-    assert held(bob, task_id).standing == LATE
+    assert held(bob, task_id).status == LATE
     linked(ann, bob)
     pass_time(10, ann, bob)
     assert [leaf.event.value for leaf in bob.leaves] == ["uncountersigned", "receipt"]
-    assert held(bob, task_id).standing == AGREED
+    assert held(bob, task_id).status == AGREED
 
 
 def test_missing_result_is_recorded() -> None:
@@ -109,7 +109,7 @@ def test_missing_result_is_recorded() -> None:
         "unknown",
         "no result came",
     )
-    assert held(ann, task_id).standing == LATE
+    assert held(ann, task_id).status == LATE
 
 
 def test_a_second_result_that_says_something_else_is_kept_as_evidence_once() -> None:
@@ -121,7 +121,7 @@ def test_a_second_result_that_says_something_else_is_kept_as_evidence_once() -> 
         forged = JsonBody(text.replace("done", words)).encode()  # type: ignore[union-attr]
         ann.handle(arrived(bob, ann, Kind.RESULT, forged, task_id))
     after = held(ann, task_id)
-    assert after.standing == CONTRADICTED
+    assert after.status == CONTRADICTED
     assert (after.result, after.receipt) == (before.result, before.receipt)
     other = open_envelope(after.other, network=NETWORK, me=ann.me, now_ms=START_MS)
     assert (other.author, other.in_reply_to) == (bob.me, task_id)
@@ -137,7 +137,7 @@ def test_the_same_result_again_changes_nothing() -> None:
     ann.handle(arrived(bob, ann, Kind.RESULT, JsonBody(text).encode(), task_id))  # type: ignore[arg-type]
     ann.clock.mono_s += 1
     ann.wake()
-    assert held(ann, task_id).standing == AGREED
+    assert held(ann, task_id).status == AGREED
     assert len(ann.leaves) == 1
 
 
@@ -158,7 +158,7 @@ def test_receipt_is_not_sent_without_its_record(monkeypatch: pytest.MonkeyPatch)
     with pytest.raises(StoreFull):
         ann.wake()
     assert [send for send in ann.wire if send.id is None] == []
-    assert held(ann, task_id).standing == OPEN
+    assert held(ann, task_id).status == OPEN
 
 
 def test_stored_receipts_are_limited_in_number_and_age(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -169,11 +169,11 @@ def test_stored_receipts_are_limited_in_number_and_age(monkeypatch: pytest.Monke
     at_ms = held(ann, second).at_ms
     ann.receipts.prune(at_ms)
     assert one(ann.db, bob.me, first, asked=True) is None
-    assert held(ann, second).standing == AGREED
+    assert held(ann, second).status == AGREED
     monkeypatch.setattr(receipts, "ROWS_MAX", 1)
     bob.receipts.prune(0)
     assert of_task(bob.db, first) == []
-    assert held(bob, second).standing == AGREED
+    assert held(bob, second).status == AGREED
     monkeypatch.setattr(receipts, "BYTES_MAX", 10)
     for _ in range(3):
         done(ann, bob, "more")
@@ -196,9 +196,9 @@ def test_a_receipt_about_an_earlier_sealing_does_not_sign_this_one() -> None:
     assert offered is not None
     result = open_envelope(before.result, network=NETWORK, me=ann.me, now_ms=START_MS)
     bob.receipts.results_acknowledged([offered._replace(id=b"x" * 32)], result)
-    assert held(bob, task_id).standing == OPEN
+    assert held(bob, task_id).status == OPEN
     bob.receipts.results_acknowledged([offered], result)
-    assert held(bob, task_id).standing == AGREED
+    assert held(bob, task_id).status == AGREED
 
 
 def test_a_result_that_is_sealed_anew_takes_the_place_of_one_that_nobody_has_signed() -> None:
@@ -233,12 +233,12 @@ def test_a_result_that_comes_after_all_is_kept_and_signed() -> None:
     task = ann.store.sent.get(task_id)
     assert task is not None
     ann.receipts.result_missed(task)
-    assert held(ann, task_id).standing == LATE
+    assert held(ann, task_id).status == LATE
     deliver(ann, bob)
     ann.clock.mono_s += 0.1
     ann.wake()
     deliver(ann, bob)
-    assert held(ann, task_id).standing == held(bob, task_id).standing == AGREED
+    assert held(ann, task_id).status == held(bob, task_id).status == AGREED
     assert held(ann, task_id).result == held(bob, task_id).result
 
 
@@ -254,5 +254,5 @@ def test_contradiction_stays_after_a_receipt() -> None:
     ann.handle(arrived(bob, ann, Kind.RESULT, forged, task_id))
     ann.clock.mono_s += 0.1
     ann.wake()
-    assert held(ann, task_id).standing == CONTRADICTED
+    assert held(ann, task_id).status == CONTRADICTED
     assert [leaf.event.value for leaf in ann.leaves] == ["contradicted"]

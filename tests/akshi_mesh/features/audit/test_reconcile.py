@@ -52,7 +52,7 @@ rows = st.builds(
     result_id=HASH,
     receipt_id=HASH,
     at_ms=st.integers(0, 2**62),
-    standing=st.sampled_from([OPEN, AGREED, LATE, CONTRADICTED]),
+    status=st.sampled_from([OPEN, AGREED, LATE, CONTRADICTED]),
 )
 OURS = HeldReceipts(
     peer=b"p" * 32,
@@ -68,7 +68,7 @@ OURS = HeldReceipts(
     receipt=b"receipt",
     other=b"",
     at_ms=7,
-    standing=AGREED,
+    status=AGREED,
 )
 THEIRS = replace(ReceiptRow.of(OURS), asked=False)
 
@@ -171,12 +171,12 @@ def test_exclusive_receipts_are_contradictory(change: dict[str, object], why: st
 def test_a_lacking_row_or_signature_is_one_sided() -> None:
     assert compare(None, THEIRS).why == "only the other node has it"
     assert compare(OURS, None).why == "only this node has it"
-    for standing in (OPEN, LATE):
-        assert compare(OURS._replace(standing=standing), THEIRS).verdict == ONE_SIDED
-        assert compare(OURS, replace(THEIRS, standing=standing)).verdict == ONE_SIDED
-    nothing = OURS._replace(standing=LATE, result=b"", answer=b"", result_id=b"")
-    assert compare(nothing, replace(THEIRS, standing=OPEN)).why == "no result came"
-    did = OURS._replace(asked=False, standing=OPEN)
+    for status in (OPEN, LATE):
+        assert compare(OURS._replace(status=status), THEIRS).verdict == ONE_SIDED
+        assert compare(OURS, replace(THEIRS, status=status)).verdict == ONE_SIDED
+    nothing = OURS._replace(status=LATE, result=b"", answer=b"", result_id=b"")
+    assert compare(nothing, replace(THEIRS, status=OPEN)).why == "no result came"
+    did = OURS._replace(asked=False, status=OPEN)
     assert compare(did, replace(THEIRS, asked=True)).why == "no receipt came"
 
 
@@ -189,7 +189,7 @@ def test_unknown_receipt_must_be_shown() -> None:
 
 
 def test_a_second_result_stays_a_contradiction() -> None:
-    assert compare(OURS._replace(standing=CONTRADICTED), THEIRS).verdict == CONTRADICTS
+    assert compare(OURS._replace(status=CONTRADICTED), THEIRS).verdict == CONTRADICTS
 
 
 def test_rows_of_one_task_stand_together() -> None:
@@ -388,7 +388,7 @@ async def test_a_forged_row_contradicts_and_its_signature_is_kept(
         report = await ann.reconciler.reconcile(bob.node.me)
         assert (report["agreed"], report["contradictory"]) == (0, 1)
     (held,) = of_task(ann.node.db, task_id)
-    assert held.standing == CONTRADICTED
+    assert held.status == CONTRADICTED
     said = open_envelope(held.other, network=NETWORK, me=ann.node.me, now_ms=2 * START_MS)
     assert (said.author, said.kind) == (bob.node.me, Kind.RECONCILED)
     assert getattr(ReceiptPage.from_cbor(said.body).rows[0], change) != getattr(held, change)
@@ -406,7 +406,7 @@ async def test_a_receipt_that_was_never_signed_cannot_be_shown(
     assert report["first"] is not None
     assert report["first"]["why"] == "it has a receipt that this node did not sign"
     (held,) = of_task(ann.node.db, task_id)
-    assert held.standing == CONTRADICTED
+    assert held.status == CONTRADICTED
 
 
 @pytest.mark.parametrize("shown", [b"", b"nonsense"])
@@ -476,7 +476,7 @@ async def test_a_receipt_that_we_signed_and_forgot_is_believed(
     report = await ann.reconciler.reconcile(bob.node.me)
     assert (report["agreed"], report["contradictory"]) == (1, 0)
     (held,) = of_task(ann.node.db, task_id)
-    assert held.standing != CONTRADICTED
+    assert held.status != CONTRADICTED
 
 
 async def test_a_task_that_is_left_out_is_one_sided(

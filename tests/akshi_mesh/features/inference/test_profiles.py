@@ -101,10 +101,10 @@ async def test_the_same_prompt_goes_to_the_fallback_if_the_agent_may_use_it(
         router = Router(RouterSpec(), NoSecrets())
         router.change(RouterSpec((SMALL, big)), {"ann": PROFILE})  # nobody listens at port 1
         node = FakeNode()
-        boundary = node.boundary()
-        boundary.ports = replace(boundary.ports, models=router, spend=FakeSpend())
+        host_context = node.host_context()
+        host_context.ports = replace(host_context.ports, models=router, spend=FakeSpend())
         budget = replace(EUR, daily=Money.parse("9USD")) if has_budget else None
-        agent = boundary.agent_context(spec(name="ann", spend=budget))
+        agent = host_context.agent_context(spec(name="ann", spend=budget))
         attempt = Attempt(agent, replace(task(), agent="ann"))
         said = await attempt.answer(Call.of_guest(0, "inference.prompt", ('{"prompt":"hi"}',)))
     routes = [record.fact("route") for record in node.state.audit]
