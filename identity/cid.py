@@ -7,6 +7,7 @@ multiformats is loaded only to read CIDs, and a test compares both.
 
 import base64
 import re
+from functools import lru_cache
 from threading import Lock
 from typing import Final
 
@@ -15,6 +16,7 @@ from identity.errors import MalformedCid
 DIGEST_BYTES: Final = 32
 # multiformats creates its codecs on first use and fails if two threads do this at the same time.
 _ONE_AT_A_TIME: Final = Lock()
+_DECODED_MAX: Final = 256  # decoding takes 0.5 ms, and each log of an agent repeats its CID
 _PREFIX: Final = b"\x01\x55\x12\x20"  # CIDv1, raw, sha2-256, 32 bytes
 _SHAPE: Final = re.compile(r"bafkrei[a-z2-7]{52}")  # 36 bytes; the first four are always the same
 
@@ -41,10 +43,15 @@ def wasm_digest(text: str) -> bytes:
     Raises:
         MalformedCid: another base, version, codec or hash, or not the one spelling.
     """
-    from multiformats import CID
-
     if type(text) is not str or not _SHAPE.fullmatch(text):
         raise MalformedCid(str(text), why="want bafkrei and 52 more base32 digits")
+    return _decode(text)
+
+
+@lru_cache(maxsize=_DECODED_MAX)
+def _decode(text: str) -> bytes:
+    from multiformats import CID
+
     try:
         with _ONE_AT_A_TIME:
             return bytes(CID.decode(text).raw_digest)

@@ -283,8 +283,8 @@ class CodeCache:
 class Compiler:
     """Compiles agents, and caches the results in `directory`, whose `key` only this node has.
 
-    `shared`: the directory for the Python runtime, which all nodes of a user may share; its key is
-    known, so only files of this user count. By default it is `directory`.
+    `shared`: the directory for the Python runtime and the SDK, which all nodes of a user may share;
+    its key is known, so only files of this user count. By default it is `directory`.
     """
 
     def __init__(
@@ -329,13 +329,17 @@ class Compiler:
         source = await trio.to_thread.run_sync(agent_source, agent)
         code = await self._python_runtime()
         path = Path(agent.source)
-        bundles = [await self._bundle(one, code, path) for one in (sdk_source(), source)]
+        bundles = (
+            await self._bundle(sdk_source(), code, path, self._shared),
+            await self._bundle(source, code, path, self._cache),
+        )
         return PythonImage(source.digest, code, await Memfile.written(b"\n".join(bundles)))
 
-    async def _bundle(self, source: Source, code: Memfile, path: Path) -> bytes:
+    async def _bundle(self, source: Source, code: Memfile, path: Path, cache: CodeCache) -> bytes:
         return await self._cached(
             source.digest,
             lambda: self._compile(source.order, code, path=path, purpose=Purpose.PYTHON_COMPILE),
+            cache=cache,
         )
 
     async def _python_runtime(self) -> Memfile:

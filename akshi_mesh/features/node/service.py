@@ -262,6 +262,7 @@ class NodeService:
         self._clock = clock
         self._stopping = stopping
         self._examined: MachineReport | None = None
+        self._version = metadata.version("akshi-mesh")  # reads and parses files
 
     def status(self) -> NodeStatus:
         """Return the state of the whole node."""
@@ -269,7 +270,7 @@ class NodeService:
         up_s = now.mono_s - self._started.mono_s
         return {
             "did": str(self.did),
-            "version": metadata.version("akshi-mesh"),
+            "version": self._version,
             "pid": os.getpid(),
             "home": str(self._home.path),
             "network": self.config.mesh.network,
