@@ -13,7 +13,7 @@ FRAMEWORKS := .venv-frameworks/.installed
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: install setup dev demo test check types suite fix picture sim night bench frameworks coverage mutation lock agents rust browser clients promtool model microvm test-microvm clean
+.PHONY: install setup dev demo test check types suite fix picture sim night bench frameworks coverage mutation lock tools agents rust browser clients promtool model microvm test-microvm clean
 
 # What a node needs. `dev` also installs the tools to change and test this repository.
 setup install: $(RUNTIME)
@@ -74,6 +74,10 @@ coverage: $(DEV)
 # make mutation ONLY="gate spend": files whose path has one of these words.
 mutation: $(DEV)
 	$(BIN)/python -m tests.mutation $(ONLY)
+
+# The tools without which some tests are skipped. One after the other: only one apt can run at a time.
+tools:
+	$(MAKE) --no-print-directory -j1 agents browser clients promtool model
 
 agents: $(AGENTS) rust
 	.venv-agents/bin/python -m examples.build --check
