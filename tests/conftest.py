@@ -34,6 +34,9 @@ for _number in (signal.SIGHUP, signal.SIGQUIT):
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# A pytest that a test starts would load the plugins of all our tools, which takes seconds.
+os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+
 # Between two searches for garbage. With Python's 700, they take a tenth of all time (measured).
 NEW_OBJECTS_MAX = 5_000
 
@@ -61,7 +64,14 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 # Files with a test of 20 s and more.
-LONG = {"test_container", "test_every_language", "test_kill", "test_kill_points", "test_machines"}
+LONG = {
+    "test_container",
+    "test_every_language",
+    "test_found_again",
+    "test_kill",
+    "test_kill_points",
+    "test_machines",
+}
 
 
 @pytest.hookimpl(trylast=True)

@@ -200,13 +200,20 @@ def _be_as_new(order: dict[str, Any], streams: Sequence[int], server: int) -> No
 
 
 def load_node() -> None:
-    """Load what every node loads at its start."""
+    """Load what a node with agents loads at its start."""
     from akshi_mesh.cli.run import lean_imports
 
     with lean_imports("rich", "h2"):
         import akshi_mesh.cli.passphrase
         import akshi_mesh.node
         import akshi_mesh.process.logs  # noqa: F401 - loaded for the forks
+    from identity.cid import wasm_cid, wasm_digest
+    from sandbox.runtimes.python.source import shared_digest
+    from sandbox.runtimes.wasm import engine_id
+
+    # The first calls load a library, hash the Python runtime and list the installed packages.
+    wasm_digest(wasm_cid(shared_digest()))
+    engine_id()
 
 
 def main() -> int:

@@ -151,7 +151,8 @@ def _serve_during(
         over.set()
         if mute is not None:
             mute.stream.shutdown(2)
-        threads[0].join()
+        for thread in threads:
+            thread.join()
     return between
 
 

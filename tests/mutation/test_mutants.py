@@ -94,7 +94,7 @@ def test_a_mutant_survives_where_no_test_looks(
     ended = subprocess.run(
         [sys.executable, "-c", program],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(ROOT)},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_ADDOPTS": "-phypothesispytest"},
         capture_output=True,
         text=True,
         check=False,

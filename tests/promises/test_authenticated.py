@@ -158,7 +158,8 @@ class Tape:
         self._to = (host, int(port))
         self._server = socket.create_server(("127.0.0.1", 0))
         self.said: list[bytearray] = []
-        threading.Thread(target=self._accept, daemon=True).start()
+        self._accepting = threading.Thread(target=self._accept, daemon=True)
+        self._accepting.start()
 
     @property
     def address(self) -> str:
@@ -166,13 +167,15 @@ class Tape:
         return f"{host}:{port}"
 
     def close(self) -> None:
+        self._server.shutdown(socket.SHUT_RDWR)  # `close` alone does not end an `accept`
+        self._accepting.join()
         self._server.close()
 
     def _accept(self) -> None:
-        with contextlib.suppress(OSError):
+        with contextlib.ExitStack() as opened, contextlib.suppress(OSError):
             while True:
-                near, _ = self._server.accept()
-                far = socket.create_connection(self._to)
+                near = opened.enter_context(self._server.accept()[0])
+                far = opened.enter_context(socket.create_connection(self._to))
                 self.said.append(bytearray())
                 for one, other, kept in ((near, far, self.said[-1]), (far, near, bytearray())):
                     threading.Thread(target=_pump, args=(one, other, kept), daemon=True).start()

@@ -39,7 +39,7 @@ FAILS = {
 ANSWERS = {"grow": "256", "many": "lives on", "deny 300": "300", "count": "1"}
 DIFFERS = "nondeterministic"  # needs two attempts under two configurations: tested with kills
 SOON = "wall_clock_s = 0.5"
-WEARY = "wall_clock_s = 0.5\nfuel = 1_000_000"  # progress buys time, so fuel has to end it
+WEARY = "wall_clock_s = 0.5\nfuel = 250_000"  # progress buys time, so fuel has to end it
 WHO = {"flood-progress": "weary"}
 PAUSE_S = 0.1  # an attack takes half a second
 
@@ -90,8 +90,8 @@ def test_every_attack_ends_its_own_task_while_the_neighbour_answers(host: Node) 
     ends: dict[str, str] = {}
     try:
         for mode in (*FAILS, *ANSWERS):
-            # What ends well has time to, on a busy machine too.
-            agent = "patient" if mode in ANSWERS else WHO.get(mode, "hostile")
+            # What ends by itself has time to, on a busy machine too.
+            agent = "hostile" if FAILS.get(mode) == "timeout" else WHO.get(mode, "patient")
             task = host.ask(f"self/{agent}", mode)
             assert task["final"], mode
             assert task["state"] == f"TASK_STATE_{'FAILED' if mode in FAILS else 'COMPLETED'}", task

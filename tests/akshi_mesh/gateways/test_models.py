@@ -11,10 +11,8 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest.mock import patch
 
-import anthropic
 import openai
 import pytest
-from anthropic import Anthropic
 from openai import OpenAI
 from pydantic import BaseModel
 
@@ -237,9 +235,12 @@ def test_embeddings(served: Served) -> None:
 
 def test_the_official_client_of_anthropic(served: Served) -> None:
     """It sends its token as a key, and gets the same answers."""
+    import anthropic  # takes seconds, which only one of the processes that run tests needs to spend
+
     other = served.client("claude", "inference:small")
     base_url = str(other.base_url).removesuffix("/v1/")
-    client = served.ending.enter_context(Anthropic(api_key=other.api_key, base_url=base_url))
+    client = anthropic.Anthropic(api_key=other.api_key, base_url=base_url)
+    served.ending.enter_context(client)
     messages: Any = [{"role": "user", "content": "is it raining"}]
     asked: Any = {"model": "small", "max_tokens": 9, "messages": messages}
     said = client.messages.create(**asked, system="be short")

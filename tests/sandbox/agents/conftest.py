@@ -35,7 +35,7 @@ async def start(nursery: trio.Nursery, cache: Path) -> AsyncIterator[Callable[..
         host_context = node.host_context(random_bytes=os.urandom)
         compiler = Compiler(zygote, directory=cache, key=bytes(32))
         supervisor = Supervisor(
-            specs or (hostile(), echo()),
+            specs or (hostile(wall_clock_s=0.5), echo()),
             host_context=host_context,
             runtime=WasmRuntime(zygote, compiler),
             **options,  # type: ignore[arg-type]

@@ -45,7 +45,7 @@ async def test_cancelled_task_is_killed_if_it_continues(start: ...) -> None:
 
 
 async def test_a_task_cancelled_while_it_waits_never_starts(start: ...) -> None:
-    world = await start(hostile(wall_clock_s=0.3))
+    world = await start(hostile())
     outcomes: dict[int, Outcome] = {}
 
     async def run(number: int) -> None:
@@ -57,6 +57,8 @@ async def test_a_task_cancelled_while_it_waits_never_starts(start: ...) -> None:
         nursery.start_soon(run, 2)
         await world.wait_until(lambda: world.status().waiting == 1)
         assert world.supervisor.cancel(task(2).id)
+        await world.wait_until(lambda: 2 in outcomes)
+        assert world.supervisor.cancel(task(1).id)
     assert outcomes[2] == AttemptCancelled()
 
 
@@ -154,7 +156,7 @@ async def test_killed_worker_is_replaced_a_limited_number_of_times(
 
 
 async def test_task_survives_the_death_of_the_zygote(start: ...) -> None:
-    world = await start(hostile(wall_clock_s=0.5))
+    world = await start(hostile())
     outcomes: list[Outcome] = []
 
     async def attack() -> None:
@@ -165,6 +167,7 @@ async def test_task_survives_the_death_of_the_zygote(start: ...) -> None:
         await world.wait_until(lambda: world.status().running == 1)
         (session,) = world.supervisor._runners["hostile"].sessions.values()
         parent = int(Path(f"/proc/{session.worker.pid}/stat").read_text().split()[3])
+        world.supervisor.agent("hostile").change(hostile(wall_clock_s=0.3))
         os.kill(parent, signal.SIGKILL)
     assert isinstance(outcomes[0], AttemptFailed)
     assert outcomes[0].code == "timeout"  # of the second attempt

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from identity.cid import wasm_cid
 from identity.trust import Capability
@@ -16,7 +17,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Condition
 from sandbox.errors import InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptFailed, Outcome
-from tests.sandbox.agents.world import ECHO, HOSTILE, ROOT, World, echo, hostile
+from tests.sandbox.agents.world import ECHO, HOSTILE, ROOT, WAIT_S, World, echo, hostile
 from tests.sandbox.fakes import spec, task
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the jail is Linux only")
@@ -27,7 +28,7 @@ async def ready(world: World, name: str = "hostile") -> None:
 
 
 async def test_stopped_agent_repeats_its_tasks_after_start(start: ...) -> None:
-    world = await start(hostile(wall_clock_s=0.3))
+    world = await start(hostile())
     await ready(world)
     outcomes: list[Outcome] = []
 
@@ -42,6 +43,7 @@ async def test_stopped_agent_repeats_its_tasks_after_start(start: ...) -> None:
         status = world.status()
         assert (status.condition, status.why) == (Condition.STOPPED, "its owner said stop")
         assert (status.workers, status.waiting) == (0, 1)
+        world.supervisor.agent("hostile").change(hostile(wall_clock_s=0.3))
         world.supervisor.agent("hostile").start()
     (outcome,) = outcomes
     assert isinstance(outcome, AttemptFailed)
@@ -73,7 +75,7 @@ async def test_agent_does_not_start_while_the_node_stops(start: ...) -> None:
 
 
 async def test_restart_runs_the_current_tasks_again(start: ...) -> None:
-    world = await start(hostile(wall_clock_s=0.5))
+    world = await start(hostile())
     await ready(world)
     outcomes: list[Outcome] = []
 
@@ -84,6 +86,7 @@ async def test_restart_runs_the_current_tasks_again(start: ...) -> None:
         nursery.start_soon(spin)
         await world.wait_until(lambda: world.status().running == 1)
         (first,) = world.supervisor._runners["hostile"].sessions.values()
+        world.supervisor.agent("hostile").change(hostile(wall_clock_s=0.3))
         world.supervisor.agent("hostile").restart()
         await world.wait_until(
             lambda: first not in world.supervisor._runners["hostile"].sessions.values()
@@ -146,7 +149,7 @@ async def test_reload_forgets_the_failures_of_the_old_file(start: ...) -> None:
 async def test_reload_lets_running_tasks_finish(start: ..., tmp_path: Path) -> None:
     file = tmp_path / "agent.wasm"
     shutil.copy(HOSTILE, file)
-    world = await start(hostile(wasm_path=str(file), wall_clock_s=0.6))
+    world = await start(hostile(wasm_path=str(file), wall_clock_s=WAIT_S))
     await ready(world)
     outcomes: list[Outcome] = []
 
@@ -156,11 +159,15 @@ async def test_reload_lets_running_tasks_finish(start: ..., tmp_path: Path) -> N
     async with trio.open_nursery() as nursery:
         nursery.start_soon(spin)
         await world.wait_until(lambda: world.status().running == 1)
+        (session,) = world.supervisor.agent("hostile").sessions.values()
         shutil.copy(ECHO, file)
         world.node.approved.clear()
         cid = await world.supervisor.agent("hostile").reload()
+        await trio.testing.wait_all_tasks_blocked()
         assert world.status().running == 1
-    assert isinstance(outcomes[0], AttemptFailed)  # by its own wall clock, not by the reload
+        assert not session.worker.is_killed
+        session.expire()  # as its own wall clock does
+    assert isinstance(outcomes[0], AttemptFailed)
     assert outcomes[0].code == "timeout"
     assert world.status().cid == cid
     assert isinstance(await world.run("hi", 2), AttemptCompleted)

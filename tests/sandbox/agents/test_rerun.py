@@ -55,8 +55,10 @@ async def test_where_it_goes_another_way_is_named(start: ...) -> None:
 
 
 async def test_what_takes_too_long_is_ended(start: ...) -> None:
-    world = await start(hostile(wall_clock_s=0.2))
+    world = await start(hostile())
     trace = await traced(world, "deny 1")
+    world.supervisor.agent("hostile").change(hostile(wall_clock_s=0.2))
+    await world.wait_until(lambda: world.supervisor.is_ready("hostile"))
     message = trace.message_json.replace("deny 1", "spin")
     replayed = await world.supervisor.agent("hostile").replay(replace(trace, message_json=message))
     assert "timeout" in replayed.differs or "then went on" in replayed.differs

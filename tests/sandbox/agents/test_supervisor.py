@@ -166,6 +166,7 @@ async def test_more_tasks_than_the_queue_holds_are_refused(start: ...) -> None:
         assert world.status().waiting == 1
         with pytest.raises(AgentBusy):
             await world.supervisor.run_task(world.task("spin", 3, agent="hostile"))
+        nursery.cancel_scope.cancel()
 
 
 async def test_more_tasks_are_passed_on_while_they_are_short(start: ...) -> None:

@@ -49,7 +49,7 @@ class World:
 
 
 def hostile(**changes: object) -> AgentSpec:
-    return spec(**{"name": "hostile", "wasm_path": HOSTILE, "wall_clock_s": 0.5} | changes)
+    return spec(**{"name": "hostile", "wasm_path": HOSTILE, "wall_clock_s": WAIT_S} | changes)
 
 
 def echo(**changes: object) -> AgentSpec:
