@@ -40,6 +40,9 @@ if TYPE_CHECKING:
 SHARE: Final = 0.25  # of the loop's time in the long run
 BURST_MS: Final = 50.0  # may be used at once, so that ordinary work never waits
 IDLE_POLL_S: Final = 0.001  # pause between two checks whether other tasks have work
+# Checks in that time by all tasks of a share. A sender chooses the number of tasks, and the checks
+# of 256 would take the whole loop.
+IDLE_POLLS_MAX: Final = 4
 TURN_MS: Final = 2.0  # after this much work, yield to other tasks
 
 
@@ -146,7 +149,7 @@ class LoopShare:
         clock_s: the clock that measures the work, in seconds.
     """
 
-    __slots__ = ("_began_s", "_budget", "_clock_s", "_takes_idle_time", "_unbroken_ms")
+    __slots__ = ("_began_s", "_budget", "_clock_s", "_takes_idle_time", "_unbroken_ms", "_waiting")
 
     def __init__(
         self,
@@ -163,6 +166,7 @@ class LoopShare:
         self._budget = TokenBucket(burst=burst_ms, per_s=1_000 * share, now_s=trio.current_time())
         self._began_s = 0.0
         self._unbroken_ms = 0.0  # used since other tasks last ran
+        self._waiting = 0  # tasks that wait for idle time
 
     def also_for(self, *, takes_idle_time: Callable[[], bool]) -> "LoopShare":
         """Return a share that draws on the same budget, with its own `takes_idle_time`."""
@@ -232,20 +236,23 @@ class LoopShare:
         if pause_s > 0 or self._unbroken_ms >= TURN_MS:
             self._unbroken_ms = 0.0
             if pause_s > 0 and self._takes_idle_time():
-                await _sleep_until_idle(pause_s)
+                await self._sleep_until_idle(pause_s)
             else:
                 await trio.sleep(pause_s)
 
+    async def _sleep_until_idle(self, longest_s: float) -> None:
+        import trio
 
-async def _sleep_until_idle(longest_s: float) -> None:
-    import trio
-
-    until = trio.current_time() + longest_s
-    await trio.lowlevel.checkpoint()
-    while trio.lowlevel.current_statistics().tasks_runnable:
-        if trio.current_time() >= until:
-            return
-        await trio.sleep(IDLE_POLL_S)
+        until = trio.current_time() + longest_s
+        await trio.lowlevel.checkpoint()
+        self._waiting += 1
+        try:
+            while trio.lowlevel.current_statistics().tasks_runnable:
+                if trio.current_time() >= until:
+                    return
+                await trio.sleep(IDLE_POLL_S * max(1, self._waiting / IDLE_POLLS_MAX))
+        finally:
+            self._waiting -= 1
 
 
 async def settle() -> None:

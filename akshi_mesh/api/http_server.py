@@ -44,7 +44,7 @@ HEAD_S: Final = 10.0  # the time for a client to send the head of its request
 IDLE_S: Final = 75.0  # the time until its next one; longer than clients keep a connection
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
 QUIET_S: Final = 15.0  # a stream that is silent for longer may be cut by a proxy
-REST_S: Final = 2.0  # the time to read the rest of a request that was refused
+REST_S: Final = 2.0  # the time to refuse a request, and to read its rest
 WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
 _STATUS_LINES: Final = {one: f"HTTP/1.1 {one.value} {one.phrase}".encode() for one in HTTPStatus}
 _WITHOUT_BODY: Final = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
@@ -105,7 +105,8 @@ class _Places:
     """The places for connections. Clients that are silent cannot keep others out.
 
     A client is silent once everything that it has sent is read. So a flood of connections ends none
-    whose request has arrived and waits for its turn.
+    whose request has arrived and waits for its turn. A client that always sends ahead is never
+    silent; it makes room after an answer.
     """
 
     def __init__(self, most: int) -> None:
@@ -140,9 +141,13 @@ class _Places:
 
     def _fall_silent(self, scope: trio.CancelScope) -> None:
         self._silent.setdefault(scope)
-        if self._is_wanted:
-            self._is_wanted = False
+        if self.has_to_go():
             scope.cancel()
+
+    def has_to_go(self) -> bool:
+        """Return True, once, if a client waits for a place; the caller then gives up its own."""
+        is_wanted, self._is_wanted = self._is_wanted, False
+        return is_wanted
 
 
 def _stay() -> None:
@@ -192,7 +197,7 @@ async def _converse(
             if connection.is_in_body:
                 with places.waiting(connection, REST_S):
                     await connection.take_rest()
-            if not connection.may_go_on:
+            if not connection.may_go_on or places.has_to_go():
                 return
             wait_s = IDLE_S
     except MalformedHttp as malformed:
@@ -359,8 +364,10 @@ class _Connection:
         """Answer with `status` alone, unless an answer has begun."""
         if not self._writer.has_begun:
             headers = [(b"content-length", b"0")]
-            await self.send({"type": "http.response.start", "status": status, "headers": headers})
-            await self.send({"type": "http.response.body"})
+            start = {"type": "http.response.start", "status": status, "headers": headers}
+            with trio.move_on_after(REST_S):  # else a client that reads nothing keeps its place
+                await self.send(start)
+                await self.send({"type": "http.response.body"})
 
     async def take_rest(self) -> None:
         """Read the rest of the request, since some clients send everything before they read."""

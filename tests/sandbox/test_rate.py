@@ -2,6 +2,7 @@
 
 import time
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -9,7 +10,7 @@ import trio.testing
 
 from identity.trust import Capability
 from sandbox.errors import MalformedInput
-from sandbox.rate import TURN_MS, LoopShare, Rate, _meter, budgets, settle
+from sandbox.rate import IDLE_POLLS_MAX, TURN_MS, LoopShare, Rate, _meter, budgets, settle
 
 
 @pytest.mark.parametrize("text", ["1/s", "60/min", "999999999/h", "5/d"])
@@ -200,3 +201,21 @@ async def test_all_users_of_a_share_have_no_more_than_the_share(
             nursery.start_soon(use, share.also_for(takes_idle_time=bool))
     assert trio.current_time() == pytest.approx(4 * (1.0 - 0.05), rel=0.02)
     assert max(uses for when, uses in at.items() if when > 0) == 1
+
+
+async def test_many_tasks_look_for_idle_time_no_more_often_than_a_few(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    looks = Counter[float]()
+
+    def busy() -> SimpleNamespace:
+        looks[trio.current_time()] += 1
+        return SimpleNamespace(tasks_runnable=1)
+
+    monkeypatch.setattr(trio.lowlevel, "current_statistics", busy)
+    share = LoopShare(share=1, burst_ms=1, takes_idle_time=lambda: True)
+    share.charge(100)
+    async with trio.open_nursery() as nursery:
+        for _ in range(256):
+            nursery.start_soon(share.settle)
+    assert looks.total() < 100 * IDLE_POLLS_MAX + 4 * 256  # and a few each, at start and end

@@ -176,6 +176,39 @@ async def test_silent_clients_make_room_for_others(
         assert trio.current_time() < HEAD_S
 
 
+async def test_a_client_that_always_sends_ahead_makes_room_for_others(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("akshi_mesh.api.http_server.CONNECTIONS_MAX", 1)
+    answered: list[str] = []
+
+    async def count(scope: Scope, receive: Receive, send: Send) -> None:
+        answered.append(scope["path"])
+        await echo(scope, receive, send)
+
+    async with trio.open_nursery() as nursery:
+        await nursery.start(serve, count, path)
+        with socket.socket(socket.AF_UNIX) as greedy:
+            greedy.connect(str(path))
+            greedy.sendall(post("/ahead", b"", headers=b"") * 100)
+            assert (await say(path, post("/other", b""))).endswith(b"/other ")
+        nursery.cancel_scope.cancel()
+    assert answered.index("/other") < 100
+
+
+async def test_a_client_that_reads_no_refusal_loses_its_place(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:
+                ours.send(b"earlier answers")
+        with trio.fail_after(HEAD_S):
+            await _Connection(ours).refuse(400)
+
+
 @settings(max_examples=60, deadline=None, suppress_health_check=list(HealthCheck))
 @given(
     data=st.binary(max_size=200), begins=st.sampled_from([b"", b"POST / HTTP/1.1\r\nHost: x\r\n"])
