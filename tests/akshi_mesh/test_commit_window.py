@@ -8,6 +8,7 @@ from typing import NoReturn
 import pytest
 import trio
 import trio.testing
+from trio.testing import MockClock
 
 from akshi_mesh.router import TURN_S, WINDOW_S, CommitWindow
 from sync.errors import DatabaseDamaged, StoreFull
@@ -198,7 +199,7 @@ async def test_at_the_end_of_the_node_nobody_waits_for_ever(node: Node) -> None:
 
 
 async def test_long_changes_leave_the_loop_to_others(
-    window: CommitWindow, monkeypatch: pytest.MonkeyPatch
+    window: CommitWindow, monkeypatch: pytest.MonkeyPatch, mock_clock: MockClock
 ) -> None:
     now_s, turn, made_in = 0.0, 0, list[int]()
     monkeypatch.setattr(time, "perf_counter", lambda: now_s)
@@ -218,8 +219,9 @@ async def test_long_changes_leave_the_loop_to_others(
         async with trio.open_nursery() as changes:
             for _ in range(20):
                 changes.start_soon(window.commit, change)
-            await trio.sleep(WINDOW_S / 2)
+            await trio.testing.wait_all_tasks_blocked()
             nursery.start_soon(count_turns)
+            mock_clock.jump(WINDOW_S)
         nursery.cancel_scope.cancel()
     # Two in each turn; both tasks run once in each, in either order.
     assert max(map(made_in.count, made_in)) <= 4

@@ -17,7 +17,14 @@ from sandbox.capabilities.mcp import read_call_tool
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.runtimes.program import probe
 from sync.storage.database import Database
-from tests.akshi_mesh.features.mcp.world import AGENT, World, hostile, open_place, running_servers
+from tests.akshi_mesh.features.mcp.world import (
+    AGENT,
+    World,
+    hostile,
+    open_place,
+    running_servers,
+    wait_servers,
+)
 from tests.sandbox.fakes import arrived
 
 FOUND = probe()
@@ -240,14 +247,13 @@ async def _again(world: World, arguments: str) -> str:
 
 @pytest.mark.parametrize("mode", ["endless line", "garbage", "deep", "chatter", "silent"])
 async def test_a_server_that_does_not_speak_mcp_is_closed_and_the_node_lives(mode: str) -> None:
-    async with World(hostile(mode, timeout_s=2.0)).running() as world:
+    async with World(hostile(mode)).running() as world:
         await world.list()
+        world.shorten_time_limit(2.0)
         with pytest.raises(ActFailed) as lost:
             await world.call("look")
         assert lost.value.code is FaultCode.UNKNOWN
-        with trio.fail_after(20):
-            while await trio.to_thread.run_sync(running_servers):
-                await trio.sleep(0.02)
+        await wait_servers(0)
 
 
 async def test_an_endless_listing_ends() -> None:

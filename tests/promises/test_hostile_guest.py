@@ -103,9 +103,11 @@ def test_every_attack_ends_its_own_task_while_the_neighbour_answers(host: Node) 
     assert neighbour.wrong == []
     assert neighbour.asked
     # What it did is written down, and neither the agent nor the node is the worse for it.
-    status = host.must("status", "--json").objects[0]
-    assert {a["state"] for a in status["agents"]} == {"ready"}
-    assert status["warnings"] == []
+    world.wait_until(
+        lambda: {a["state"] for a in host.must("agents", "list", "--json").objects} == {"ready"},
+        "new worker for each agent",
+    )
+    assert host.must("status", "--json").objects[0]["warnings"] == []
     lines = host.must("audit", "tail", "-n", "10000", "--json").objects
     events = {line["event"] for line in lines}
     assert {"refused", "killed"} <= events

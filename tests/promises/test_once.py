@@ -103,8 +103,13 @@ def test_a_cancelled_task_stops_where_it_runs(alice: Node, bob: Node) -> None:
     shown = alice.type("task", "watch", task)
     assert shown.code == 5
     assert "cancelled by its sender" in shown.err
-    agents = bob.must("agents", "list", "--json").objects
-    assert {a["name"]: (a["state"], a["tasks_running"]) for a in agents}["spin"] == ("ready", 0)
+
+    def spin() -> dict[str, object]:
+        agents = bob.must("agents", "list", "--json").objects
+        return next(agent for agent in agents if agent["name"] == "spin")
+
+    assert spin()["tasks_running"] == 0
+    world.wait_until(lambda: spin()["state"] == "ready", "new worker")
 
 
 def test_an_offline_peer_gets_its_tasks_when_it_returns(alice: Node, bob: Node) -> None:

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from hypothesis import given
 from hypothesis import strategies as st
+from trio.testing import MockClock
 
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode, RequestFailed
@@ -42,7 +43,7 @@ from sandbox.http.client import (
     node_tls,
 )
 from sandbox.rate import LoopShare
-from tests.sandbox.http.world import OK, answer, chunks, names, saying, serving, silent
+from tests.sandbox.http.world import OK, answer, chunks, names, saying, serving, silent_for
 
 HERE = Url.parse("http://a.example/")
 HOST = "api.example.com"
@@ -191,12 +192,14 @@ async def test_a_switch_stops_a_request_between_reads(client: HttpClient) -> Non
         assert context.has_left
 
 
-async def test_error_says_if_the_request_was_sent(client: HttpClient) -> None:
+async def test_error_says_if_the_request_was_sent(
+    client: HttpClient, mock_clock: MockClock
+) -> None:
     context = RequestContext()
-    async with serving(silent) as server:
+    async with serving(silent_for(60, mock_clock)) as server:
         url = server.url
         with pytest.raises(RequestFailed, match="in time"):
-            await ask(client, url, context=context, timeout_s=0.05)
+            await ask(client, url, context=context, timeout_s=60)
     assert context.has_left
     context = RequestContext()
     with pytest.raises(RequestFailed, match="connection refused"):

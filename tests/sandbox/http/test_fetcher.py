@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from sandbox.endpoint import Url
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
@@ -30,6 +31,7 @@ from tests.sandbox.http.world import (
     saying,
     serving,
     silent,
+    silent_for,
     told,
 )
 
@@ -172,11 +174,13 @@ async def test_the_second_address_is_tried_when_the_first_refuses(fetcher_for: F
         assert server.headers["host"] == f"two.example:{server.port}"
 
 
-async def test_time_limit_covers_the_whole_request(fetcher_for: FetcherFor) -> None:
-    async with serving(silent) as server:
-        failure = await refused(fetcher_for(), order_for(server.url, timeout_s=0.05))
+async def test_time_limit_covers_the_whole_request(
+    fetcher_for: FetcherFor, mock_clock: MockClock
+) -> None:
+    async with serving(silent_for(60, mock_clock)) as server:
+        failure = await refused(fetcher_for(), order_for(server.url, timeout_s=60))
         assert failure.code is FaultCode.UNKNOWN
-        assert "within 0.05 s" in failure.why
+        assert "within 60 s" in failure.why
 
     async def never(host: str) -> list[str]:
         await trio.sleep_forever()

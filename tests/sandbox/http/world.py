@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from sandbox.capabilities.http_fetch import FetchOrder
 from sandbox.endpoint import EndpointRule, Url
@@ -79,6 +80,17 @@ def chunks(*parts: bytes, then_close: bool = True) -> Talk:
         return not then_close
 
     return talk
+
+
+def silent_for(seconds: float, clock: MockClock) -> Callable[..., Awaitable[bool]]:
+    """Return a silent server; once it has a request, `seconds` pass at once."""
+    clock.rate = 1.0
+
+    async def answer(stream: trio.abc.Stream, request: bytes) -> bool:
+        clock.jump(seconds)
+        return await silent(stream, request)
+
+    return answer
 
 
 async def silent(stream: trio.abc.Stream, request: bytes) -> bool:

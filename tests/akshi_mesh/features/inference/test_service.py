@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from akshi_mesh.features.inference import service as module
 from akshi_mesh.features.inference.providers import Provider, RouterSpec, RouteSpec
@@ -33,6 +34,7 @@ from tests.sandbox.http.world import (
     saying,
     serving,
     silent,
+    silent_for,
 )
 
 HI = read_prompt(arrived('{"prompt": "hi"}'))
@@ -313,9 +315,11 @@ async def test_an_agent_that_is_refused_again_and_again_closes_no_model_to_other
         assert json.loads(other.json)["text"] == "hello"
 
 
-async def test_a_provider_that_never_answers_is_left(no_pauses: None) -> None:
-    async with serving(silent) as server:
-        failure = await failure_of(router_of(server, timeout_s=0.2))
+async def test_a_provider_that_never_answers_is_left(
+    no_pauses: None, mock_clock: MockClock
+) -> None:
+    async with serving(silent_for(30, mock_clock)) as server:
+        failure = await failure_of(router_of(server, timeout_s=30))
         assert failure.code is FaultCode.UNKNOWN
 
 

@@ -5,8 +5,10 @@ import json
 import pytest
 import trio
 from structlog.testing import capture_logs
+from trio.testing import MockClock
 
 from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.features.mcp import service
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.runtimes.program import NativeJail, probe
@@ -18,6 +20,7 @@ from tests.akshi_mesh.features.mcp.world import (
     made_with_sdk,
     open_place,
     running_servers,
+    wait_servers,
 )
 
 FOUND = probe()
@@ -89,30 +92,31 @@ async def test_a_server_gets_the_variables_it_may_have() -> None:
             await world.list()
 
 
-async def test_a_server_that_crashed_is_started_again_after_a_pause() -> None:
+async def test_a_server_that_crashed_is_started_again_after_a_pause(
+    mock_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    mock_clock.rate = 1.0
+    monkeypatch.setattr(service, "BACKOFF_S", (600.0, 600.0))
     async with World(honest()).running() as world:
         with pytest.raises(ActFailed) as lost:
             await world.call("crash")
         assert lost.value.code is FaultCode.UNKNOWN
-        with pytest.raises(ActFailed, match="tried again in 1 s") as refused:
+        with pytest.raises(ActFailed, match=r"tried again in \d{3} s") as refused:
             await world.call("add", '{"a":1,"b":2}')
         assert refused.value.code is FaultCode.UNAVAILABLE
-        await trio.sleep(0.6)
+        mock_clock.jump(600)
         assert said(await world.call("add", '{"a":1,"b":2}')) == "3"
 
 
 async def test_the_pause_grows_and_ends() -> None:
     async with World(hostile("no hello")).running() as world:
         server = world.servers.find(AGENT, "tools")
-        pauses = []
-        for _ in range(10):
+        for pause_s in (0.5, 1, 2, 4, 8, 16, 32, 60, 60, 60):
+            began_s = trio.current_time()
             with pytest.raises(ActFailed, match=r"no hello|ended"):
                 await world.list()
-            pauses.append(round(server.not_before_s - trio.current_time(), 1))
+            assert began_s <= server.not_before_s - pause_s <= trio.current_time()
             server.not_before_s = 0.0
-        assert pauses == sorted(pauses)
-        assert 0.3 < pauses[0] <= 0.5
-        assert 59 <= pauses[-1] <= 60
         assert server.state == "failed"
 
 
@@ -124,8 +128,7 @@ async def test_changed_configuration_ends_only_the_servers_that_it_has_not() -> 
         session = world.servers.find(AGENT, "tools").session
         assert len(running_servers()) == 2
         world.servers.change([AgentSpec(AGENT, "reader.wasm", mcp_servers=(kept,))])
-        await trio.sleep(0.2)
-        assert len(running_servers()) == 1
+        await wait_servers(1)
         assert world.servers.find(AGENT, "tools").session is session
         with pytest.raises(ActFailed, match="has no mcp server others"):
             await world.list(server="others")
@@ -139,8 +142,7 @@ async def test_servers_stop_with_their_agent_and_with_the_node() -> None:
         world.servers.stop_agent("another")
         assert running_servers()
         world.servers.stop_agent(AGENT)
-        await trio.sleep(0.2)
-        assert not running_servers()
+        await wait_servers(0)
         assert world.servers.find(AGENT, "tools").state == "down"
         await world.list()
         assert running_servers()
@@ -151,14 +153,14 @@ async def test_servers_stop_with_their_agent_and_with_the_node() -> None:
 
 
 async def test_a_call_that_takes_too_long_closes_its_server() -> None:
-    async with World(honest(timeout_s=0.3)).running() as world:
+    async with World(honest()).running() as world:
         await world.list()
+        world.shorten_time_limit(0.3)
         with pytest.raises(ActFailed) as late:
             await world.call("sleep", '{"seconds":60}')
         assert late.value.code is FaultCode.UNKNOWN
         assert late.value.why == "tools did not answer within 0.3 s"
-        await trio.sleep(0.2)
-        assert not running_servers()
+        await wait_servers(0)
 
 
 async def test_a_call_that_is_cancelled_closes_its_server() -> None:
@@ -167,8 +169,7 @@ async def test_a_call_that_is_cancelled_closes_its_server() -> None:
         with trio.move_on_after(0.2) as scope:
             await world.call("look")
         assert scope.cancelled_caught
-        await trio.sleep(0.2)
-        assert not running_servers()
+        await wait_servers(0)
 
 
 async def test_the_kill_switch_stops_a_call_at_once() -> None:
@@ -183,9 +184,7 @@ async def test_the_kill_switch_stops_a_call_at_once() -> None:
         nursery.start_soon(call)
         await trio.sleep(0.1)
         world.stopped = "the node was stopped"
-        with trio.fail_after(20):
-            while running_servers():
-                await trio.sleep(0.02)
+        await wait_servers(0)
         with pytest.raises(ActFailed) as refused:
             await world.call("look")
         assert refused.value.code in (FaultCode.CANCELLED, FaultCode.UNAVAILABLE)

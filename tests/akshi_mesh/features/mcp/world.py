@@ -6,6 +6,7 @@ import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import trio
@@ -99,6 +100,11 @@ class World:
             AGENT, ListTools(server), still_allowed=lambda: self.stopped
         )
 
+    def shorten_time_limit(self, timeout_s: float) -> None:
+        """Give later calls of the running server `tools` only so much time."""
+        server = self.servers.find(AGENT, "tools")
+        server.spec = replace(server.spec, timeout_s=timeout_s)
+
     @asynccontextmanager
     async def running(self) -> AsyncIterator["World"]:
         async with trio.open_nursery() as nursery:
@@ -126,6 +132,13 @@ def open_place() -> Iterator[Path]:
         yield path
     finally:
         shutil.rmtree(path)
+
+
+async def wait_servers(count: int) -> None:
+    """Return when only `count` servers run."""
+    with trio.fail_after(20):
+        while len(await trio.to_thread.run_sync(running_servers)) != count:
+            await trio.sleep(0.02)
 
 
 def running_servers() -> list[int]:
