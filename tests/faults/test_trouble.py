@@ -33,7 +33,7 @@ class OneAgent:
         self._fails = fails_with_the_disk
         self.runs = 0
 
-    async def run_task(self, task: ports.TaskRun) -> ports.Outcome:
+    async def run_task(self, task: ports.TaskRun, *, is_begun: bool) -> ports.Outcome:
         self.runs += 1
         await trio.sleep(0.1)
         if self._fails:
@@ -136,9 +136,9 @@ class Broken:
     def __init__(self, node: Node, breaks: str) -> None:
         self._agent, self._breaks = OneAgent(node), breaks
 
-    async def run_task(self, task: ports.TaskRun) -> ports.Outcome:
+    async def run_task(self, task: ports.TaskRun, *, is_begun: bool) -> ports.Outcome:
         assert self._breaks != "the run", "a token"
-        return await self._agent.run_task(task)
+        return await self._agent.run_task(task, is_begun=is_begun)
 
     def cleaned_for_others(self, text: str) -> str:
         assert self._breaks != "the end" or "done" not in text, "a token"

@@ -82,6 +82,7 @@ class Server:
 def server() -> Iterator[Server]:
     server = Server()
     yield server
+    server.listener.shutdown(socket.SHUT_RDWR)  # `close` alone does not end an `accept`
     server.listener.close()
 
 
