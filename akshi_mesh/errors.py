@@ -42,14 +42,3 @@ class BadNews(OperatorError):
     """The command worked, and its result is a problem: a failed check or task, damaged data."""
 
     exit_code = 5
-
-
-class GrantsFull(Refused):
-    """The node keeps no more grants; there is room again when one expires."""
-
-    hint = "akshi-node grant list"
-
-    def __init__(self, side: str, *, limit: int) -> None:
-        super().__init__(f"{limit} grants are {side} already", hint=self.hint)
-        self.side = side
-        self.limit = limit

@@ -11,7 +11,7 @@ from functools import lru_cache
 from threading import Lock
 from typing import Final
 
-from identity.errors import MalformedCid
+from identity.errors import MalformedText
 
 DIGEST_BYTES: Final = 32
 # multiformats creates its codecs on first use and fails if two threads do this at the same time.
@@ -25,10 +25,10 @@ def wasm_cid(digest: bytes) -> str:
     """Return the CID of the file whose SHA-256 is `digest`.
 
     Raises:
-        MalformedCid: not 32 bytes.
+        MalformedText: not 32 bytes.
     """
     if type(digest) is not bytes or len(digest) != DIGEST_BYTES:
-        raise MalformedCid(repr(digest), why="a sha2-256 digest is 32 bytes")
+        raise MalformedText("cid", repr(digest), why="a sha2-256 digest is 32 bytes")
     return "b" + base64.b32encode(_PREFIX + digest).decode().rstrip("=").lower()
 
 
@@ -41,10 +41,10 @@ def wasm_digest(text: str) -> bytes:
     """Return the SHA-256 digest in a CID that `wasm_cid` made.
 
     Raises:
-        MalformedCid: another base, version, codec or hash, or not the one spelling.
+        MalformedText: another base, version, codec or hash, or not the one spelling.
     """
     if type(text) is not str or not _SHAPE.fullmatch(text):
-        raise MalformedCid(str(text), why="want bafkrei and 52 more base32 digits")
+        raise MalformedText("cid", str(text), why="want bafkrei and 52 more base32 digits")
     return _decode(text)
 
 
@@ -56,4 +56,4 @@ def _decode(text: str) -> bytes:
         with _ONE_AT_A_TIME:
             return bytes(CID.decode(text).raw_digest)
     except ValueError as failure:  # the unused bits of the last character are not zero
-        raise MalformedCid(text, why="not the one spelling of its digest") from failure
+        raise MalformedText("cid", text, why="not the one spelling of its digest") from failure

@@ -33,8 +33,8 @@ from identity.errors import (
     BadSignature,
     KeyFileError,
     Malformed,
-    MalformedDid,
     MalformedKey,
+    MalformedText,
     PassphraseNeeded,
 )
 from identity.file_format import check_format, format_of
@@ -62,29 +62,29 @@ class Did:
 
     def __post_init__(self) -> None:
         if type(self.public_key) is not bytes or len(self.public_key) != PUBLIC_KEY_BYTES:
-            raise MalformedDid(repr(self.public_key), why="a public key is 32 bytes")
+            raise MalformedText("did", repr(self.public_key), why="a public key is 32 bytes")
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Read a DID. This does not check whether the key is safe; `check_public_key` does.
 
         Raises:
-            MalformedDid: another method, another kind of key, a fragment, a digit that base58 does
+            MalformedText: another method, another kind of key, a fragment, a digit that base58 does
                 not have, or not the one spelling of these bytes.
         """
         if type(text) is not str or not text.startswith(_PREFIX):
-            raise MalformedDid(str(text), why=f"want {_PREFIX}…")
+            raise MalformedText("did", str(text), why=f"want {_PREFIX}…")
         if len(text) > _LENGTH_MAX:
-            raise MalformedDid(text, why=f"{len(text)} characters are too many")
+            raise MalformedText("did", text, why=f"{len(text)} characters are too many")
         try:
             decoded = _decoded(text[len(_PREFIX) :])
         except ValueError as failure:
-            raise MalformedDid(text, why="not base58") from failure
+            raise MalformedText("did", text, why="not base58") from failure
         if not decoded.startswith(_ED25519_PUB):
-            raise MalformedDid(text, why="not an ed25519 public key")
+            raise MalformedText("did", text, why="not an ed25519 public key")
         did = cls(decoded[len(_ED25519_PUB) :])
         if str(did) != text:
-            raise MalformedDid(text, why="not the one spelling of its key")
+            raise MalformedText("did", text, why="not the one spelling of its key")
         return did
 
     def __str__(self) -> str:

@@ -29,15 +29,7 @@ from typing import Annotated, Any, Final, NamedTuple, Self
 
 from identity import strict_json
 from identity.cbor import Length, Record
-from identity.errors import (
-    MalformedCap,
-    MalformedDid,
-    MalformedJson,
-    MalformedKey,
-    MalformedRight,
-    MalformedTrust,
-    TrustRefused,
-)
+from identity.errors import MalformedJson, MalformedKey, MalformedText, MalformedTrust, TrustRefused
 from identity.file_format import check_format
 from identity.keys import Did, check_public_key, twin
 
@@ -89,11 +81,15 @@ class Right:
 
     def __post_init__(self) -> None:
         if self.act not in ACTS:
-            raise MalformedRight(str(self), why=f"want one of {', '.join(ACTS)} before the colon")
+            raise MalformedText(
+                "right", str(self), why=f"want one of {', '.join(ACTS)} before the colon"
+            )
         if len(self.glob) > TARGET_LENGTH_MAX:
-            raise MalformedRight(str(self), why=f"at most {TARGET_LENGTH_MAX} characters")
+            raise MalformedText("right", str(self), why=f"at most {TARGET_LENGTH_MAX} characters")
         if not _GLOB.fullmatch(self.glob):
-            raise MalformedRight(str(self), why="want letters, digits and ._-* after the colon")
+            raise MalformedText(
+                "right", str(self), why="want letters, digits and ._-* after the colon"
+            )
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -189,15 +185,19 @@ class CapRight:
 
     def __post_init__(self) -> None:
         if self.capability not in list(Capability):
-            raise MalformedCap(str(self), why=f"want one of {', '.join(sorted(Capability))}")
+            raise MalformedText(
+                "capability", str(self), why=f"want one of {', '.join(sorted(Capability))}"
+            )
         if self.scope is None:
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
-            raise MalformedCap(str(self), why=f"at most {SCOPE_CHARS_MAX} characters")
+            raise MalformedText(
+                "capability", str(self), why=f"at most {SCOPE_CHARS_MAX} characters"
+            )
         form = _SCOPES.get(self.capability)
         why = form.why_not(self.scope) if form else f"{self.capability} has no narrower form"
         if why:
-            raise MalformedCap(str(self), why=why)
+            raise MalformedText("capability", str(self), why=why)
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -255,7 +255,7 @@ def _why_no_agents(scope: str) -> str | None:
     if node != SELF:
         try:
             Did.parse(node)
-        except MalformedDid as malformed:
+        except MalformedText as malformed:
             return malformed.why
     return None
 
@@ -310,15 +310,21 @@ class DailySpend(Record):
 
     def __post_init__(self) -> None:
         if type(self.micro) is not int or not 0 < self.micro <= MICRO_MAX:
-            raise MalformedCap(f"spend {self.micro}", why="want an amount above zero")
+            raise MalformedText(
+                "capability", f"spend {self.micro}", why="want an amount above zero"
+            )
         if not re.fullmatch(r"[A-Z]{3,8}", self.currency):
-            raise MalformedCap(f"spend {self.currency}", why="want a currency such as EUR")
+            raise MalformedText(
+                "capability", f"spend {self.currency}", why="want a currency such as EUR"
+            )
 
     @classmethod
     def parse(cls, text: str) -> Self:
         found = _AMOUNT.fullmatch(text)
         if found is None:
-            raise MalformedCap(f"spend {text}", why="want an amount such as 2.00EUR/day")
+            raise MalformedText(
+                "capability", f"spend {text}", why="want an amount such as 2.00EUR/day"
+            )
         whole, part, currency = found.groups()
         return cls(int(whole) * 10**_MICRO_DIGITS + int((part or "").ljust(6, "0")), currency)
 
@@ -343,9 +349,11 @@ class Scope(Record):
 
     def __post_init__(self) -> None:
         if len(self.caps) > CAPS_MAX:
-            raise MalformedCap("caps", why=f"at most {CAPS_MAX} of them")
+            raise MalformedText("capability", "caps", why=f"at most {CAPS_MAX} of them")
         if self.spend is not None and SPEND not in self.caps:
-            raise MalformedCap(str(self.spend), why="an amount without the capability spend")
+            raise MalformedText(
+                "capability", str(self.spend), why="an amount without the capability spend"
+            )
 
     @classmethod
     def of(cls, caps: Iterable[CapRight], spend: DailySpend | None = None) -> Self:
@@ -388,7 +396,7 @@ class Scope(Record):
 
     def check(self) -> None:
         if not all(cap.is_absolute for cap in self.caps):
-            raise MalformedCap("scope", why="self means another node to each reader")
+            raise MalformedText("capability", "scope", why="self means another node to each reader")
 
     def __str__(self) -> str:
         parts = sorted(map(str, self.caps - ({SPEND} if self.spend else frozenset())))
@@ -507,7 +515,7 @@ class TrustStore:
             TrustRefused: the key or its twin is revoked; its twin is trusted
                 (one secret, two names); the name belongs to another node.
             MalformedTrust: an invalid name or address.
-            MalformedCap: more capabilities than one scope holds.
+            MalformedText: more capabilities than one scope holds.
         """
         self._check_new(public_key, self._trusted)
         before = self._trusted.get(public_key, Trusted(public_key))
@@ -671,7 +679,7 @@ def _from_object(entry: object) -> Trusted:
         caps = [CapRight.parse(_text(cap, "a capability")) for cap in entry.get("caps", [])]
         spend = DailySpend.parse(entry["spend"]) if "spend" in entry else None
         scope = Scope(frozenset(caps), spend)
-    except (MalformedDid, MalformedRight, MalformedCap) as failure:
+    except MalformedText as failure:
         raise MalformedTrust(str(failure)) from failure
     if len(set(rights)) != len(rights) or len(set(caps)) != len(caps):
         raise MalformedTrust("a right or a capability stands twice")
@@ -690,7 +698,7 @@ def _dids(value: object, where: str) -> frozenset[bytes]:
         raise MalformedTrust(f"{where} must be an array")
     try:
         keys = frozenset(Did.parse(_text(item, where)).public_key for item in value)
-    except MalformedDid as failure:
+    except MalformedText as failure:
         raise MalformedTrust(f"{where}: {failure}") from failure
     if len(keys) != len(value):
         raise MalformedTrust(f"{where}: a did stands twice")

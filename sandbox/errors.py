@@ -99,9 +99,14 @@ def without_password(text: str) -> str:
 
 
 class SandboxError(Exception):
-    """Base class of these errors; catch it only at the edge of the node."""
+    """Base class of these errors, and the class of those that no caller treats specially."""
 
     hint: str | None = None
+
+    def __init__(self, why: str, *, hint: str | None = None) -> None:
+        super().__init__(why)
+        if hint is not None:
+            self.hint = hint
 
 
 class MalformedInput(SandboxError, ValueError):
@@ -145,7 +150,11 @@ class MalformedApproval(SandboxError, ValueError):
         self.why = why
 
 
-class ApprovalClosed(SandboxError):
+class ApprovalRefused(SandboxError):
+    """A vote does not count, or an approval cannot be used; the approval is unchanged."""
+
+
+class ApprovalClosed(ApprovalRefused):
     """The approval is decided, expired or withdrawn already."""
 
     hint = "akshi-node approvals list"
@@ -154,33 +163,6 @@ class ApprovalClosed(SandboxError):
         super().__init__(f"approval {id} is {state}")
         self.id = id
         self.state = state
-
-
-class OtherSubject(SandboxError):
-    """The act, or the vote, is for another subject than the approval."""
-
-    def __init__(self, id: str) -> None:
-        super().__init__(f"approval {id} is for something else")
-        self.id = id
-
-
-class RequestCut(SandboxError):
-    """Only a part of the request was stored, so nobody can read and approve all of it."""
-
-    def __init__(self, id: str) -> None:
-        super().__init__(f"approval {id} shows only a part of its request: it can be denied")
-        self.id = id
-
-
-class AlreadyVoted(SandboxError):
-    """This operator has voted already."""
-
-    hint = "akshi-node approvals show ID"
-
-    def __init__(self, id: str, *, operator: str) -> None:
-        super().__init__(f"approval {id}: {operator} has already approved; others must, too")
-        self.id = id
-        self.operator = operator
 
 
 class PortRefused(SandboxError):
@@ -336,16 +318,6 @@ class JailMissing(SandboxError):
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"jail missing: {why}")
-        self.why = why
-
-
-class ImageNotBuilt(SandboxError):
-    """The image of microVMs could not be built."""
-
-    hint = "apt-get update; or name Debian's packages: akshi-node microvm KERNEL.deb BUSYBOX.deb"
-
-    def __init__(self, *, why: str) -> None:
-        super().__init__(f"no image for microVMs: {why}")
         self.why = why
 
 

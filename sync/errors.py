@@ -13,6 +13,8 @@ it.
 """
 
 import errno
+from collections.abc import Callable
+from functools import partial
 
 
 class SyncError(Exception):
@@ -32,14 +34,14 @@ class SyncError(Exception):
 class StoreError(SyncError):
     """A failed database operation. The open transaction is rolled back."""
 
-    def __init__(self, path: str, why: str) -> None:
-        super().__init__(f"{path}: {why}")
+    def __init__(self, path: str, why: str, *, hint: str | None = None) -> None:
+        super().__init__(f"{path}: {why}", hint=hint)
         self.path = path
         self.why = why
 
 
 class StorageUnavailable(StoreError):
-    """The disk or the database cannot be written at the moment.
+    """The database cannot be written now: no room, no right, a lock, or too many open files.
 
     Attributes:
         hint: the command or the action that solves the problem.
@@ -60,18 +62,6 @@ class StoreReadOnly(StorageUnavailable):
     hint = "make the home directory writable, then: akshi-node doctor"
 
 
-class StoreBusy(StorageUnavailable):
-    """Another program has locked the database."""
-
-    hint = "stop the other program that has the file open, then: akshi-node status"
-
-
-class TooManyOpenFiles(StorageUnavailable):
-    """The process has reached its limit of open files; closing links makes room."""
-
-    hint = "raise the limit of open files, see ulimit -n, then: akshi-node run"
-
-
 class StoreUnreadable(StoreError):
     """The database cannot be opened or read, for a reason outside its content."""
 
@@ -90,19 +80,24 @@ class DatabaseDamaged(StoreError):
     hint = "akshi-node fsck"
 
 
-_BY_ERRNO: dict[int, type[StoreError]] = {
+MakeStoreError = Callable[[str, str], StoreError]  # from a path and a reason
+
+_too_many_files = partial(
+    StorageUnavailable, hint="raise the limit of open files, see ulimit -n, then: akshi-node run"
+)
+_BY_ERRNO: dict[int, MakeStoreError] = {
     errno.ENOSPC: StoreFull,
     errno.EDQUOT: StoreFull,
     errno.EROFS: StoreReadOnly,
     errno.EACCES: StoreReadOnly,
     errno.EPERM: StoreReadOnly,
-    errno.EMFILE: TooManyOpenFiles,
-    errno.ENFILE: TooManyOpenFiles,
+    errno.EMFILE: _too_many_files,
+    errno.ENFILE: _too_many_files,
 }
 
 
-def by_errno(number: int | None) -> type[StoreError]:
-    """Return the error class for the system's error `number`."""
+def by_errno(number: int | None) -> MakeStoreError:
+    """Return what makes the error for the system's error `number`."""
     return _BY_ERRNO.get(number or 0, StoreUnreadable)
 
 
@@ -153,7 +148,7 @@ class TooManyCalls(SyncError):
 
 
 class JournalError(SyncError):
-    """An entry that cannot be added to a journal; nothing was stored."""
+    """An entry that cannot be added to a journal, or differs from what its author signed."""
 
 
 class MalformedJournal(JournalError, ValueError):

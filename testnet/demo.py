@@ -88,8 +88,7 @@ def run_demo(
 
     Raises:
         UsageError: no readable file below `corpus`.
-        NodeFailed, BadNews: the nodes did not start or connect.
-        BadNews: the librarian gave no answer.
+        BadNews: the nodes did not start or connect, or the librarian gave no answer.
     """
     if not corpus.is_dir():
         raise UsageError(f"{corpus}: no such directory", hint=_CORPUS)

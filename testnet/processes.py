@@ -103,7 +103,7 @@ class NodeProcess:
         """Wait until the node is ready, and return the status that it prints.
 
         Raises:
-            NodeFailed: the node ended, or was not ready after READY_S.
+            BadNews: the node ended, or was not ready after READY_S.
         """
         assert self.process is not None, "launched before"
         assert self.process.stdout is not None, "asked for"
@@ -117,7 +117,7 @@ class NodeProcess:
             self.process.wait()
             if self.listener is not None:
                 self.listener.join(STOP_S)  # the thread may still read the last output
-            raise NodeFailed(self.name, said=self.said)
+            raise _failed(self, "did not start")
         self.status = json.loads(line)
         return json.loads(line)  # type: ignore[no-any-return]
 
@@ -200,7 +200,7 @@ class Testnet:
         """Return when every node has been stopped; `told` is called for each.
 
         Raises:
-            NodeFailed: a node ended by itself.
+            BadNews: a node ended by itself.
         """
         running = list(self.nodes)
         while running:
@@ -209,7 +209,7 @@ class Testnet:
                 running.remove(node)
                 assert node.process is not None, "it has ended"
                 if node.process.returncode != 0:
-                    raise NodeFailed(node.name, said=node.said, did="ended by itself")
+                    raise _failed(node, "ended by itself")
                 told(f"{node.name} was stopped")
 
     def wait_linked(self) -> None:
@@ -335,15 +335,12 @@ def _leash() -> tuple[str, ...]:
     return (sys.executable, "-IS", "-c", _LEASH, str(os.getpid()))
 
 
-class NodeFailed(BadNews):
-    """A node of the test network did not start, or ended by itself."""
-
-    def __init__(self, name: str, *, said: Sequence[str], did: str = "did not start") -> None:
-        last = said[-1] if said else "it said nothing"
-        why = _told(said, "error") or last
-        # The hint of the node already names its home.
-        super().__init__(f"{name} {did}: {why}", hint=_told(said, "hint"))
-        self.said = tuple(said)
+def _failed(node: NodeProcess, what: str) -> BadNews:
+    """Return the error for a node that did not start, or ended by itself."""
+    last = node.said[-1] if node.said else "it said nothing"
+    why = _told(node.said, "error") or last
+    # The hint of the node already names its home.
+    return BadNews(f"{node.name} {what}: {why}", hint=_told(node.said, "hint"))
 
 
 def _told(said: Sequence[str], kind: str) -> str:

@@ -6,12 +6,9 @@ from identity.errors import IdentityError, TrustRefused
 from sandbox.errors import (
     AgentBusy,
     AgentUnavailable,
-    AlreadyVoted,
-    ApprovalClosed,
+    ApprovalRefused,
     JailMissing,
     ModuleRefused,
-    OtherSubject,
-    RequestCut,
     SandboxError,
     UnknownAgent,
 )
@@ -39,9 +36,7 @@ def as_control_error(
             kind = Denied
         case UnknownAgent() | UnknownTask():
             kind = NotKnown
-        case ApprovalClosed() | AlreadyVoted() | OtherSubject() | RequestCut():
-            kind = Denied
-        case AgentUnavailable() | JailMissing() | ModuleRefused():
+        case ApprovalRefused() | AgentUnavailable() | JailMissing() | ModuleRefused():
             kind = Denied
         case _:
             kind = BadRequest

@@ -22,32 +22,24 @@ SPAN_S_MAX = YEARS_MAX * 366 * 86_400
 STDIN_BYTES_MAX = 1 << 20  # more goes as a file
 
 
-class MalformedTime(UsageError):
-    """The text is no duration and no time."""
-
-    def __init__(self, text: str, *, want: str) -> None:
-        super().__init__(f"time {text[:40]!r}: want {want}")
-
-
 def span_s(text: str) -> float:
     """Return the seconds of a duration such as ``90s``, ``1h30m`` or ``7d``.
 
     Raises:
-        MalformedTime: `text` is no duration, or it is zero.
+        UsageError: `text` is no duration, or it is zero.
     """
     if _SPAN.fullmatch(text):
         seconds = sum(float(count) * _UNITS_S[unit] for count, unit in _PART.findall(text))
         if 0 < seconds <= SPAN_S_MAX:
             return seconds
-    raise MalformedTime(text, want="30s, 5m, 2h, 7d, 2w or 1h30m")
+    raise _malformed_time(text, want="30s, 5m, 2h, 7d, 2w or 1h30m")
 
 
 def until_ms(text: str, *, now_ms: int) -> int:
     """Return the future time that `text` means: a duration from now, a date or a local time.
 
     Raises:
-        UsageError: the clock of this machine is wrong.
-        MalformedTime: `text` is none of these, or not in the future.
+        UsageError: `text` is none of these or not in the future, or this machine's clock is wrong.
     """
     if now_ms < EARLIEST_MS:
         why = "the clock of this machine is wrong; set it first"
@@ -57,7 +49,7 @@ def until_ms(text: str, *, now_ms: int) -> int:
     try:
         point = datetime.datetime.fromisoformat(text)
     except ValueError as failure:
-        raise MalformedTime(
+        raise _malformed_time(
             text, want="7d, 2027-01-31, or 2027-01-31T18:00 with or without a zone"
         ) from failure
     try:
@@ -65,9 +57,9 @@ def until_ms(text: str, *, now_ms: int) -> int:
             point += datetime.timedelta(days=1)
         found = round(point.timestamp() * 1000)
     except (OverflowError, ValueError, OSError) as failure:
-        raise MalformedTime(text, want="a year that clocks know") from failure
+        raise _malformed_time(text, want="a year that clocks know") from failure
     if not now_ms < found <= now_ms + SPAN_S_MAX * 1000:
-        raise MalformedTime(text, want=f"the future, and at most {YEARS_MAX} years of it")
+        raise _malformed_time(text, want=f"the future, and at most {YEARS_MAX} years of it")
     return found
 
 
@@ -82,7 +74,7 @@ def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
     A date means its first moment, or its last one if `ends`.
 
     Raises:
-        MalformedTime: `text` is none of these.
+        UsageError: `text` is none of these.
     """
     if _SPAN.fullmatch(text):
         return now_ms - round(span_s(text) * 1000)
@@ -93,7 +85,7 @@ def past_ms(text: str, *, now_ms: int, ends: bool = False) -> int:
         return round(point.timestamp() * 1000)
     except (OverflowError, ValueError, OSError) as failure:
         want = "7d (ago), 2026-01-31, or 2026-01-31T18:00 with or without a zone"
-        raise MalformedTime(text, want=want) from failure
+        raise _malformed_time(text, want=want) from failure
 
 
 def given_text(text: str) -> str:
@@ -124,3 +116,7 @@ def given_file(path: Path, *, bytes_max: int) -> bytes:
             return file.read(bytes_max)
     except OSError as failure:
         raise UsageError(f"{path}: {(failure.strerror or 'unreadable').lower()}") from failure
+
+
+def _malformed_time(text: str, *, want: str) -> UsageError:
+    return UsageError(f"time {text[:40]!r}: want {want}")

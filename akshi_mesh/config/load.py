@@ -17,13 +17,8 @@ from pathlib import Path
 from akshi_mesh.config.agents import AGENTS_MAX, read_agents, read_secrets
 from akshi_mesh.config.model import ApprovalConfig, Config
 from akshi_mesh.config.section import ConfigFiles, ProblemReport, Section
-from akshi_mesh.config.toml_text import (
-    CONFIG_CHARS_MAX,
-    ConfigError,
-    ConfigUnreadable,
-    decode_text,
-    parse_toml,
-)
+from akshi_mesh.config.toml_text import CONFIG_CHARS_MAX, ConfigError, decode_text, parse_toml
+from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import each
 from identity.trust import Capability
 from sandbox.capabilities import RISKS
@@ -135,8 +130,8 @@ def load_config(path: Path | None, *, home: Path) -> Config:
     downloads could grant capabilities to its own agents.
 
     Raises:
-        ConfigUnreadable: `path` does not exist, or other users may write it.
         ConfigError: the file is no valid configuration.
+        UsageError: `path` does not exist, or other users may write it.
     """
     if path is None:
         path = home / FILE_NAME
@@ -194,9 +189,9 @@ def _read_text(path: Path) -> str:
         folders = dict.fromkeys((path.absolute().parent, path.resolve().parent))
         states = [(folder, folder.stat()) for folder in folders]
     except FileNotFoundError as failure:
-        raise ConfigUnreadable(f"{path}: no such file") from failure
+        raise UsageError(f"{path}: no such file") from failure
     except OSError as failure:
-        raise ConfigUnreadable(f"{path}: {(failure.strerror or 'unreadable').lower()}") from failure
+        raise UsageError(f"{path}: {(failure.strerror or 'unreadable').lower()}") from failure
     for place, found in ((path, state), *states):
         _require_ours(place, found)
     return decode_text(data, file=path.name)
@@ -206,7 +201,7 @@ def _require_ours(place: Path, state: os.stat_result) -> None:
     """Raise if other users may write to `place`, since the configuration grants capabilities."""
     quoted = shlex.quote(str(place))
     if state.st_uid not in (0, os.geteuid()):
-        raise ConfigUnreadable(
+        raise UsageError(
             f"{place}: belongs to user {state.st_uid}, and it sets the rights of agents",
             hint=f"chown {os.geteuid()} {quoted}",
         )
@@ -218,7 +213,7 @@ def _require_ours(place: Path, state: os.stat_result) -> None:
         if state.st_mode & bit and not (who == "g" and _is_private_group(state.st_gid))
     )
     if others:
-        raise ConfigUnreadable(
+        raise UsageError(
             f"{place}: other users may write it, and it sets the rights of agents",
             hint=f"chmod {others}-w {quoted}",
         )

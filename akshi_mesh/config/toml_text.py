@@ -2,9 +2,6 @@
 
 `tomllib` parses the values. This module adds what messages need: plain reasons for syntax errors,
 and the line number of each key.
-
-`ConfigError` means that the text has problems, and `ConfigUnreadable` that the file does not exist,
-or that other users may write it.
 """
 
 import codecs
@@ -86,10 +83,6 @@ class ConfigError(UsageError):
     def line(self) -> int | None:
         """Return the line of the first problem."""
         return self.problems[0].line
-
-
-class ConfigUnreadable(UsageError):
-    """The file cannot be opened, or other users may change it."""
 
 
 def decode_text(data: bytes, *, file: str) -> str:

@@ -180,17 +180,6 @@ def _line(path: str) -> str:
         return _UNKNOWN
 
 
-class HomeMissing(UsageError):
-    """The home does not exist yet."""
-
-    def __init__(self, path: Path) -> None:
-        super().__init__(f"no node at {path}", hint="akshi-node init")
-
-
-class HomeUnusable(UsageError):
-    """The path cannot be used as a home."""
-
-
 class HomeBusy(Unreachable):
     """Another process holds the lock of this home; `holder` describes it, if known."""
 
@@ -299,7 +288,7 @@ class Home:
         if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
             return path
         if self.runtime_dir is None:
-            raise HomeUnusable(
+            raise UsageError(
                 f"{path}: longer than {SOCKET_PATH_BYTES_MAX} bytes, too long for a socket",
                 hint="set XDG_RUNTIME_DIR, or AKSHI_HOME_DIR to a shorter path",
             )
@@ -314,7 +303,7 @@ class Home:
         """Remove an old socket, and return `socket_path`. The caller holds the lock.
 
         Raises:
-            HomeUnusable: another kind of file lies there, which may be worth keeping.
+            UsageError: another kind of file lies there, which may be worth keeping.
         """
         path = self.socket_path
         try:
@@ -367,7 +356,7 @@ class Home:
     def make_lockable(self) -> list[Path]:
         """Create the directory and `run/`, with which it can be locked; return what is new."""
         if not _is_utf8(self.path):
-            raise HomeUnusable(f"{self.path}: SQLite opens no file whose path is not utf-8")
+            raise UsageError(f"{self.path}: SQLite opens no file whose path is not utf-8")
         made: list[Path] = []
         try:
             made += make_private_directory(self.path)
@@ -410,7 +399,7 @@ class Home:
     def check(self) -> None:
         """Raise unless the home exists, belongs to this user and is closed to others."""
         if not self.exists:
-            raise HomeMissing(self.path)
+            raise UsageError(f"no node at {self.path}", hint="akshi-node init")
         self._refuse_newer()
         for path in self._directories():
             try:
@@ -574,7 +563,7 @@ def _of_user(path: str) -> Path:
     try:
         return Path(path).expanduser()
     except RuntimeError as unknown:  # no HOME and no user name, as in some containers
-        raise HomeUnusable(
+        raise UsageError(
             "this user has no home directory", hint="name one: --home DIR or AKSHI_HOME_DIR"
         ) from unknown
 
@@ -596,13 +585,13 @@ def _check_private(path: Path, state: os.stat_result) -> None:
         )
 
 
-def _misplaced(path: Path, failure: OSError) -> HomeUnusable:
+def _misplaced(path: Path, failure: OSError) -> UsageError:
     """Return the error for a path in the home where another kind of file may lie."""
     if failure.errno not in _OF_ANOTHER_KIND:
         return _unusable(path, failure)
-    return HomeUnusable(f"{path}: something else is in its place", hint=move_away(path))
+    return UsageError(f"{path}: something else is in its place", hint=move_away(path))
 
 
-def _unusable(path: Path, failure: OSError) -> HomeUnusable:
+def _unusable(path: Path, failure: OSError) -> UsageError:
     why = (failure.strerror or "unusable").lower()
-    return HomeUnusable(f"{path}: {why}", hint="choose another home: --home DIR or AKSHI_HOME_DIR")
+    return UsageError(f"{path}: {why}", hint="choose another home: --home DIR or AKSHI_HOME_DIR")

@@ -2,8 +2,8 @@
 
 Each asks for another reaction:
 
-    MalformedAddress, SelfDial       an argument is wrong                   -> fix the caller
-    ListenRefused                    the address cannot be listened on      -> tell the operator
+    MalformedAddress                 an argument is wrong                   -> fix the caller
+    TransportError itself            such as an address in use              -> tell the operator
     DialFailed and subclasses        an attempt to reach a peer has failed  -> dial again later
     HandshakeFailed and subclasses   the other end is not authenticated     -> close silently
     MalformedRecord                  the peer broke the protocol            -> end the link
@@ -14,34 +14,17 @@ No message of these errors contains a key, a secret or the body of a message.
 
 
 class TransportError(Exception):
-    """Base class of the errors in this package."""
+    """Base class of these errors, and the class of those that only the operator can mend."""
 
-    hint: str | None = None
+    def __init__(self, why: str, *, hint: str | None = None) -> None:
+        super().__init__(why)
+        self.hint = hint
 
 
 class MalformedAddress(TransportError, ValueError):
     def __init__(self, text: str, *, why: str) -> None:
         super().__init__(f"address {text!r}: {why}")
         self.text = text
-
-
-class SelfDial(TransportError, ValueError):
-    """The address is that of this node itself. Its own agents are addressed as self/agent."""
-
-    hint = "name the DID of another node; this node has its own from: akshi-node whoami"
-
-    def __init__(self) -> None:
-        super().__init__("a node cannot connect to itself")
-
-
-class ListenRefused(TransportError):
-    """The address is in use, does not belong to this machine, or is not allowed."""
-
-    hint = "choose another address: akshi-node run --listen HOST:PORT"
-
-    def __init__(self, address: str, *, why: str) -> None:
-        super().__init__(f"cannot listen on {address}: {why}")
-        self.address = address
 
 
 class DialFailed(TransportError):
@@ -55,8 +38,7 @@ class DialFailed(TransportError):
     def __init__(
         self, why: str, *, hint: str | None = None, pause_s: float = 0.0, topic: str = ""
     ) -> None:
-        super().__init__(why)
-        self.hint = hint
+        super().__init__(why, hint=hint)
         self.pause_s = pause_s
         self.topic = topic or why
 

@@ -18,7 +18,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import ListenRefused, NoAddressAnswers
+from akshi_mesh.transport.errors import NoAddressAnswers, TransportError
 from sandbox.prompt_stream import PromptStream
 
 CONNECT_S: Final = 5.0
@@ -78,7 +78,7 @@ class TcpTransport:
         """Accept connections at `address`; if its port is 0, the system chooses one.
 
         Raises:
-            ListenRefused: the address cannot be used.
+            TransportError: the address cannot be used.
         """
 
         async def serve(stream: trio.SocketStream) -> None:
@@ -94,7 +94,10 @@ class TcpTransport:
         try:
             listeners = await trio.open_tcp_listeners(address.port, host=address.host)
         except OSError as failure:
-            raise ListenRefused(str(address), why=_why(failure)) from failure
+            hint = "choose another address: akshi-node run --listen HOST:PORT"
+            raise TransportError(
+                f"cannot listen on {address}: {_why(failure)}", hint=hint
+            ) from failure
         task_status.started(Address(*listeners[0].socket.getsockname()[:2]))
         await trio.serve_listeners(serve, listeners)
 

@@ -118,10 +118,6 @@ _CODES = {
 }
 
 
-class _Undone(SandboxError):
-    """Raised in a transaction to roll it back; never leaves this module."""
-
-
 class Attempt:
     """One attempt at a task; answers the host calls of its guest."""
 
@@ -498,7 +494,7 @@ class AnswerMemory:
             self._unstored_before = None
         if self._transaction is not None:
             transaction, self._transaction = self._transaction, None
-            transaction.__exit__(_Undone, _Undone(), None)
+            transaction.__exit__(SandboxError, SandboxError("rolled back"), None)
 
 
 class Ending(StrEnum):

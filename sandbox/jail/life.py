@@ -201,7 +201,7 @@ def _be_program(
         libc.close_all_but({0, 1, 2, status, *policy.channels})
         seccomp.install(of, calls.denylist(of, network=network, is_agent=policy.is_agent))
         os.execve(policy.argv[0], policy.argv, dict(policy.env))  # noqa: S606 - no shell is wanted
-    except (OSError, jail.ParentGone) as failure:
+    except (OSError, jail.NodeGone) as failure:
         _say(status, f"failed {failure}")
     os._exit(EXIT_NOT_STARTED)
 

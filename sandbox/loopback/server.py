@@ -84,10 +84,6 @@ class Destination:
     context: Callable[[], ssl.SSLContext]
 
 
-class RequestTooLong(Exception):
-    """The program sent a request over BODY_BYTES_MAX or HEADERS_MAX."""
-
-
 async def serve_connection(
     connected: trio.socket.SocketType,
     to: Destination,
@@ -134,7 +130,7 @@ class _RequestStream:
             while self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
                 self._http.start_next_cycle()
                 await self._answer_next(respond, turns)
-        except (h11.RemoteProtocolError, RequestTooLong) as failure:
+        except h11.RemoteProtocolError as failure:
             text = f"{failure}\n".encode(errors="replace")
         else:
             return
@@ -149,7 +145,7 @@ class _RequestStream:
             return
         self._method = head.method.decode()
         if len(head.headers) > HEADERS_MAX:
-            raise RequestTooLong(f"more than {HEADERS_MAX} headers")
+            raise h11.RemoteProtocolError(f"more than {HEADERS_MAX} headers")
         async with AsyncExitStack() as turn:
             await self._awaited(head, turn.enter_async_context(turns))
             await self._send(await self._awaited(head, respond(await self._read(head))))
@@ -176,7 +172,7 @@ class _RequestStream:
         while isinstance(event := await self._event(), h11.Data):
             body += event.data
             if len(body) > BODY_BYTES_MAX:
-                raise RequestTooLong(f"a request over {BODY_BYTES_MAX} bytes")
+                raise h11.RemoteProtocolError(f"a request over {BODY_BYTES_MAX} bytes")
         headers = tuple((name.decode(), value.decode("latin-1")) for name, value in head.headers)
         scheme, host, port = self._origin
         if host == LOOPBACK and dict(headers).get("host", "").partition(":")[0] == "localhost":

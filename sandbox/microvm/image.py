@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from sandbox.errors import ImageNotBuilt
+from sandbox.errors import SandboxError
 from sandbox.microvm.plan import INITRD, KERNEL, START_PATH
 
 MANIFEST: Final = "manifest.json"  # the hashes of the packages and of the image
@@ -51,7 +51,7 @@ def build(directory: Path, packages: Sequence[Path] = ()) -> None:
     """Write the image to `directory`, from `packages` or else from the newest that apt knows.
 
     Raises:
-        ImageNotBuilt: a package cannot be fetched or unpacked, or lacks a file.
+        SandboxError: a package cannot be fetched or unpacked, or lacks a file.
     """
     with tempfile.TemporaryDirectory(prefix="akshi-microvm-") as temporary:
         tree = Path(temporary)
@@ -77,7 +77,7 @@ def _download(into: Path) -> list[Path]:
     depends = _run("apt-cache", "depends", "linux-image-amd64", cwd=into)
     kernel = re.search(r"linux-image-\d\S{1,99}", depends)
     if kernel is None:
-        raise ImageNotBuilt(why="apt does not know Debian's linux-image-amd64")
+        raise _not_built("apt does not know Debian's linux-image-amd64")
     _run("apt-get", "download", "-qq", kernel[0], "busybox-static", cwd=into)
     return sorted(into.glob("*.deb"))
 
@@ -86,16 +86,16 @@ def _run(*words: str, cwd: Path) -> str:
     try:
         done = subprocess.run(words, cwd=cwd, capture_output=True, text=True, check=False)
     except OSError as failure:
-        raise ImageNotBuilt(why=f"{words[0]}: {failure.strerror}") from failure
+        raise _not_built(f"{words[0]}: {failure.strerror}") from failure
     if done.returncode:
-        raise ImageNotBuilt(why=f"{words[0]}: {' '.join(done.stderr.split())[-300:]}")
+        raise _not_built(f"{words[0]}: {' '.join(done.stderr.split())[-300:]}")
     return done.stdout
 
 
 def _read(tree: Path, pattern: str) -> bytes:
     found = [path for path in tree.rglob(pattern) if path.is_file()]
     if len(found) != 1:
-        raise ImageNotBuilt(why=f"want one {pattern} in the packages, not {len(found)}")
+        raise _not_built(f"want one {pattern} in the packages, not {len(found)}")
     data = found[0].read_bytes()
     return lzma.decompress(data) if found[0].suffix == ".xz" else data
 
@@ -140,3 +140,8 @@ def _cpio(files: Mapping[str, bytes | None]) -> bytes:
         for part in (head.encode(), data or b""):
             archive += part + bytes(-len(part) % 4)
     return bytes(archive)
+
+
+def _not_built(why: str) -> SandboxError:
+    hint = "apt-get update; or name Debian's packages: akshi-node microvm KERNEL.deb BUSYBOX.deb"
+    return SandboxError(f"no image for microVMs: {why}", hint=hint)

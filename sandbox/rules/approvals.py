@@ -43,14 +43,7 @@ from typing import Annotated, ClassVar, Final, Literal, Self, assert_never, get_
 from identity import cbor
 from identity.cbor import AS_BYTES, Between, Length, Record, Utf8Length
 from identity.trust import Capability
-from sandbox.errors import (
-    AlreadyVoted,
-    ApprovalClosed,
-    MalformedApproval,
-    MalformedInput,
-    OtherSubject,
-    RequestCut,
-)
+from sandbox.errors import ApprovalClosed, ApprovalRefused, MalformedApproval, MalformedInput
 
 SCORE_MAX = 100
 FIELDS_MAX = 24  # of one call; if there are more, one field without an entry replaces them
@@ -552,20 +545,12 @@ class Approval(Record):
         An operator who has approved may still deny, which is always safe.
 
         Raises:
-            OtherSubject: the vote is for another subject.
-            ApprovalClosed: decided, expired or withdrawn.
-            AlreadyVoted: the operator has approved already.
-            RequestCut: an incomplete request cannot be approved.
+            ApprovalRefused: as for `check_vote`, or the operator has approved already.
         """
-        if subject != self.subject.hash:
-            raise OtherSubject(self.id)
-        if approves and self.is_cut:
-            raise RequestCut(self.id)
-        state = self.at(now_ms).state
-        if state is not ApprovalState.PENDING:
-            raise ApprovalClosed(self.id, state=state.value)
+        self.at(now_ms).check_vote(approves=approves, subject=subject)
         if approves and any(vote.operator == operator for vote in self.votes):
-            raise AlreadyVoted(self.id, operator=operator)
+            why = f"approval {self.id}: {operator} has already approved; others must, too"
+            raise ApprovalRefused(why, hint="akshi-node approvals show ID")
         others = tuple(vote for vote in self.votes if vote.operator != operator)
         vote = Vote(operator, approves, max(now_ms, self.changed_ms), note)
         after = replace(self, votes=(*others, vote), changed_ms=vote.at_ms)
@@ -574,6 +559,20 @@ class Approval(Record):
         if len(after.votes) >= self.quorum:
             return after._become(ApprovalState.APPROVED, now_ms)
         return after
+
+    def check_vote(self, *, approves: bool, subject: bytes) -> None:
+        """Check that an operator who has seen `subject` can still vote in this way.
+
+        Raises:
+            ApprovalRefused: the vote is for another subject, or approves an incomplete request.
+            ApprovalClosed: the approval is decided, expired or withdrawn.
+        """
+        self._check_subject(subject)
+        if approves and self.is_cut:
+            why = f"approval {self.id} shows only a part of its request: it can be denied"
+            raise ApprovalRefused(why)
+        if self.state is not ApprovalState.PENDING:
+            raise ApprovalClosed(self.id, state=self.state.value)
 
     def counting(self, entitled: Callable[[str], bool]) -> Self:
         """Return the approval with only the votes of operators who may vote now."""
@@ -584,11 +583,10 @@ class Approval(Record):
         """Return the approval as used; this is possible once.
 
         Raises:
-            OtherSubject: the approval is for another act.
+            ApprovalRefused: the approval is for another act.
             ApprovalClosed: not approved, used before, expired or withdrawn.
         """
-        if subject != self.subject.hash:
-            raise OtherSubject(self.id)
+        self._check_subject(subject)
         state = self.at(now_ms).state
         if state is not ApprovalState.APPROVED:
             raise ApprovalClosed(self.id, state=state.value)
@@ -599,6 +597,10 @@ class Approval(Record):
         if not self.is_open:
             return self
         return replace(self._become(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))
+
+    def _check_subject(self, subject: bytes) -> None:
+        if subject != self.subject.hash:
+            raise ApprovalRefused(f"approval {self.id} is for something else")
 
     def _become(self, state: ApprovalState, now_ms: int) -> Self:
         return replace(self, state=state, changed_ms=max(now_ms, self.changed_ms))

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from identity.errors import MalformedCap
+from identity.errors import MalformedText
 from identity.trust import Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import FaultCode, MalformedInput
@@ -160,7 +160,7 @@ def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Sco
     """Return the scope that the options describe, with petnames replaced by DIDs.
 
     Raises:
-        MalformedCap: a value is no capability or no amount.
+        MalformedText: a value is no capability or no amount.
     """
     amount = None if spend is None else DailySpend.parse(spend)
     return Scope.of([_cap(text, store) for text in caps], amount)
@@ -173,5 +173,5 @@ def _cap(text: str, store: TrustStore) -> CapRight:
     cap = CapRight.parse(f"{name}:{trusted.did}/{agents}" if trusted else text)
     why = why_no_cap(cap)
     if why is not None:
-        raise MalformedCap(text, why=why)
+        raise MalformedText("capability", text, why=why)
     return cap

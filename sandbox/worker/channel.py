@@ -3,12 +3,9 @@
 import os
 
 from sandbox.hostcall import FROM_NODE, Frame, Parser, encode
+from sandbox.worker.jail import NodeGone
 
 _READ_BYTES = 64 << 10
-
-
-class NodeGone(Exception):
-    """The node has closed the channel, so the worker must end."""
 
 
 class Channel:

@@ -7,8 +7,9 @@ from typing import NoReturn, Protocol
 
 from sandbox.hostcall import Chunk, Faulted, FaultKind, GuestReturned, Ready, Run
 from sandbox.worker import jail, libc, seccomp, settings
-from sandbox.worker.channel import Channel, NodeGone
+from sandbox.worker.channel import Channel
 from sandbox.worker.contract import ContractBroken
+from sandbox.worker.jail import NodeGone
 
 CHUNK_BYTES = 1 << 20
 EXIT_NODE_GONE = 0
@@ -79,7 +80,7 @@ def _live(birth: ChildParameters, life: Callable[[Channel, bytes], None]) -> NoR
         jail.shut(birth.lock, memory_bytes=birth.memory_bytes + 2 * len(payload))
         life(channel, payload)
         code = 0
-    except (NodeGone, jail.ParentGone):
+    except NodeGone:
         code = EXIT_NODE_GONE
     except ContractBroken as refused:
         code = EXIT_REFUSED

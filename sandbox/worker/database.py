@@ -21,9 +21,9 @@ import cbor2
 from sandbox.errors import ActFailed, ChangesLost, DatabaseClosed, FaultCode
 from sandbox.sql import LENGTH, STOP, SqlLimits, SqlOutcome, Statement, Verb
 from sandbox.worker import jail, libc, passed_files
-from sandbox.worker.channel import NodeGone
 from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, ChildParameters
 from sandbox.worker.guest_sql import GuestSql, too_much
+from sandbox.worker.jail import NodeGone
 
 DESCRIPTORS_MAX: Final = 256  # two for each current task
 FILE_FACTOR: Final = 4  # the maximum length of the log, as a multiple of the database's
@@ -56,7 +56,7 @@ def serve(birth: ChildParameters) -> NoReturn:
         jail.shut_off_new_code(birth.lock)
         _answer_all(birth.channel, requests, sessions, cpu_s)
         code = 0
-    except (NodeGone, jail.ParentGone):
+    except NodeGone:
         code = EXIT_NODE_GONE
     finally:
         os._exit(code)

@@ -31,8 +31,8 @@ class OpenFileLimits(NamedTuple):
     descriptors_max: int  # copies of the open descriptors
 
 
-class ParentGone(Exception):
-    """The zygote ended while this process was starting."""
+class NodeGone(Exception):
+    """The node has closed the channel, or the zygote has ended, so this process must end."""
 
 
 def find() -> seccomp.Table | None:
@@ -52,12 +52,12 @@ def die_with(parent_pid: int) -> None:
     """Let the kernel kill this process when the zygote ends for any reason.
 
     Raises:
-        ParentGone: the zygote had already ended.
+        NodeGone: the zygote had already ended.
     """
     if libc.LINUX:
         libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL)
     if os.getppid() != parent_pid:
-        raise ParentGone
+        raise NodeGone
 
 
 def shut(

@@ -142,15 +142,11 @@ def _check(
             proven, why = _by_proof(database, store, log, proven, network)
         elif not _subtrees_hold(database, log):
             why = "stored hashes of complete subtrees do not match the entries"
-    except (_SignatureMismatch, DatabaseDamaged, JournalError, IdentityError) as failure:
+    except (DatabaseDamaged, JournalError, IdentityError) as failure:
         why = str(failure)
     name = log.name
     check = LogCheck(log.id, name.journal, name.author, name.epoch, log.size, proven.size, why)
     return check, proven
-
-
-class _SignatureMismatch(Exception):
-    """An entry or a root differs from what the author signed."""
 
 
 def _batches(
@@ -159,7 +155,7 @@ def _batches(
     """Yield the first `size` entries of a log in batches, each with its checkpoint.
 
     Raises:
-        _SignatureMismatch: the next batch is not proven.
+        JournalError: the next batch is not proven.
     """
     edge = Frontier()
     checkpoints = database.execute(
@@ -172,11 +168,9 @@ def _batches(
         grown = edge.extended(leaves)
         signed = Checkpoint.open(raw, network=network)
         if (signed.log, signed.size, signed.previous) != (log.name, end, log.previous):
-            raise _SignatureMismatch(f"the checkpoint at {end} belongs elsewhere")
+            raise JournalError(f"the checkpoint at {end} belongs elsewhere")
         if signed.root != grown.root:
-            raise _SignatureMismatch(
-                f"entries {edge.size} to {end - 1} do not have the signed root"
-            )
+            raise JournalError(f"entries {edge.size} to {end - 1} do not have the signed root")
         times = [Entry.time_of(data) for data in entries]
         _check_times(database, log, edge.size, times)
         edge = grown
@@ -207,7 +201,7 @@ def _entries(database: SqlConnection, log: Log, start: int, end: int) -> list[by
         )
         found += [data for (data,) in rows]
     if len(found) != end - start:
-        raise _SignatureMismatch(f"{end - start - len(found)} entries are missing after {start}")
+        raise JournalError(f"{end - start - len(found)} entries are missing after {start}")
     return found
 
 
@@ -220,7 +214,7 @@ def _check_times(database: SqlConnection, log: Log, start: int, times: list[int]
         (log.row, start, start + len(times)),
     )
     if [time for (time,) in rows] != times:
-        raise _SignatureMismatch(f"entries from {start} on are filed under the wrong time")
+        raise JournalError(f"entries from {start} on are filed under the wrong time")
 
 
 def _subtrees_hold(database: SqlConnection, log: Log) -> bool:

@@ -13,6 +13,7 @@ import contextlib
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal, Self, cast
@@ -24,7 +25,8 @@ import apsw.sqlite_extra
 from identity.file_format import check_format
 from sync.errors import (
     DatabaseDamaged,
-    StoreBusy,
+    MakeStoreError,
+    StorageUnavailable,
     StoreError,
     StoreFull,
     StoreReadOnly,
@@ -42,7 +44,7 @@ MEMORY = ":memory:"
 # Cksmvfs stores its checksum at the end of each page and requires exactly this size.
 CHECKSUM_BYTES = 8
 PATIENCE_S = 5.0  # the default time that a write waits for another program
-# The same on the event loop; after that, `StoreBusy` is raised and the write is retried.
+# The same on the event loop; after that, `StorageUnavailable` is raised and the write is retried.
 LOOP_PATIENCE_S = 0.05
 _BUSY_PAUSE_S = 0.001
 _STEPS_ASKED = 10_000  # instructions of SQLite's virtual machine: about a millisecond
@@ -140,7 +142,7 @@ class Database:
         Raises:
             NewerFormat: a later release wrote it; nothing was changed.
             DatabaseDamaged: not a database with checksums, or a table is missing.
-            StoreReadOnly, StoreFull, StoreBusy, StoreUnreadable: the file cannot be written, locked
+            StorageUnavailable, StoreUnreadable: the file cannot be written, locked
                 or opened.
         """
         connection = _connect(path, writes=True)
@@ -504,11 +506,14 @@ class Database:
             os.close(descriptor)
 
 
-_FAMILIES: dict[int, type[StoreError]] = {  # error classes by the low byte of SQLite's result codes
+_FAMILIES: dict[int, MakeStoreError] = {  # by the low byte of SQLite's result codes
     apsw.SQLITE_FULL: StoreFull,
     apsw.SQLITE_READONLY: StoreReadOnly,
     apsw.SQLITE_PERM: StoreReadOnly,
-    apsw.SQLITE_BUSY: StoreBusy,
+    apsw.SQLITE_BUSY: partial(
+        StorageUnavailable,
+        hint="stop the other program that has the file open, then: akshi-node status",
+    ),
     apsw.SQLITE_CORRUPT: DatabaseDamaged,
     apsw.SQLITE_NOTADB: DatabaseDamaged,
     apsw.SQLITE_IOERR: StoreUnreadable,

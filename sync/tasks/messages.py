@@ -40,7 +40,7 @@ from typing import Annotated, Any, ClassVar
 from identity import strict_json
 from identity.cbor import Length, Record
 from identity.envelope import ENVELOPE_BYTES_MAX, ID_BYTES
-from identity.errors import MalformedDid, MalformedJson
+from identity.errors import MalformedJson, MalformedText
 from identity.keys import Did
 from identity.trust import Scope
 from sync.errors import MalformedTask
@@ -235,7 +235,7 @@ def is_begun_by_node(chain: Sequence[str]) -> bool:
 def _node(did: str) -> bytes:
     try:
         return Did.parse(did).public_key
-    except MalformedDid as failure:
+    except MalformedText as failure:
         raise MalformedTask(f"a hop holds no did: {failure.why}") from failure
 
 

@@ -44,10 +44,6 @@ if TYPE_CHECKING:
     from testnet.world.process import Process
 
 
-class _RolledBack(SandboxError):
-    """Raised in a transaction to roll it back; never leaves this module."""
-
-
 class NonblockingTaskAdapter(TaskAdapter):
     """A `TaskAdapter` that returns the current state instead of waiting."""
 
@@ -201,7 +197,7 @@ class SimulatedAttempt:
         if self._transaction is not None:
             transaction, self._transaction = self._transaction, None
             del self._kept[self._mark :]
-            transaction.__exit__(_RolledBack, _RolledBack(), None)
+            transaction.__exit__(SandboxError, SandboxError("rolled back"), None)
 
     def _perform(self, request: Request, target: str) -> str:
         if isinstance(request.call, Fetch):

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from identity.cid import wasm_cid, wasm_digest
-from identity.errors import MalformedCid
+from identity.errors import MalformedText
 
 EMPTY = wasm_cid(hashlib.sha256(b"").digest())
 
@@ -26,7 +26,7 @@ def test_cid_of_a_known_digest(digest: bytes) -> None:
 def test_cid_digest_takes_any_text(text: str) -> None:
     try:
         digest = wasm_digest(text)
-    except MalformedCid:
+    except MalformedText:
         return
     assert wasm_cid(digest) == text
 
@@ -46,13 +46,13 @@ def test_cid_digest_takes_any_text(text: str) -> None:
     ],
 )
 def test_cid_refuses_other_spellings(text: str) -> None:
-    with pytest.raises(MalformedCid):
+    with pytest.raises(MalformedText, match=r"^cid "):
         wasm_digest(text)
 
 
 @pytest.mark.parametrize("digest", [b"", bytes(31), bytes(33), bytearray(32)])
 def test_a_digest_is_32_bytes(digest: bytes) -> None:
-    with pytest.raises(MalformedCid):
+    with pytest.raises(MalformedText, match=r"^cid "):
         wasm_cid(digest)
 
 

@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import IdentityError, MalformedDid
+from identity.errors import IdentityError, MalformedText
 from identity.keys import Did
 from tests.strategies import dids
 from tests.vectors.load import vectors
@@ -31,7 +31,7 @@ def test_every_32_bytes_have_a_did_of_one_length(key: bytes) -> None:
 def test_did_parse_takes_any_text(text: str) -> None:
     try:
         did = Did.parse(text)
-    except MalformedDid:
+    except MalformedText:
         return
     assert str(did) == text
 
@@ -41,7 +41,7 @@ def test_did_parse_notices_one_changed_character(at: int, character: str) -> Non
     changed = GOOD[:at] + character + GOOD[at + 1 :]
     try:
         assert (Did.parse(changed) == Did.parse(GOOD)) == (changed == GOOD)
-    except MalformedDid:
+    except MalformedText:
         assert changed != GOOD
 
 
@@ -52,7 +52,7 @@ def test_published_dids_are_read(did: str) -> None:
 
 @pytest.mark.parametrize("case", vectors("did_key")["invalid"], ids=lambda case: case["why"])
 def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
-    with pytest.raises(MalformedDid):
+    with pytest.raises(MalformedText, match=r"^did "):
         Did.parse(case["did"])
 
 
@@ -80,19 +80,19 @@ def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
     ],
 )
 def test_did_parse_refuses_other_spellings(text: str, why: str) -> None:
-    with pytest.raises(MalformedDid, match=why):
+    with pytest.raises(MalformedText, match=why):
         Did.parse(text)
 
 
 @pytest.mark.parametrize("text", [None, 7, GOOD.encode()])
 def test_did_parse_refuses_other_types_than_text(text: object) -> None:
-    with pytest.raises(MalformedDid):
+    with pytest.raises(MalformedText, match=r"^did "):
         Did.parse(text)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("key", [b"", bytes(31), bytes(33), bytearray(32)])
 def test_a_did_of_another_length_cannot_exist(key: bytes) -> None:
-    with pytest.raises(MalformedDid, match="32 bytes"):
+    with pytest.raises(MalformedText, match="32 bytes"):
         Did(key)
 
 

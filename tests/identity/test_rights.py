@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import MalformedRight
+from identity.errors import MalformedText
 from identity.trust import TARGET_LENGTH_MAX, Right, matches
 from tests.strategies import rights
 
@@ -20,7 +20,7 @@ def test_right_parse_and_str_are_inverse(right: Right) -> None:
 def test_right_parse_takes_any_text(text: str) -> None:
     try:
         right = Right.parse(text)
-    except MalformedRight:
+    except MalformedText:
         return
     assert str(right) == text
 
@@ -77,7 +77,7 @@ def test_right_covers_takes_linear_time() -> None:
     ],
 )
 def test_right_parse_error_shows_the_valid_form(text: str) -> None:
-    with pytest.raises(MalformedRight) as refused:
+    with pytest.raises(MalformedText, match=r"^right ") as refused:
         Right.parse(text)
     assert refused.value.hint is not None
     assert "--allow" in refused.value.hint
@@ -85,5 +85,5 @@ def test_right_parse_error_shows_the_valid_form(text: str) -> None:
 
 def test_right_has_a_maximum_length() -> None:
     Right.parse("a2a:" + "x" * TARGET_LENGTH_MAX)
-    with pytest.raises(MalformedRight, match="at most 255"):
+    with pytest.raises(MalformedText, match="at most 255"):
         Right.parse("a2a:" + "x" * (TARGET_LENGTH_MAX + 1))

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.errors import BadNews
 from akshi_mesh.features.node import operations as node_api
-from testnet.processes import COMMAND, READY_S, NodeFailed, NodeProcess
+from testnet.processes import COMMAND, READY_S, NodeProcess
 from tests.forks import ForkedNode
 from tests.testnet.pair import wait_until
 
@@ -61,9 +62,7 @@ def test_a_node_that_does_not_start_says_why_and_what_helps(tmp_path: Path) -> N
     try:
         first.wait_ready()
         second.launch()
-        with pytest.raises(
-            NodeFailed, match=r"second did not start: process .* runs the node"
-        ) as no:
+        with pytest.raises(BadNews, match=r"second did not start: process .* runs the node") as no:
             second.wait_ready()
     finally:
         first.stop()

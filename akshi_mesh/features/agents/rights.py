@@ -8,7 +8,6 @@ from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.config.agents import why_replaceable
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
-from akshi_mesh.config.toml_text import ConfigError, ConfigUnreadable
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.process.home import Home
@@ -130,7 +129,7 @@ class ConfiguredAgents:
                 self._state = key
         except FileNotFoundError:
             return self._running()
-        except (ConfigError, ConfigUnreadable) as wrong:
+        except UsageError as wrong:
             raise BadRequest(str(wrong), hint="akshi-node config check") from wrong
         return self._read
 

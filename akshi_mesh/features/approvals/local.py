@@ -21,10 +21,10 @@ from akshi_mesh.audit_log import refuse_without_storage
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (
     ApprovalClosed,
+    ApprovalRefused,
     AuditUnavailable,
     FaultCode,
     MalformedApproval,
-    OtherSubject,
     PortRefused,
 )
 from sandbox.ports import AuditPort
@@ -355,13 +355,13 @@ class LocalApprovals:
                 raise PortRefused(FaultCode.APPROVAL_TIMEOUT, why)
             try:
                 used = row.used(subject=subject, now_ms=max(now_ms, self.clock.ms()))
-            except OtherSubject as other:
-                raise _denied("it was given for another request") from other
             except ApprovalClosed as closed:
                 if closed.state == ApprovalState.EXPIRED.value:
                     why = "approval_timeout: it expired before it was used"
                     raise PortRefused(FaultCode.APPROVAL_TIMEOUT, why) from closed
                 raise _denied(f"it is {closed.state}") from closed
+            except ApprovalRefused as other:
+                raise _denied("it was given for another request") from other
             if not all(self.entitled(vote.operator) for vote in used.votes):
                 raise _denied("an operator who approved has since been removed")
             self._keep(used)
@@ -390,7 +390,7 @@ class LocalApprovals:
         Raises:
             NotKnown: there is no such question.
             Denied: `operator` is no operator of this node.
-            OtherSubject, ApprovalClosed, AlreadyVoted, RequestCut: the vote cannot count.
+            ApprovalRefused: the vote cannot count.
             StoreError, AuditUnavailable: the vote could not be stored and does not count.
         """
         self.expire()

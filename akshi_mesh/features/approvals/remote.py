@@ -27,7 +27,7 @@ from identity.cbor import AS_BYTES, Length, Record
 from identity.envelope import Envelope, Kind
 from identity.errors import Malformed
 from identity.keys import Did
-from sandbox.errors import AlreadyVoted, ApprovalClosed, MalformedApproval, OtherSubject, RequestCut
+from sandbox.errors import ApprovalRefused, MalformedApproval
 from sandbox.rules.approvals import (
     HASH_BYTES,
     ID_PATTERN,
@@ -241,20 +241,13 @@ class RemoteApprovals:
 
         Raises:
             NotKnown: the peer has no such question.
-            OtherSubject: the question is not the one that the operator has seen.
-            ApprovalClosed: the question is closed.
-            RequestCut: a question with an incomplete request can only be denied.
+            ApprovalRefused: see `Approval.check_vote`.
         """
         seen = self.find(peer, id)
         if seen is None:
             raise no_approval(id)
         approval = seen.approval.at(self.now_ms())
-        if approval.subject.hash != subject:
-            raise OtherSubject(id)
-        if approves and approval.is_cut:
-            raise RequestCut(id)
-        if approval.state is not ApprovalState.PENDING:
-            raise ApprovalClosed(id, state=approval.state.value)
+        approval.check_vote(approves=approves, subject=subject)
         answer = ApprovalAnswer(id, approval.subject.hash, approves, note)
         data = self.seal(peer, answer, expires_ms=approval.expires_ms)
         with self.database.transaction(fsync=True):
@@ -490,7 +483,7 @@ class OperatorNotifier:
             return "an approval of somebody who is no operator of this node"
         except (NotKnown, MalformedApproval):
             return "an approval of a question that is not here"
-        except (AlreadyVoted, OtherSubject, RequestCut, ApprovalClosed) as refusal:
+        except ApprovalRefused as refusal:
             # Confirm a repeated answer, since its sender has not received the first confirmation.
             is_repeat = before is not None and _has_said(before, operator, answer)
             why = "" if is_repeat else str(refusal)

@@ -33,10 +33,6 @@ ASKS_FROM: Final[Mapping[str, When]] = {
 _HEADER: Final = re.compile(r"[ \t]*\[")
 
 
-class RuleNotWritten(Denied):
-    """The rule must be written by hand: the file is missing, broken or written in another way."""
-
-
 @dataclass(frozen=True, slots=True)
 class RuleFile:
     """The configuration file of the node."""
@@ -47,7 +43,7 @@ class RuleFile:
         """Return the change of the file, which `write` would make.
 
         Raises:
-            RuleNotWritten: the program cannot make it.
+            Denied: the program cannot make it.
         """
         return self._change(agent, capability, tier)[0]
 
@@ -55,11 +51,11 @@ class RuleFile:
         """Change the file, if the new line is still the one that a person has seen.
 
         Raises:
-            RuleNotWritten: as for `preview`, or the new line would be another one.
+            Denied: as for `preview`, or the new line would be another one.
         """
         rule, text = self._change(agent, capability, tier)
         if rule.after != shown:
-            raise RuleNotWritten(f"{self.path.name} has changed; look at the rule again")
+            raise Denied(f"{self.path.name} has changed; look at the rule again")
         path = self.path.resolve()
         mode = stat.S_IMODE(path.stat().st_mode)
         # A crash leaves the old file or the new one, and never half of it.
@@ -73,7 +69,7 @@ class RuleFile:
             Path(name).replace(path)
         except OSError as failure:
             Path(name).unlink(missing_ok=True)
-            raise RuleNotWritten(f"{path}: {failure.strerror}") from failure
+            raise Denied(f"{path}: {failure.strerror}") from failure
 
     def _change(self, agent: str, capability: str, tier: str) -> tuple[AlwaysRule, str]:
         try:
@@ -82,9 +78,9 @@ class RuleFile:
             changed = edit.result()
             read_config(changed, file=self.path.name, files=DiskFiles(self.path.parent))
         except OSError as failure:
-            raise RuleNotWritten(f"{self.path}: {failure.strerror}") from failure
+            raise Denied(f"{self.path}: {failure.strerror}") from failure
         except UsageError as wrong:
-            raise RuleNotWritten(str(wrong), hint="akshi-node config check") from wrong
+            raise Denied(str(wrong), hint="akshi-node config check") from wrong
         rule = AlwaysRule(str(self.path), agent, edit.before, edit.after, ASKS_FROM[tier])
         return rule, changed
 
@@ -100,7 +96,7 @@ class _Edit:
         self._values, self._lines = parse_toml(text, file=file)
         names = [one.get("name") for one in self._agents(self._values)]
         if agent not in names:
-            raise RuleNotWritten(f"{agent} is not in {file}")
+            raise Denied(f"{agent} is not in {file}")
         self._number = names.index(agent)
         table = self._agents(self._values)[self._number].get("approval", {})
         old = table.get(capability, {}) if isinstance(table, dict) else {}
@@ -115,7 +111,7 @@ class _Edit:
         """Return the new text.
 
         Raises:
-            RuleNotWritten: the file is written in a way that this class does not know.
+            Denied: the file is written in a way that this class does not know.
         """
         lines = self._text.split("\n")
         end = "\r" if lines[0].endswith("\r") else ""
@@ -149,7 +145,7 @@ class _Edit:
             found = {}
         if found != wanted:
             where = f"into {self._file}, in [agents.approval] of the agent"
-            raise RuleNotWritten(f"write this rule by hand {where}: {self.after}")
+            raise Denied(f"write this rule by hand {where}: {self.after}")
 
     @staticmethod
     def _agents(values: Any) -> list[dict[str, Any]]:

@@ -14,6 +14,7 @@ from typing import Annotated, ClassVar, Final
 import structlog
 import trio
 
+from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.blob.store import BlobStore, Upload
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.wire import BLOB, SENT_BODY_BYTES_MAX
@@ -57,10 +58,6 @@ class _Fetches:
     data: bytes = b""
     answered: trio.Event = field(default_factory=trio.Event)
     passing: bytes = b""  # the id of the envelope that is being handed to the engine
-
-
-class _GivenUp(Exception):
-    """The envelope stays lost for now; never leaves this module."""
 
 
 @dataclass(eq=False, repr=False)
@@ -179,12 +176,12 @@ class BlobExchange:
         fetches.asked, fetches.answered = request, trio.Event()
         for _ in range(TRIES):
             if request.task_id not in fetches.waiting:
-                raise _GivenUp("the task was cancelled")
+                raise Unreachable("the task was cancelled")
             self._say(peer, request)
             with trio.move_on_after(AGAIN_S):
                 await fetches.answered.wait()
                 return fetches.data
-        raise _GivenUp("the peer does not answer")
+        raise Unreachable("the peer does not answer")
 
     def take(self, peer: bytes, body: bytes) -> None:
         """Handle a request or an answer of a peer. Raises MalformedCbor."""

@@ -320,7 +320,7 @@ class ClientService:
         """Return a right in its stored form.
 
         Raises:
-            BadRequest, MalformedRight, MalformedCap: it is malformed.
+            BadRequest, MalformedText: it is malformed.
             NotKnown: no trusted node has the name in it.
         """
         act, _, target = text.partition(":")

@@ -9,7 +9,7 @@ import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.audit_log import AuditLog
-from akshi_mesh.errors import GrantsFull
+from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.operations import GrantInfo
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
@@ -190,7 +190,7 @@ class GrantStore:
         """Store a grant on the disk, then use it.
 
         Raises:
-            GrantsFull: there are too many grants.
+            Refused: there are too many grants.
             StorageUnavailable: the grant could not be stored and does not count.
         """
         self.check_room(side, grant)
@@ -206,15 +206,15 @@ class GrantStore:
         """Refuse a grant if the node keeps the maximum number already.
 
         Raises:
-            GrantsFull: there are too many.
+            Refused: there are too many.
         """
         grants = self._sides[side]
         if _name(side, grant) in grants:
             return  # it takes the place of another
         if len(grants) >= SIDE_MAX:
-            raise GrantsFull(side, limit=SIDE_MAX)
+            raise Refused(f"{SIDE_MAX} grants are {side} already", hint="akshi-node grant list")
         if side == "shown" and self._share(grant) >= SHARE_MAX:
-            raise GrantsFull(side, limit=SHARE_MAX)
+            raise Refused(f"{SHARE_MAX} grants are {side} already", hint="akshi-node grant list")
 
     def withdraw(self, ids: Iterable[bytes], until_ms: int) -> None:
         """Withdraw these links of grants, with all copies, and store that on the disk."""
@@ -348,7 +348,7 @@ class GrantService:
                 self._count_shown(grant)
                 self._note("grant-shown", grant)
                 self.store.keep("shown", grant)
-        except (IdentityError, GrantsFull) as refusal:
+        except (IdentityError, Refused) as refusal:
             log.warning("grant.refused", did=str(Did(peer)), why=str(refusal))
         except (StorageUnavailable, AuditUnavailable) as trouble:
             # A grant that cannot be stored does not count; its holder can show it again.
@@ -391,7 +391,7 @@ class GrantService:
         Raises:
             BadRequest: the grant would be valid for too long.
             GrantRefused, MalformedGrant: the grant is not possible, or `source` has given none.
-            GrantsFull, AuditUnavailable, StoreError: the grant could not be stored.
+            Refused, AuditUnavailable, StoreError: the grant could not be stored.
         """
         if until_ms > self.wall_ms() + LIFE_MS_MAX:
             raise BadRequest("a grant is valid for at most a day", hint="--until 24h")

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Annotated
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, tell_report
-from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.node import operations
 from akshi_mesh.process.home import shared_cache
 
@@ -57,16 +57,12 @@ def microvm(
     """
     import trio
 
-    from sandbox.errors import ImageNotBuilt
     from sandbox.microvm.image import build
     from sandbox.runtimes.microvm import MicrovmHost
 
     host = MicrovmHost(shared_cache(os.environ), allow_emulation=True)  # the probe is no agent
-    try:
-        with progress("building the image"):
-            build(host.image, packages or ())
-    except ImageNotBuilt as failure:
-        raise UsageError(str(failure), hint=failure.hint) from failure
+    with progress("building the image"):
+        build(host.image, packages or ())
     with progress("booting a guest"):
         found = trio.run(partial(host.probe, again=True))
     note = "; agents need allow_emulation = true under [sandbox]" * (found.accelerator == "tcg")

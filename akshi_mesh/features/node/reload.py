@@ -16,8 +16,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
-from akshi_mesh.config.toml_text import ConfigError, ConfigUnreadable
-from akshi_mesh.errors import OperatorError
+from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from sandbox.audit import AuditEvent
@@ -80,7 +79,7 @@ class ConfigReload:
     def _read(self) -> Config:
         try:
             return self.read()
-        except (ConfigError, ConfigUnreadable) as wrong:
+        except UsageError as wrong:
             why = f"nothing has changed: {wrong}"
             raise BadRequest(why, hint="akshi-node config check") from wrong
 

@@ -18,6 +18,7 @@ from typing import Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.notify.config import NotifyConfig
 from akshi_mesh.node_context import NodeContext, Waiting
 from akshi_mesh.process.containment import contained
@@ -44,10 +45,6 @@ class Notice:
     title: str
     text: str
     ids: tuple[str, ...]
-
-
-class NotDelivered(Exception):
-    """A message did not arrive."""
 
 
 class NotifyService:
@@ -144,10 +141,10 @@ class NotifyService:
         for way in ways:
             try:
                 await way(message)
-            except (NotDelivered, SandboxError) as failure:  # also if its secret was revoked
+            except (Unreachable, SandboxError) as failure:  # also if its secret was revoked
                 failures.append(str(failure))
         if len(failures) == len(ways):
-            raise NotDelivered("; ".join(failures))
+            raise Unreachable("; ".join(failures))
         for why in failures:
             log.warning("notify.failed", why=why)
 
@@ -175,11 +172,11 @@ class NotifyService:
                     url, told, body.encode(), is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise NotDelivered(f"{place} did not answer in {ANSWER_S:g} s") from None
+            raise Unreachable(f"{place} did not answer in {ANSWER_S:g} s") from None
         except RequestFailed as failure:
-            raise NotDelivered(f"{place} cannot be reached") from failure
+            raise Unreachable(f"{place} cannot be reached") from failure
         if not 200 <= status < 300:
-            raise NotDelivered(f"{place} answered {status}")
+            raise Unreachable(f"{place} answered {status}")
 
 
 def build(node: NodeContext) -> NotifyService:
@@ -202,9 +199,9 @@ async def _show_on_desktop(message: Notice) -> None:
         with trio.fail_after(ANSWER_S):
             done = await trio.run_process(words, check=False, capture_stderr=True)
     except trio.TooSlowError:
-        raise NotDelivered(f"notify-send did not answer in {ANSWER_S:g} s") from None
+        raise Unreachable(f"notify-send did not answer in {ANSWER_S:g} s") from None
     except OSError as failure:
-        raise NotDelivered("no program notify-send: apt install libnotify-bin") from failure
+        raise Unreachable("no program notify-send: apt install libnotify-bin") from failure
     if done.returncode:
         said = done.stderr.decode(errors="replace").strip()[:200]
-        raise NotDelivered(f"notify-send: {said}")
+        raise Unreachable(f"notify-send: {said}")

@@ -8,15 +8,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Protocol, Self
 
-from akshi_mesh.cli.arguments import MalformedTime, span_s
+from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.errors import UsageError
+from sandbox.errors import MalformedInput
 
 EVERY_S_MAX = 366 * 86_400
 CRON_CHARACTERS_MAX = 200  # a guess: the longest useful expressions list some minutes and days
 CRON_FIELDS = 5
-
-
-class MalformedRule(ValueError):
-    """The text is no interval, or no cron expression."""
 
 
 class MachineZone(tzinfo):
@@ -62,14 +60,14 @@ class Interval:
         """Read a duration such as ``15m``.
 
         Raises:
-            MalformedRule: it is none, or not from 1 second to 366 days.
+            MalformedInput: it is none, or not from 1 second to 366 days.
         """
         try:
             seconds = span_s(text)
-        except MalformedTime as malformed:
-            raise MalformedRule(str(malformed)) from malformed
+        except UsageError as malformed:
+            raise MalformedInput(str(malformed)) from malformed
         if not 1 <= seconds <= EVERY_S_MAX:
-            raise MalformedRule(f"{text!r}: want 1s to 366d")
+            raise MalformedInput(f"{text!r}: want 1s to 366d")
         return cls(text, round(seconds * 1_000))
 
     def __str__(self) -> str:
@@ -95,7 +93,7 @@ class Cron:
         """Check a cron expression.
 
         Raises:
-            MalformedRule: it is none, or it never comes.
+            MalformedInput: it is none, or it never comes.
         """
         from cronsim import CronSimError
 
@@ -128,9 +126,9 @@ class Cron:
         return None
 
 
-def _malformed(text: str, why: str) -> MalformedRule:
+def _malformed(text: str, why: str) -> MalformedInput:
     example = 'minute hour day month weekday, such as "0 7 * * mon-fri"'
-    return MalformedRule(f"{text[:40]!r}: {why}; write {example}")
+    return MalformedInput(f"{text[:40]!r}: {why}; write {example}")
 
 
 def done_until(times: Times, due_ms: int, now_ms: int, zone: tzinfo = MACHINE_ZONE) -> int:

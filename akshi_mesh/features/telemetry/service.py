@@ -19,6 +19,7 @@ from typing import Any, Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.errors import Unreachable
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from sandbox.endpoint import Url
@@ -42,10 +43,6 @@ TEXT_CHARS_MAX: Final = 256
 LATER: Final = {429, 502, 503, 504}  # with these, the specification wants another attempt
 TABLES: Final[tuple[str, ...]] = ()
 log = structlog.get_logger()
-
-
-class ExportFailed(Exception):
-    """The collector did not take the spans."""
 
 
 class SpanExporter:
@@ -121,7 +118,7 @@ class SpanExporter:
         """Send the oldest spans.
 
         Raises:
-            ExportFailed: the collector does not answer, or refuses them; then they are dropped.
+            Unreachable: the collector does not answer, or refuses them; then they are dropped.
             SandboxError: there is no connection, or a credential cannot be used.
         """
         spans = list(islice(self._waiting, BATCH))
@@ -137,16 +134,16 @@ class SpanExporter:
                     url, headers, body, is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
-            raise ExportFailed(f"{place} did not answer in {ANSWER_S:g} s") from None
+            raise Unreachable(f"{place} did not answer in {ANSWER_S:g} s") from None
         if status in LATER:
-            raise ExportFailed(f"{place} answered {status}")
+            raise Unreachable(f"{place} answered {status}")
         for span in spans:
             self._waiting.popleft()
             self._of_trace[span.context.trace_id] -= 1
         self._of_trace += Counter()  # forgets those that are zero
         if not 200 <= status < 300:
             self._dropped += len(spans)
-            raise ExportFailed(f"{place} answered {status}")
+            raise Unreachable(f"{place} answered {status}")
 
     async def _body(self, spans: list[Span]) -> bytes:
         """Return the request for `spans` without secrets. Others have turns of the loop."""

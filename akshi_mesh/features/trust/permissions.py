@@ -110,7 +110,7 @@ class TrustManager:
 
         Raises:
             NotKnown: nobody has that name.
-            MalformedDid: it begins as a DID and is none.
+            MalformedText: it begins as a DID and is none.
         """
         if who.startswith("did:"):
             return Did.parse(who).public_key

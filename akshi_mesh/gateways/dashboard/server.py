@@ -37,17 +37,13 @@ from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
 from akshi_mesh.api.http_server import answer_requests
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.errors import Refused
 from akshi_mesh.feature import has
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.gateways.dashboard import pages
-from akshi_mesh.gateways.dashboard.session import (
-    LINK_S,
-    BrowserSession,
-    BrowserSessions,
-    LinkRefused,
-)
+from akshi_mesh.gateways.dashboard.session import LINK_S, BrowserSession, BrowserSessions
 from akshi_mesh.gateways.dashboard.view import (
     Fields,
     PageFunction,
@@ -213,7 +209,7 @@ class Dashboard:
     def _log_in(self, secret: str, cookie: str, now_s: float) -> Response:
         try:
             cookie = self._sessions.log_in(secret, cookie, now_s)
-        except LinkRefused as refused:
+        except Refused as refused:
             log.warning("dashboard.refused", why=str(refused))
             return self._closed(403, str(refused))
         # Not a redirect: after a click in another program, browsers would not send the cookie.

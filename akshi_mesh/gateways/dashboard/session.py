@@ -14,6 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from akshi_mesh.errors import Refused
 from sandbox.rate import TokenBucket
 
 LINK_S: Final = 60.0
@@ -22,10 +23,6 @@ LIFE_S: Final = 7 * 86_400.0
 LINKS_MAX: Final = 16  # the oldest goes
 SESSIONS_MAX: Final = 16  # the oldest goes
 SECRET_BYTES: Final = 24
-
-
-class LinkRefused(Exception):
-    """The login link is unknown, too old, or was used already."""
 
 
 @dataclass(slots=True)
@@ -86,17 +83,17 @@ class BrowserSessions:
             now_s: the current time.
 
         Raises:
-            LinkRefused: the link does not work, or no more.
+            Refused: the link does not work, or no more.
         """
         self._forget(now_s)
         link = self._links.get(_hashed(secret))
         if link is None:
-            raise LinkRefused("This link is too old, or was never valid.")
+            raise Refused("This link is too old, or was never valid.")
         if link.session is not None:
             if link.session == _hashed(cookie) and link.session in self._sessions:
                 return cookie  # the same browser loads the link again
             self._sessions.pop(link.session, None)
-            raise LinkRefused("This link was used already. Whoever used it is logged out now.")
+            raise Refused("This link was used already. Whoever used it is logged out now.")
         while len(self._sessions) >= SESSIONS_MAX:
             del self._sessions[next(iter(self._sessions))]
         cookie = self.draw(SECRET_BYTES)

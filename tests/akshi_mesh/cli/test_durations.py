@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.cli.arguments import SPAN_S_MAX, MalformedTime, span_s, until_ms
+from akshi_mesh.cli.arguments import SPAN_S_MAX, span_s, until_ms
 from akshi_mesh.errors import UsageError
 
 NOW_MS = 1_790_000_000_000
@@ -39,7 +39,7 @@ def test_a_day_ends_when_it_is_over() -> None:
     "text", ["", "7", "d", "-7d", "0s", "7d ", "7 d", "1e3s", "now", "2020-01-01", "9999-12-31"]
 )
 def test_future_time_refuses_invalid_text(text: str) -> None:
-    with pytest.raises(MalformedTime):
+    with pytest.raises(UsageError, match=r"^time "):
         until_ms(text, now_ms=NOW_MS)
 
 
@@ -47,6 +47,6 @@ def test_future_time_refuses_invalid_text(text: str) -> None:
 def test_future_time_takes_any_text(text: str) -> None:
     try:
         found = until_ms(text, now_ms=NOW_MS)
-    except MalformedTime:
+    except UsageError:
         return
     assert NOW_MS <= found <= NOW_MS + SPAN_S_MAX * 1000

@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 
 from akshi_mesh.config.load import DiskFiles, load_config, placed, read_config
 from akshi_mesh.config.model import Config
-from akshi_mesh.config.toml_text import ConfigError, ConfigUnreadable, decode_text
+from akshi_mesh.config.toml_text import ConfigError, decode_text
+from akshi_mesh.errors import UsageError
 
 AGENT = '[[agents]]\nname = "a"\nwasm_path = "agents/a.wasm"\n'
 
@@ -52,7 +53,7 @@ def test_load_config_refuses_a_file_that_others_may_write(
     """Also where they may put another file in its place. The remedy works as it is printed."""
     path = write(tmp_path, AGENT)
     (tmp_path / place).chmod(mode | (0 if place else 0o700))
-    with pytest.raises(ConfigUnreadable, match="other users may write it") as refused:
+    with pytest.raises(UsageError, match="other users may write it") as refused:
         load_config(path, home=tmp_path)
     assert refused.value.hint == f"chmod {remedy} {tmp_path / place}"
     subprocess.run(refused.value.hint, shell=True, check=True)
@@ -94,7 +95,7 @@ def test_load_config_checks_the_folder_of_a_links_target(tmp_path: Path) -> None
     (tmp_path / "link.toml").symlink_to("open/runtime.toml")
     assert load_config(tmp_path / "link.toml", home=tmp_path)
     (tmp_path / "open").chmod(0o777)
-    with pytest.raises(ConfigUnreadable, match="other users may write it"):
+    with pytest.raises(UsageError, match="other users may write it"):
         load_config(tmp_path / "link.toml", home=tmp_path)
     (tmp_path / "open").chmod(0o1777)  # as /tmp: nobody replaces the files of others there
     assert load_config(tmp_path / "link.toml", home=tmp_path)
@@ -105,7 +106,7 @@ def test_load_config_checks_the_folder_of_a_links_target(tmp_path: Path) -> None
 def test_load_config_refuses_a_file_of_another_user(tmp_path: Path, place: str) -> None:
     path = write(tmp_path, AGENT)
     os.chown(tmp_path / place, 65_534, -1)
-    with pytest.raises(ConfigUnreadable, match="belongs to user 65534") as refused:
+    with pytest.raises(UsageError, match="belongs to user 65534") as refused:
         load_config(path, home=tmp_path)
     assert refused.value.hint == f"chown 0 {tmp_path / place}"
 
@@ -160,9 +161,9 @@ def test_decode_text_takes_any_bytes(data: bytes) -> None:
 
 
 def test_load_config_reports_a_missing_file(tmp_path: Path) -> None:
-    with pytest.raises(ConfigUnreadable, match="no such file"):
+    with pytest.raises(UsageError, match="no such file"):
         load_config(tmp_path / "none.toml", home=tmp_path)
-    with pytest.raises(ConfigUnreadable, match="is a directory"):
+    with pytest.raises(UsageError, match="is a directory"):
         load_config(tmp_path, home=tmp_path)
 
 

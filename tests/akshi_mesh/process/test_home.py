@@ -12,15 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.errors import Refused
-from akshi_mesh.process.home import (
-    SOCKET_PATH_BYTES_MAX,
-    Home,
-    HomeBusy,
-    HomeMissing,
-    HomeUnusable,
-    LockHolder,
-)
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.process.home import SOCKET_PATH_BYTES_MAX, Home, HomeBusy, LockHolder
 from identity.errors import FileExists, UnsafeFile
 from identity.files import NODE_KEY, create_node_key
 
@@ -106,14 +99,14 @@ def test_a_home_that_others_can_enter_is_refused(home: Home, part: str) -> None:
 
 
 def test_missing_home_is_reported(tmp_path: Path) -> None:
-    with pytest.raises(HomeMissing) as missing:
+    with pytest.raises(UsageError, match="no node at") as missing:
         Home(tmp_path / "none").check()
     assert missing.value.hint == "akshi-node init"
 
 
 def test_invalid_home_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    with pytest.raises(HomeUnusable, match="not a directory"):
+    with pytest.raises(UsageError, match="not a directory"):
         Home(tmp_path / "file" / "home").create()
 
 
@@ -218,7 +211,7 @@ def test_home_with_a_long_path_has_its_socket_elsewhere(tmp_path: Path) -> None:
     assert one.socket_path.parent == tmp_path
     (deep / "other").mkdir()
     assert Home(deep / "other", runtime_dir=tmp_path).socket_path != one.socket_path
-    with pytest.raises(HomeUnusable, match=f"longer than {SOCKET_PATH_BYTES_MAX} bytes"):
+    with pytest.raises(UsageError, match=f"longer than {SOCKET_PATH_BYTES_MAX} bytes"):
         _ = Home(deep).socket_path
     short = Home(Path("/h"), runtime_dir=tmp_path)
     assert short.socket_path == Path("/h/run/api.sock")
@@ -237,7 +230,7 @@ def test_a_lock_that_is_a_link_is_not_followed(home: Home, tmp_path: Path) -> No
     victim.write_text("precious")
     home.lock_path.unlink()
     home.lock_path.symlink_to(victim)
-    with pytest.raises(HomeUnusable), home.lock():
+    with pytest.raises(UsageError, match="in its place"), home.lock():
         pass
     assert victim.read_text() == "precious"
 

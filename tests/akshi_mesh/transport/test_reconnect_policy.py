@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address, AddressBook
-from akshi_mesh.transport.errors import SelfDial
+from akshi_mesh.transport.errors import TransportError
 from akshi_mesh.transport.reconnect_policy import (
     BOTH_DIALLED_S,
     DIALS_PER_S_MAX,
@@ -78,7 +78,7 @@ def test_a_kept_peer_is_dialled_at_once_and_once() -> None:
 
 
 def test_policy_does_not_dial_the_node_itself() -> None:
-    with pytest.raises(SelfDial):
+    with pytest.raises(TransportError, match="cannot connect to itself"):
         policy().handle(PeerWanted(ME), 0.0)
 
 

@@ -11,7 +11,7 @@ from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
 
 from identity import cbor
 from identity.trust import Capability
-from sandbox.errors import AlreadyVoted, ApprovalClosed, MalformedApproval, OtherSubject, RequestCut
+from sandbox.errors import ApprovalClosed, ApprovalRefused, MalformedApproval
 from sandbox.rules.approvals import (
     MEMORY_MS,
     PAUSE_MS,
@@ -248,9 +248,9 @@ def test_votes_of_removed_operators_do_not_count() -> None:
 
 
 def test_vote_for_another_subject_does_not_count() -> None:
-    with pytest.raises(OtherSubject):
+    with pytest.raises(ApprovalRefused, match="is for something else"):
         asked().voted("did:key:a", approves=True, subject=WRONG, now_ms=START_MS)
-    with pytest.raises(OtherSubject):
+    with pytest.raises(ApprovalRefused, match="is for something else"):
         yes(asked()).used(subject=WRONG, now_ms=START_MS)
 
 
@@ -320,7 +320,7 @@ def test_shortened_request_of_an_earlier_release_cannot_be_approved() -> None:
     cut = replace(asked(request=b"x" * 5_000), shown=b"x" * 4_096)
     row = Approval.decode(cut.encode())
     assert (row, row.is_cut) == (cut, True)
-    with pytest.raises(RequestCut):
+    with pytest.raises(ApprovalRefused, match="shows only a part"):
         yes(row)
     no = row.voted("did:key:a", approves=False, subject=row.subject.hash, now_ms=START_MS)
     assert no.state is ApprovalState.DENIED
@@ -430,7 +430,7 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
                 subject=row.subject.hash if about else WRONG,
                 now_ms=self.high_ms,
             )
-        except (ApprovalClosed, AlreadyVoted, OtherSubject):
+        except ApprovalRefused:
             return
         assert about, "a vote about something else counts for nothing"
         assert self.high_ms < row.expires_ms, "a vote at its end is late"
@@ -447,7 +447,7 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
         row = self.now[id]
         try:
             after = row.used(subject=row.subject.hash if about else WRONG, now_ms=self.high_ms)
-        except (ApprovalClosed, OtherSubject):
+        except ApprovalRefused:
             return
         assert about
         assert self.high_ms < row.expires_ms, "a use at its end is late"
@@ -517,7 +517,7 @@ def test_unknown_state_is_a_bug_and_no_approval() -> None:
 def test_second_yes_of_one_operator_does_not_count() -> None:
     row = yes(asked(quorum=2))
     assert row.state is ApprovalState.PENDING
-    with pytest.raises(AlreadyVoted):
+    with pytest.raises(ApprovalRefused, match="has already approved"):
         yes(row)
     assert yes(row, "did:key:b").state is ApprovalState.APPROVED
 

@@ -316,7 +316,8 @@ def test_a_process_that_may_open_no_more_files_is_told_so_and_goes_on(tmp_path: 
         refused = unavailable
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
-    assert isinstance(refused, errors.TooManyOpenFiles)
+    assert isinstance(refused, errors.StorageUnavailable)
+    assert "ulimit -n" in refused.hint
     assert db.checkpoint()
     db.close()
 
@@ -327,7 +328,7 @@ def test_missing_directory_is_reported(tmp_path: Path) -> None:
 
 
 def fail_and_go_on(db: Database) -> None:
-    with contextlib.suppress(errors.StoreBusy):
+    with contextlib.suppress(errors.StorageUnavailable):
         add(db, 2)
     add(db, 3)  # what came before was not written, so neither is this
 
@@ -340,7 +341,10 @@ def test_a_second_writer_is_told_to_wait(tmp_path: Path) -> None:
         add(one, 1)
         with two.transaction():
             pass  # asks nothing, so it needs no lock
-        with pytest.raises(errors.StoreBusy), two.transaction():
+        with (
+            pytest.raises(errors.StorageUnavailable, match="database is locked"),
+            two.transaction(),
+        ):
             fail_and_go_on(two)
     assert numbers(two) == [1]
     two.close()
@@ -393,7 +397,7 @@ def test_a_program_that_writes_holds_a_write_up_for_a_bounded_time(tmp_path: Pat
     other = Database.open(str(tmp_path / "node.db"), schemas=SCHEMA)
     with other.transaction():
         add(other, 1)
-        with pytest.raises(errors.StoreBusy), db.transaction():
+        with pytest.raises(errors.StorageUnavailable, match="database is locked"), db.transaction():
             add(db, 2)
         assert numbers(db) == [], "reading goes on"
     with db.transaction():

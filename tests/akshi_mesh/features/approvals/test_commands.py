@@ -29,7 +29,7 @@ from akshi_mesh.features.approvals.commands import (
 )
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalChange
 from akshi_mesh.process.home import Home
-from sandbox.errors import OtherSubject
+from sandbox.errors import ApprovalRefused
 from tests.akshi_mesh.features.approvals.infos import question
 from tests.akshi_mesh.features.approvals.linked_nodes import service_with_history
 from tests.akshi_mesh.features.session import session_over
@@ -85,7 +85,7 @@ def test_answer_counts_only_for_the_shown_question(
 ) -> None:
     session = session_over(service_with_history(), monkeypatch)
     shown, *_ = session.call(operations.list_)
-    with pytest.raises(OtherSubject):
+    with pytest.raises(ApprovalRefused, match="is for something else"):
         _answer(session, [{**shown, "hash": "ab" * 32}], "approve", None, ask=False)
 
 

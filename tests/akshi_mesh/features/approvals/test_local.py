@@ -11,7 +11,7 @@ import trio.testing
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.features.approvals.local import CLOSED_PER_AGENT_MAX, PAUSE_S_MAX, WITHDRAWN_MAX
 from sandbox.audit import AuditEvent
-from sandbox.errors import AlreadyVoted, ApprovalClosed, AuditUnavailable, FaultCode, PortRefused
+from sandbox.errors import ApprovalClosed, ApprovalRefused, AuditUnavailable, FaultCode, PortRefused
 from sandbox.rules.approvals import (
     PENDING_PER_AGENT_MAX,
     Approval,
@@ -179,7 +179,7 @@ async def test_a_quorum_takes_distinct_operators(world: World, nursery: trio.Nur
     await settle()
     row = only(approvals)
     yes(approvals, row)
-    with pytest.raises(AlreadyVoted):
+    with pytest.raises(ApprovalRefused, match="has already approved"):
         yes(approvals, row)
     await settle()
     assert asking.decision is None

@@ -22,7 +22,7 @@ from akshi_mesh.features.approvals.service import INFOS_AT_ONCE
 from identity.envelope import Kind, seal
 from identity.errors import BadSignature, Expired, WrongAudience
 from identity.keys import SigningKey
-from sandbox.errors import OtherSubject
+from sandbox.errors import ApprovalRefused
 from sandbox.rules.approvals import Approval, ApprovalState, Approved, digest_of
 from tests.akshi_mesh.features.approvals.linked_nodes import (
     NETWORK,
@@ -210,7 +210,7 @@ async def test_answer_survives_a_clock_that_is_ahead_for_a_moment(
 def test_an_answer_is_for_what_the_operator_has_seen(net: Net, alice: Site) -> None:
     send_notice(net, asked())
     one = seen(alice)
-    with pytest.raises(OtherSubject):
+    with pytest.raises(ApprovalRefused, match="is for something else"):
         alice.service.remote.answer(
             one.peer, one.approval.id, approves=True, subject=bytes(32), note=""
         )

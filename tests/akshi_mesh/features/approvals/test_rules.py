@@ -8,7 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.features.approvals.rules import RuleFile, RuleNotWritten
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.approvals.rules import RuleFile
 
 BEFORE = """\
 # my node
@@ -86,16 +87,16 @@ def test_the_rule_is_for_the_agent_that_asked(file: RuleFile) -> None:
 )
 def test_a_file_that_is_written_in_another_way_is_left_alone(file: RuleFile, text: str) -> None:
     file.path.write_text(text)
-    with pytest.raises(RuleNotWritten):
+    with pytest.raises(Denied, match=r"by hand|is not in|runtime.toml"):
         file.preview("clerk", "http_fetch", "medium")
-    with pytest.raises(RuleNotWritten):
+    with pytest.raises(Denied, match=r"by hand|is not in|runtime.toml"):
         file.write("clerk", "http_fetch", "medium", shown="")
     assert file.path.read_text() == text
 
 
 def test_only_the_rule_that_was_shown_is_written(file: RuleFile) -> None:
     file.path.write_text(BEFORE)
-    with pytest.raises(RuleNotWritten, match="has changed"):
+    with pytest.raises(Denied, match="has changed"):
         file.write("clerk", "http_fetch", "high", shown='http_fetch = { when = "high" }')
     assert file.path.read_text() == BEFORE
 

@@ -12,9 +12,10 @@ from typing import Any, cast
 import pytest
 import trio
 
+from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.notify import service
 from akshi_mesh.features.notify.config import NotifyConfig
-from akshi_mesh.features.notify.service import ANSWER_S, NotDelivered, Notice, NotifyService
+from akshi_mesh.features.notify.service import ANSWER_S, Notice, NotifyService
 from akshi_mesh.node_context import Waiting
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode, PortRefused
@@ -90,7 +91,7 @@ async def test_message_that_fails_is_sent_again_later_and_later(
     def fail(_: Notice) -> None:
         times.append(trio.current_time())
         if len(times) < 5:
-            raise NotDelivered("no")
+            raise Unreachable("no")
 
     await run_with([question(1)], fail, for_s=5_000)
     pauses = [round(after - before) for before, after in itertools.pairwise(times)]
@@ -198,7 +199,7 @@ async def test_text_format_and_a_desktop_that_gets_no_content(
     assert receiver.got.get(timeout=0)[1] == b"again"
     receiver.server.shutdown()
     receiver.server.server_close()
-    with pytest.raises(NotDelivered, match="cannot be reached"):
+    with pytest.raises(Unreachable, match="cannot be reached"):
         await notify._send(Notice("clerk asks", "?", ()))
 
 
@@ -209,7 +210,7 @@ async def test_a_desktop_that_does_not_answer_is_given_up(
     monkeypatch.setattr(trio, "run_process", lambda *_, **__: trio.sleep(10 * ANSWER_S))
     config, nothing = NotifyConfig(desktop=True), cast(Any, None)
     notify = NotifyService(config, nothing, secrets=nothing, cleaned=str)
-    with pytest.raises(NotDelivered, match="did not answer"):
+    with pytest.raises(Unreachable, match="did not answer"):
         await notify._send(Notice("clerk asks", "?", ()))
 
 

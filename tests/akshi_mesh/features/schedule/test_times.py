@@ -10,13 +10,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from akshi_mesh.features.schedule.times import (
-    MACHINE_ZONE,
-    Cron,
-    Interval,
-    MalformedRule,
-    done_until,
-)
+from akshi_mesh.features.schedule.times import MACHINE_ZONE, Cron, Interval, done_until
+from sandbox.errors import MalformedInput
 
 BERLIN = ZoneInfo("Europe/Berlin")
 HOUR_MS = 3_600_000
@@ -92,7 +87,7 @@ def test_machine_zone_equals_the_named_zone(text: str, day: str) -> None:
 def test_cron_takes_any_text(text: str) -> None:
     try:
         cron = Cron.parse(text)
-    except MalformedRule:
+    except MalformedInput:
         return
     assert Cron.parse(cron.text) == cron
     at_ms: int | None = ms("2027-03-28T01:59")
@@ -122,7 +117,7 @@ def test_done_until_covers_all_missed_times(text: str, at_ms: int, off_ms: int) 
 
 @pytest.mark.parametrize("text", ["", "0s", "15", "m", "-5m", "400d", "0.5s", "15 m", "1e9s", "²m"])
 def test_invalid_interval_is_refused(text: str) -> None:
-    with pytest.raises(MalformedRule):
+    with pytest.raises(MalformedInput, match=r"want|write"):
         Interval.parse(text)
 
 

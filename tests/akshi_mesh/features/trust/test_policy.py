@@ -8,7 +8,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.config.model import JournalConfig
-from akshi_mesh.errors import GrantsFull
+from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.service import SHARE_MAX, SIDE_MAX, GrantStore
 from akshi_mesh.features.trust.effects import Revocations
 from akshi_mesh.features.trust.permissions import PeerPolicy, TrustManager, WorkPermissions
@@ -411,7 +411,7 @@ def test_grants_have_a_limit(world: World, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("akshi_mesh.features.grant.service.SIDE_MAX", 1)
     world.grants.keep("shown", granted())
     world.grants.keep("shown", granted(hours=2))  # the same holder: the later one
-    with pytest.raises(GrantsFull):
+    with pytest.raises(Refused, match=r"grants are .* already"):
         world.grants.keep("shown", granted(BEN))
 
 
@@ -424,7 +424,7 @@ def test_one_holder_cannot_use_all_places_for_grants(
     root = granted()
     world.grants.keep("shown", granted(BEN, ANN, root))
     world.grants.keep("shown", granted(BEN, ANN, granted(hours=2)))  # the same holder
-    with pytest.raises(GrantsFull):
+    with pytest.raises(Refused, match=r"grants are .* already"):
         world.grants.keep("shown", granted(EVE, ANN, root))
     world.grants.keep("shown", granted(EVE))
 

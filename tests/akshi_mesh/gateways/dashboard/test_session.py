@@ -4,6 +4,7 @@ from itertools import count
 
 import pytest
 
+from akshi_mesh.errors import Refused
 from akshi_mesh.gateways.dashboard.session import (
     IDLE_S,
     LIFE_S,
@@ -11,7 +12,6 @@ from akshi_mesh.gateways.dashboard.session import (
     LINKS_MAX,
     SESSIONS_MAX,
     BrowserSessions,
-    LinkRefused,
 )
 from sandbox.rate import TokenBucket
 
@@ -33,12 +33,12 @@ def test_a_link_logs_one_browser_in(sessions: BrowserSessions) -> None:
 
 def test_a_link_is_refused_after_a_minute(sessions: BrowserSessions) -> None:
     link = sessions.make_link(0)
-    with pytest.raises(LinkRefused, match="too old"):
+    with pytest.raises(Refused, match="too old"):
         sessions.log_in(link, "", LINK_S + 1)
 
 
 def test_an_unknown_link_is_refused(sessions: BrowserSessions) -> None:
-    with pytest.raises(LinkRefused):
+    with pytest.raises(Refused, match="This link"):
         sessions.log_in("", "", 0)
 
 
@@ -46,10 +46,10 @@ def test_a_link_that_is_used_twice_logs_both_out(sessions: BrowserSessions) -> N
     """Nobody can tell which of the two stole it."""
     link = sessions.make_link(0)
     cookie = sessions.log_in(link, "", 1)
-    with pytest.raises(LinkRefused, match="used already"):
+    with pytest.raises(Refused, match="used already"):
         sessions.log_in(link, "", 2)
     assert sessions.find(cookie, 2, is_use=True) is None
-    with pytest.raises(LinkRefused):
+    with pytest.raises(Refused, match="This link"):
         sessions.log_in(link, cookie, 3)
 
 
@@ -78,7 +78,7 @@ def test_a_session_ends_after_a_week_of_use(sessions: BrowserSessions) -> None:
 
 def test_the_oldest_link_and_the_oldest_session_make_room(sessions: BrowserSessions) -> None:
     links = [sessions.make_link(0) for _ in range(LINKS_MAX + 1)]
-    with pytest.raises(LinkRefused):
+    with pytest.raises(Refused, match="This link"):
         sessions.log_in(links[0], "", 0)
     cookies = [sessions.log_in(sessions.make_link(0), "", 0) for _ in range(SESSIONS_MAX + 1)]
     alive = [sessions.find(cookie, 0, is_use=True) is not None for cookie in cookies]
