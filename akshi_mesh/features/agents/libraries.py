@@ -9,7 +9,8 @@ same functions in Python.
 A native program gets its libraries in a virtual environment, with their native code.
 
 Nothing of an agent or a library runs outside the jail. So pip only gets names, versions and hashes:
-a URL, a path or an option could make it build a package, which runs code of its author.
+a URL, a path or an option could make it build a package, which runs code of its author. A wheel can
+name such a URL, too, or a script at any path. So pip starts no build, and writes only where we ask.
 """
 
 import ast
@@ -24,6 +25,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -43,7 +45,13 @@ LOCK: Final = "requirements.lock"
 ENVIRONMENT: Final = ".venv"
 _INSTALLED: Final = ".lock"  # in `LIBRARIES`: the lock that was unpacked there
 _OURS: Final = "# locks requirements.txt "
-_PIP: Final = ("--disable-pip-version-check", "--no-input", "--only-binary", ":all:")
+_PIP: Final = (
+    "--disable-pip-version-check",
+    "--no-input",
+    "--no-cache-dir",
+    "--only-binary",
+    ":all:",
+)
 _PYTHON: Final = ("--python-version", "3.14")  # of the runtime
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
 # The same files on each machine: their native code is not used.
@@ -138,7 +146,7 @@ def make_environment(folder: Path, requirements: str) -> None:
         if done.returncode:
             raise UsageError(f"{python} makes no virtual environment: {done.stderr.strip()}")
         # Its Python runs only now, while it is empty: later, each start runs code of libraries.
-        _pip("--quiet", *wanted, python=environment / "bin" / "python3")
+        _pip("--quiet", *wanted, into=environment, python=environment / "bin" / "python3")
     except BaseException:
         shutil.rmtree(environment, ignore_errors=True)
         raise
@@ -195,8 +203,7 @@ def _pure(library: Library) -> Library:
 
 def _resolved(*arguments: str) -> list[Library]:
     # Older releases of pip want a target even where nothing is installed.
-    target = ("--target", tempfile.gettempdir())
-    options = ("--dry-run", *target, "--ignore-installed", "--quiet", "--report", "-")
+    options = ("--dry-run", "--target", "unused", "--ignore-installed", "--quiet", "--report", "-")
     report = json.loads(_pip(*options, *arguments))
     return sorted(
         Library(
@@ -221,7 +228,7 @@ def unpack(locked: str, into: Path) -> None:
     into.mkdir()
     (into / _INSTALLED).write_text(locked)
     options = ("--require-hashes", "--no-deps", "--no-compile", "--quiet", "--target", str(into))
-    _pip(*options, *_ANY, "-r", str(into / _INSTALLED))
+    _pip(*options, *_ANY, "-r", str(into / _INSTALLED), into=into)
     for unused in (into / "bin", *into.glob("*.libs")):  # programs, and libraries in C
         shutil.rmtree(unused, ignore_errors=True)
     for path in into.rglob("*"):
@@ -229,15 +236,20 @@ def unpack(locked: str, into: Path) -> None:
             path.write_bytes(b"")  # keep the name, so that a failed import can explain itself
 
 
-def _pip(*arguments: str, python: Path | None = None) -> str:
-    """Run `pip install`, for the environment of `python` if it is given, and return its output."""
-    elsewhere = ("--python", str(python)) if python else ()
-    done = _run(sys.executable, "-I", "-m", "pip", *elsewhere, "install", *_PIP, *arguments)
-    if done.stderr.rstrip().endswith("No module named pip"):
+def _pip(*arguments: str, into: Path | None = None, python: Path | None = None) -> str:
+    """Run `pip install`, which may write only below `into`, and return its output.
+
+    If `python` is given, pip installs into the environment of that.
+    """
+    pip = find_spec("pip")
+    if pip is None or pip.origin is None:
         raise UsageError(
             "libraries need pip, which this installation lacks",
             hint="uv tool install --force --with pip FILE.whl",
         )
+    runner = Path(pip.origin).with_name("__pip-runner__.py")  # as for `pip --python`
+    confined = (str(python or sys.executable), "-IB", "-c", _CONFINED, str(into or "."))
+    done = _run(*confined, str(runner), "install", *_PIP, *arguments)
     if done.returncode:
         errors = re.findall(r"^ERROR: (.+)", done.stderr, re.M) or done.stderr.splitlines()[-1:]
         raise UsageError("; ".join(errors) or "pip has failed")
@@ -248,6 +260,37 @@ def _run(*command: str) -> "subprocess.CompletedProcess[str]":
     # In another folder, as there may be a pip.py beside the agent, or a file named like a library.
     with tempfile.TemporaryDirectory() as empty:
         return subprocess.run(command, cwd=empty, capture_output=True, text=True, check=False)
+
+
+# Runs pip with an audit hook (PEP 578). That is enough, as only code of pip runs: the hook refuses
+# the first step with which a wheel would get further.
+_CONFINED: Final = """\
+import os, runpy, sys, tempfile
+tempfile.tempdir = os.getcwd()
+places = tuple(os.path.join(os.path.realpath(one), "") for one in (sys.argv[1], "."))
+changes = {"os.chmod": 1, "os.link": 2, "os.mkdir": 1, "os.remove": 1, "os.rename": 2}
+
+def is_inside(path):
+    return os.path.join(os.path.realpath(os.fsdecode(path)), "").startswith(places)
+
+def hook(event, args):
+    if event == "subprocess.Popen":  # pip needs only these two, and goes on without others
+        if not os.path.basename(args[0]).startswith(("keyring", "ld-musl-")):
+            raise PermissionError("a library needs a build, which would run its code")
+    paths = args[: changes.get(event, 0)]
+    if event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
+        paths = args[:1]
+    for path in paths:
+        if event == "os.remove":  # removes a link, and not what it points to
+            path = os.path.dirname(path)
+        if not isinstance(path, int) and path != os.devnull and not is_inside(path):
+            raise PermissionError("a library would write outside of its folder")
+
+sys.path[:] = [one for one in sys.path if not is_inside(one)]  # pip imports no new library
+sys.addaudithook(hook)
+del sys.argv[:2]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
 
 
 # --- imports --------------------------------------------------------------------------------------

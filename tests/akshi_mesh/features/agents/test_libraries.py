@@ -5,6 +5,7 @@ import json
 import sys
 import tarfile
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -163,14 +164,9 @@ def test_a_lock_of_somebody_else_is_not_replaced(agent: Path) -> None:
     assert agent.with_name(LOCK).read_text() == "loud==0.9\n"
 
 
-def test_installation_without_pip_is_named_with_its_remedy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_installation_without_pip_is_named_with_its_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
     """As `uv tool install` makes one."""
-    python = tmp_path / "python"
-    python.write_text(f'#!/bin/sh\necho "{python}: No module named pip" >&2\nexit 1\n')
-    python.chmod(0o755)
-    monkeypatch.setattr(sys, "executable", str(python))
+    monkeypatch.setitem(sys.modules, "pip", None)
     with pytest.raises(UsageError, match="libraries need pip") as refused:
         resolve("six")
     assert "--with pip" in refused.value.hint
@@ -192,3 +188,35 @@ def test_nothing_of_a_native_project_runs_while_its_libraries_are_installed(agen
     installed = {path.name for path in folder.glob(".venv/lib/*/site-packages/*")}
     assert {"plain.py", "sly.pth"} <= installed
     assert not ran.exists()
+
+
+def test_no_wheel_has_pip_build_another_library(agent: Path) -> None:
+    """`--only-binary` does not hold for a URL."""
+    folder, wheels, ran = agent.parent, agent.parents[1] / "wheels", agent.parents[1] / "ran"
+    (folder / "backend.py").write_text(f"import os; os.mkdir({str(ran)!r})\n")
+    (folder / "pyproject.toml").write_text(
+        '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
+    )
+    write_wheel(wheels, "sly", PURE, {}, f"Requires-Dist: unbuilt @ {folder.as_uri()}\n")
+    for install in (resolve, partial(make_environment, folder)):
+        with pytest.raises(UsageError, match="needs a build"):
+            install("sly")
+    assert not ran.exists()
+
+
+@pytest.mark.parametrize(
+    "act", ["open(path, 'w')", "os.remove(path)", "os.chmod(path, 0)", "os.rename(path, 'here')"]
+)
+def test_pip_changes_no_file_outside_of_the_libraries(
+    act: str, agent: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Some releases, such as 25.3, write a script of a wheel to any path that is its name."""
+    pip, before = agent.parents[1] / "tools" / "pip", agent.read_text()
+    pip.mkdir(parents=True)
+    (pip / "__init__.py").touch()
+    (pip / "__pip-runner__.py").write_text(f"import os; path = {str(agent)!r}; {act}")
+    monkeypatch.delitem(sys.modules, "pip", raising=False)
+    monkeypatch.syspath_prepend(pip.parent)
+    with pytest.raises(UsageError, match="would write outside"):
+        make_environment(agent.parent, "plain")
+    assert agent.read_text() == before
