@@ -11,15 +11,15 @@ import trio
 
 from sandbox import guest_json
 from sandbox.hostcall import GuestReturned
-from sandbox.loopback.server import LOOPBACK
-from sandbox.rate import LoopShare
+from sandbox.loopback.server import HEAD_BYTES_MAX, LOOPBACK
+from sandbox.rate import LoopShare, settle
 from sandbox.worker import libc
 
 CARD: Final = "/.well-known/agent-card.json"
 ANSWER_BYTES_MAX: Final = 1 << 20
 END_S: Final = 2.0  # for a program whose connection broke to end; its exit code says more
 _PAUSE_S: Final = 0.1  # between two attempts to connect, and between two looks at a task
-_READ_BYTES: Final = 64 << 10
+_READ_BYTES: Final = 16 << 10
 _BUSY: Final = frozenset({"TASK_STATE_SUBMITTED", "TASK_STATE_WORKING"})
 _DONE: Final = "TASK_STATE_COMPLETED"
 _HEADERS: Final = (("content-type", "application/json"), ("a2a-version", "1.0"))
@@ -47,6 +47,10 @@ class A2AClient:
 
     async def ask(self, message: Json) -> GuestReturned:
         """Return the outcome of a task; wait until the program listens."""
+        with self._share.charged():
+            return await self._ask(message)
+
+    async def _ask(self, message: Json) -> GuestReturned:
         try:
             if not self._path:
                 self._path = _path_in(await self._fetch("GET", CARD))
@@ -59,7 +63,7 @@ class A2AClient:
             why = f"its A2A server sent no valid answer ({type(malformed).__name__})"
         except NoA2AServer as failure:
             why = f"its A2A server: {failure}"
-        except (h11.RemoteProtocolError, OSError):
+        except (h11.ProtocolError, OSError):
             await trio.sleep(END_S)
             why = "its A2A server closed the connection, or did not answer in HTTP"
         return GuestReturned(ok=False, text=why, fuel_used=0)
@@ -74,7 +78,7 @@ class A2AClient:
 
     async def _fetch(self, method: str, path: str, body: bytes = b"") -> Json:
         """Return the JSON object with which the server answers."""
-        http = h11.Connection(h11.CLIENT)
+        http = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         host = ("host", f"{LOOPBACK}:{self._port}")
         headers = [host, *_HEADERS, ("content-length", str(len(body))), ("connection", "close")]
         sent = http.send(h11.Request(method=method, target=path, headers=headers)) or b""
@@ -86,6 +90,8 @@ class A2AClient:
             data = await self._read(http)
         finally:
             libc.disconnect(self._way.fileno())
+        if guest_json.is_costly(data):
+            raise NoA2AServer(f"an answer with more than {guest_json.VALUES_MAX} values")
         answer: Json = guest_json.read(data.decode(), chars_max=ANSWER_BYTES_MAX)
         return answer
 
@@ -102,9 +108,9 @@ class A2AClient:
     async def _read(self, http: h11.Connection) -> bytes:
         body = bytearray()
         while True:
+            await settle()  # one read can hold thousands of events
             match http.next_event():
                 case h11.NEED_DATA:
-                    await self._share.settle()
                     http.receive_data(await self._way.recv(_READ_BYTES))
                 case h11.Response(status_code=status) if status != 200:
                     raise NoA2AServer(f"status {status}")

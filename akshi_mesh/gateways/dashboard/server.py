@@ -173,7 +173,7 @@ class Dashboard:
         if request.method not in {"GET", "POST"}:
             return Response(status_code=405)
         now_s, path = trio.current_time(), request.scope["path"]
-        cookie = request.cookies.get(COOKIE, "")
+        cookie = _cookie_of(request)
         is_live = "x-akshi-live" in request.headers
         session = self._sessions.find(cookie, now_s, is_use=not is_live)
         limit = self._strangers if session is None else session.requests
@@ -294,6 +294,17 @@ def _static(name: str) -> Response:
     # The URL changes with the file.
     headers = {"cache-control": "private, max-age=31536000, immutable"}
     return Response(static_file(name), headers=headers, media_type=STATIC[name])
+
+
+def _cookie_of(request: Request) -> str:
+    """Return the value of our cookie, or an empty text.
+
+    `request.cookies` takes seconds for a long value in quotes before Python 3.11.10 and 3.12.6
+    (CVE-2024-7592). Ours has no quotes.
+    """
+    cookies = f"; {request.headers.get('cookie', '')}"
+    _, found, rest = cookies.rpartition(f"; {COOKIE}=")
+    return rest.partition(";")[0] if found else ""
 
 
 def _host_of(request: Request) -> str:

@@ -177,6 +177,17 @@ async def test_a_slow_client_is_cut_off(autojump_clock: trio.testing.MockClock) 
         assert REQUEST_S <= trio.current_time() - began_s < REQUEST_S + 5
 
 
+async def test_no_cookie_is_unquoted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some releases of Python take quadratic time for that."""
+    unquoted: list[str] = []
+    monkeypatch.setattr("http.cookies._unquote", unquoted.append)
+    async with serving() as browser:
+        await browser.log_in()
+        browser.cookie = f'old; other="\\"\\""; akshi={browser.cookie}; not_akshi=1'
+        assert (await browser.ask("/")).status == 200
+    assert unquoted == []
+
+
 async def test_silent_clients_do_not_keep_the_owner_out(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
