@@ -11,10 +11,14 @@
 
 import secrets
 import time
+from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
+import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -24,6 +28,7 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api, read_bytes
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
+from sandbox.capabilities.inference import TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.model_apis import anthropic, openai, responses
 from sandbox.model_apis.protocol import (
@@ -36,6 +41,7 @@ from sandbox.model_apis.protocol import (
     body_of,
     line_of,
 )
+from sandbox.rate import settle
 
 BODY_BYTES_MAX: Final = 1 << 20  # a prompt has at most 512 KiB, and JSON escapes some of it
 ID_BYTES: Final = 12
@@ -56,6 +62,7 @@ class ModelServer:
     def __init__(self, api: Api, encoded: Callable[[object], bytes]) -> None:
         self._api = api
         self._encoded = encoded
+        self._turns = defaultdict[str, trio.Semaphore](partial(trio.Semaphore, 1))
 
     def public(self, path: str, request: Request) -> Response | None:  # noqa: ARG002 - as every protocol
         """Return None: nothing here is for strangers."""
@@ -114,8 +121,33 @@ class ModelServer:
 
     async def _embed(self, caller: Caller, request: Request) -> Response:
         asked = openai.read_embeddings(await _read(request))
-        answers = [await self._prompt(caller, request, prompt) for prompt in asked.prompts]
-        return self._json(openai.write_embeddings(asked, answers))
+        pieces = self._vectors(caller, request, asked)
+        await anext(pieces)  # only now the status is known
+        return Stream(pieces, "application/json")
+
+    async def _vectors(
+        self, caller: Caller, request: Request, asked: openai.EmbeddingsRequest
+    ) -> AsyncGenerator[bytes]:
+        """Yield nothing once all vectors are there, then the answer with one vector in each piece.
+
+        A short request can ask for 40 MB of vectors, which take seconds to write as numbers. So a
+        program has only one long answer in memory at a time.
+        """
+        async with self._turns[caller.name] if len(asked.texts) > TEXTS_MAX else nullcontext():
+            answers = [await self._prompt(caller, request, prompt) for prompt in asked.prompts]
+            body = openai.write_embeddings(replace(asked, is_base64=True), answers)
+            items = body.pop("data")
+            yield b""
+            yield self._encoded(body).removesuffix(b"}") + b',"data":['
+            for item in items:
+                await settle()
+                vector = item["embedding"]
+                told = {
+                    **item,
+                    "embedding": vector if asked.is_base64 else openai.numbers_of(vector),
+                }
+                yield (b"," if item["index"] else b"") + self._encoded(told)
+            yield b"]}"
 
     async def _lines(
         self,

@@ -330,7 +330,7 @@ def write_embeddings(request: EmbeddingsRequest, answers: Sequence[Answer]) -> J
         {
             "object": "embedding",
             "index": index,
-            "embedding": vector if request.is_base64 else _numbers(vector),
+            "embedding": vector if request.is_base64 else numbers_of(vector),
         }
         for index, vector in enumerate(vectors)
     ]
@@ -338,6 +338,7 @@ def write_embeddings(request: EmbeddingsRequest, answers: Sequence[Answer]) -> J
     return {"object": "list", "data": data, "model": request.model, "usage": usage}
 
 
-def _numbers(vector: str) -> list[float]:
+def numbers_of(vector: str) -> list[float]:
+    """Return the numbers of a vector in base64."""
     data = base64.b64decode(vector)
     return list(struct.unpack(f"<{len(data) // 4}f", data))

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from identity.errors import MalformedText
-from identity.trust import Capability, CapRight, DailySpend, Scope, TrustStore
+from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.budget import Money
@@ -162,6 +162,8 @@ def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Sco
     Raises:
         MalformedText: a value is no capability or no amount.
     """
+    if len(caps) > CAPS_MAX:  # before they are read: a program can name thousands
+        raise MalformedText("capability", "caps", why=f"at most {CAPS_MAX} of them")
     amount = None if spend is None else DailySpend.parse(spend)
     return Scope.of([_cap(text, store) for text in caps], amount)
 

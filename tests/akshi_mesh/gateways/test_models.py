@@ -2,6 +2,7 @@
 
 import base64
 import json
+import socket
 import struct
 import threading
 from collections.abc import Iterator
@@ -231,6 +232,20 @@ def test_embeddings(served: Served) -> None:
     numbers = client.embeddings.create(model="big", input="xyz", encoding_format="float")
     assert numbers.data[0].embedding == [3.0, 1.0]
     assert served.paid("finder") == ["0.10USD"] * 3
+
+
+def test_vectors_are_written_one_at_a_time(served: Served) -> None:
+    """All at once, the numbers of 2,048 would hold the event loop for seconds."""
+    client = served.client("indexer", "inference:small")
+    body = json.dumps({"model": "small", "input": ["x"] * 40})
+    head = f"authorization: Bearer {client.api_key}\r\ncontent-length: {len(body)}"
+    with socket.create_connection((client.base_url.host, client.base_url.port)) as connected:
+        connected.sendall(
+            f"POST /v1/embeddings HTTP/1.1\r\nhost: x\r\n{head}\r\n\r\n{body}".encode()
+        )
+        connected.sendall(b"GET / HTTP/1.0\r\n\r\n")  # after which the node hangs up
+        with connected.makefile("rb") as answer:
+            assert [line.count(b'"index"') for line in answer].count(1) == 40
 
 
 def test_the_official_client_of_anthropic(served: Served) -> None:

@@ -4,10 +4,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.trust import NOTHING, Capability, CapRight, DailySpend, Scope
+from identity.errors import MalformedText
+from identity.trust import CAPS_MAX, NOTHING, Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode
-from sandbox.rules.permissions import Permissions, Use, permissions_of, refusal, why_no_cap
+from sandbox.rules.permissions import (
+    Permissions,
+    Use,
+    permissions_of,
+    read_scope,
+    refusal,
+    why_no_cap,
+)
 from tests.strategies import key_of, scopes
 
 DID = str(key_of(1).did)
@@ -172,3 +180,8 @@ def test_a_scope_of_tools_is_none_of_the_list_of_tools() -> None:
     assert refusal((given_to("mcp:files"),), listing) is None
     assert refusal((given_to("mcp:files/*"),), listing) is not None
     assert refusal((given_to("mcp:files/*"),), Use(Capability.MCP, "files/read")) is None
+
+
+def test_too_many_capabilities_are_refused_before_one_is_read() -> None:
+    with pytest.raises(MalformedText, match=f"at most {CAPS_MAX}"):
+        read_scope(["no capability"] * (CAPS_MAX + 1), None, TrustStore())
