@@ -1,7 +1,7 @@
 """Read, search and verify journals, and write entries."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.api.operation import Caller, Operations
@@ -82,6 +82,10 @@ class SharedJournal:
     state: Literal["shared", "offered", "away"]
 
 
+CLIENT_PAGE_MAX: Final = (
+    50  # entries; as JSON, each can have 96 KB, and all are written in one turn
+)
+
 operations = Operations("journal")
 
 
@@ -142,6 +146,7 @@ async def newest(
 ) -> EntryPage:
     """Return the newest entries of a journal (by `author`), the newest first."""
     caller.check_journal(journal)
+    limit = _limit_for(caller, limit)
     return await journals.newest(journal, after=after, author=author, limit=limit)
 
 
@@ -172,7 +177,12 @@ async def search(
     """
     caller.check_journal(journal)
     below = None if after is None else _row_id(after)
-    return await journals.search(journal, FindEntries(query, mode, limit), depth=depth, below=below)
+    wanted = FindEntries(query, mode, _limit_for(caller, limit))
+    return await journals.search(journal, wanted, depth=depth, below=below)
+
+
+def _limit_for(caller: Caller, limit: int) -> int:
+    return limit if caller.client is None else min(limit, CLIENT_PAGE_MAX)
 
 
 def _row_id(after: str) -> int:

@@ -328,7 +328,7 @@ class JournalReader:
         seen = JournalView(self.database).newest(
             journal, before=after or "", author=key, limit=limit, now_ms=self.now_ms
         )
-        more = str(seen[-1].cursor) if len(seen) == limit else None
+        more = str(seen[-1].cursor) if seen and len(seen) == limit else None
         entries = [self.entry(journal, one) for one in seen]
         return {"entries": entries, "after": more, "notes": [] if after else self.notes(journal)}
 

@@ -23,6 +23,7 @@ from akshi_mesh.feature import each
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.client.service import ClientService
+from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.metrics import operations as metrics_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.features.trust.permissions import TrustManager
@@ -386,3 +387,19 @@ async def test_a_client_exceeds_its_share_only_while_no_other_asks(autojump_cloc
     shares.for_request("neighbour")
     await trio.sleep(2 * ACTIVE_S)
     assert not await flood_waits()
+
+
+async def test_a_program_reads_a_journal_in_short_pages() -> None:
+    """A page is written in one turn of the loop, and peers choose how long its entries are."""
+    limits = []
+
+    async def newest(_: str, *, limit: int, **__: object) -> None:
+        limits.append(limit)
+
+    async def search(_: str, wanted: Any, **__: object) -> None:
+        limits.append(wanted.limit)
+
+    journals = SimpleNamespace(newest=newest, search=search)
+    await journal_operations.newest.function(journals, EDITOR, "notes", limit=1_000)
+    await journal_operations.search.function(journals, EDITOR, "notes", "train", limit=200)
+    assert limits == [journal_operations.CLIENT_PAGE_MAX] * 2
