@@ -1,22 +1,17 @@
 """CIDs of WebAssembly files: CIDv1, raw, sha2-256, as text in base32 ("bafkrei…").
 
 Other tools give the same bytes the same name. A CID is four fixed bytes and a digest, in base32, so
-this file builds it by hand: importing multiformats costs 70 to 220 ms at the start of a node.
-multiformats is loaded only to read CIDs, and a test compares both.
+a node writes and reads it by hand: importing multiformats would hold its event loop for 70 to
+220 ms. multiformats reads the other spellings, which people bring from other tools.
 """
 
 import base64
 import re
-from functools import lru_cache
-from threading import Lock
 from typing import Final
 
 from identity.errors import MalformedText
 
 DIGEST_BYTES: Final = 32
-# multiformats creates its codecs on first use and fails if two threads do this at the same time.
-_ONE_AT_A_TIME: Final = Lock()
-_DECODED_MAX: Final = 256  # decoding takes 0.5 ms, and each log of an agent repeats its CID
 _PREFIX: Final = b"\x01\x55\x12\x20"  # CIDv1, raw, sha2-256, 32 bytes
 _SHAPE: Final = re.compile(r"bafkrei[a-z2-7]{52}")  # 36 bytes; the first four are always the same
 
@@ -45,15 +40,27 @@ def wasm_digest(text: str) -> bytes:
     """
     if type(text) is not str or not _SHAPE.fullmatch(text):
         raise MalformedText("cid", str(text), why="want bafkrei and 52 more base32 digits")
-    return _decode(text)
+    digest = base64.b32decode(f"{text[1:]}======", casefold=True)[len(_PREFIX) :]
+    if wasm_cid(digest) != text:  # the unused bits of the last character are not zero
+        raise MalformedText("cid", text, why="not the one spelling of its digest")
+    return digest
 
 
-@lru_cache(maxsize=_DECODED_MAX)
-def _decode(text: str) -> bytes:
+def respelled(text: str) -> str:
+    """Return a CID in any base, such as base58, as `wasm_cid` spells it. Not for the event loop.
+
+    Raises:
+        MalformedText: no CID, or not the SHA-256 of a raw file.
+    """
+    if is_wasm_cid(text):
+        return text
     from multiformats import CID
 
     try:
-        with _ONE_AT_A_TIME:
-            return bytes(CID.decode(text).raw_digest)
-    except ValueError as failure:  # the unused bits of the last character are not zero
-        raise MalformedText("cid", text, why="not the one spelling of its digest") from failure
+        cid = CID.decode(text)
+    except (ValueError, LookupError, TypeError) as failure:
+        raise MalformedText("cid", text, why="want one such as bafkrei…") from failure
+    if (cid.codec.name, cid.hashfun.name) != ("raw", "sha2-256"):
+        found = f"{cid.codec.name} and {cid.hashfun.name}"
+        raise MalformedText("cid", text, why=f"want raw and sha2-256, not {found}")
+    return wasm_cid(bytes(cid.raw_digest))

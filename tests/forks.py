@@ -207,12 +207,11 @@ def load_node() -> None:
         import akshi_mesh.cli.passphrase
         import akshi_mesh.node
         import akshi_mesh.process.logs  # noqa: F401 - loaded for the forks
-    from identity.cid import wasm_cid, wasm_digest
     from sandbox.runtimes.python.source import shared_digest
     from sandbox.runtimes.wasm import engine_id
 
-    # The first calls load a library, hash the Python runtime and list the installed packages.
-    wasm_digest(wasm_cid(shared_digest()))
+    # The first calls hash the Python runtime and list the installed packages.
+    shared_digest()
     engine_id()
 
 

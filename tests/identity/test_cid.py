@@ -1,15 +1,14 @@
 """CIDs of WebAssembly files: the same text as everybody's tools, and one spelling."""
 
-import base64
 import hashlib
-import subprocess
-import sys
+from contextlib import suppress
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from multiformats import CID
 
-from identity.cid import wasm_cid, wasm_digest
+from identity.cid import is_wasm_cid, respelled, wasm_cid, wasm_digest
 from identity.errors import MalformedText
 
 EMPTY = wasm_cid(hashlib.sha256(b"").digest())
@@ -17,8 +16,7 @@ EMPTY = wasm_cid(hashlib.sha256(b"").digest())
 
 @given(st.binary(min_size=32, max_size=32))
 def test_cid_of_a_known_digest(digest: bytes) -> None:
-    by_hand = base64.b32encode(b"\x01\x55\x12\x20" + digest).decode().lower().rstrip("=")
-    assert wasm_cid(digest) == "b" + by_hand
+    assert wasm_cid(digest) == str(CID("base32", 1, "raw", ("sha2-256", digest)))
     assert wasm_digest(wasm_cid(digest)) == digest
 
 
@@ -56,27 +54,17 @@ def test_a_digest_is_32_bytes(digest: bytes) -> None:
         wasm_cid(digest)
 
 
-TWO_AT_ONCE = """
-import sys, threading, time
-from multiformats.multibase import raw
-from identity.cid import wasm_cid, wasm_digest
-
-name = wasm_cid(bytes(32))
-register = raw.register
-def slowly(*args, **kwargs):
-    time.sleep(0.05)
-    register(*args, **kwargs)
-raw.register = slowly
-
-failures = []
-threading.excepthook = failures.append
-threads = [threading.Thread(target=wasm_digest, args=(name,)) for _ in range(2)]
-for thread in threads: thread.start()
-for thread in threads: thread.join()
-sys.exit(len(failures))
-"""
+@pytest.mark.parametrize("base", ["base32", "base32upper", "base58btc", "base36", "base64url"])
+def test_respelled_reads_the_bases_of_other_tools(base: str) -> None:
+    assert respelled(CID.decode(EMPTY).encode(base)) == EMPTY
 
 
-def test_cid_is_read_in_two_threads_at_once() -> None:
-    """A node may read a name in a thread, and answers its owner meanwhile."""
-    assert subprocess.run([sys.executable, "-c", TWO_AT_ONCE], check=False).returncode == 0
+def test_respelled_names_another_codec() -> None:
+    with pytest.raises(MalformedText, match="not dag-pb and sha2-256"):
+        respelled("QmdfTbBqBPQ7VNxZEYEj14VmRuZBkqFbiwReogJgS1zR1n")
+
+
+@given(st.text() | st.binary(max_size=40).map(lambda data: f"f01{data.hex()}"))
+def test_respelled_takes_any_text(text: str) -> None:
+    with suppress(MalformedText):
+        assert is_wasm_cid(respelled(text))

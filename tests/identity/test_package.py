@@ -7,9 +7,10 @@ from identity import errors
 
 
 def test_identity_imports_neither_multiformats_nor_trio() -> None:
-    """multiformats costs up to 220 ms; whoever never names a wasm file must not pay for it."""
+    """multiformats costs up to 220 ms; a node must not load it when a peer names a CID."""
     script = (
         "import sys, identity.files, identity.grants, identity.attestation, identity.cid;"
+        "identity.cid.wasm_digest(identity.cid.wasm_cid(bytes(32)));"
         "print([name for name in ('multiformats', 'trio', 'asyncio') if name in sys.modules])"
     )
     asked = subprocess.run(

@@ -135,6 +135,10 @@ def reload(
         if spec.is_python:
             install_libraries(Path(spec.source))
         cid = file_cid(spec)
+    elif cid:
+        from identity.cid import respelled
+
+        cid = respelled(cid)
     for spec in session.last_config().agents if cid else ():
         if spec.name == agent and spec.command:
             from akshi_mesh.features.agents.add import tell_outside
