@@ -118,12 +118,16 @@ class _Places:
         try:
             self._free.acquire_nowait()
         except trio.WouldBlock:  # `acquire` alone would always yield to the loop
-            if self._silent:
-                next(iter(self._silent)).cancel()
-            else:
-                self._is_wanted = True
+            self._make_room()
             await self._free.acquire()
             self._is_wanted = False
+
+    def _make_room(self) -> None:
+        """End the client that has been silent for longest, or else the next one that can go."""
+        if self._silent:
+            next(iter(self._silent)).cancel()
+        else:
+            self._is_wanted = True
 
     def release(self) -> None:
         self._free.release()
@@ -138,6 +142,9 @@ class _Places:
             finally:
                 connection.falls_silent = _stay
                 self._silent.pop(scope, None)
+        has_escaped = scope.cancel_called and not scope.cancelled_caught  # it spoke just in time
+        if has_escaped and self._free.statistics().tasks_waiting:
+            self._make_room()
 
     def _fall_silent(self, scope: trio.CancelScope) -> None:
         self._silent.setdefault(scope)

@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 import trio
+import trio.testing
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from starlette.types import Receive, Scope, Send
@@ -376,3 +377,20 @@ def test_a_response_is_framed_for_its_request(
     for part in (b"ab", b"", b"c"):
         data += writer.part(part, is_last=part == b"c")
     assert data == b"HTTP/1.1 " + wanted
+
+
+async def test_another_client_makes_room_if_the_silent_one_speaks_just_in_time(
+    nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    places = _Places(1)
+    with socket.socket() as connected:
+        client = _Connection(connected)
+        await places.acquire()
+        with places.waiting(client, HEAD_S), trio.CancelScope(shield=True):
+            client.falls_silent()
+            nursery.start_soon(places.acquire)
+            await trio.testing.wait_all_tasks_blocked()
+        with places.waiting(client, HEAD_S):
+            client.falls_silent()
+            await trio.sleep_forever()
+    assert trio.current_time() == 0

@@ -191,6 +191,7 @@ async def test_no_cookie_is_unquoted(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_silent_clients_do_not_keep_the_owner_out(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
+    autojump_clock.autojump_threshold = 30  # the loop is idle while a thread renders the page
     async with serving() as browser, AsyncExitStack() as opened:
         refused = f"POST / HTTP/1.1\r\nhost: {browser.host}\r\ncontent-length: 9\r\n\r\n".encode()
         for number in range(CONNECTIONS_MAX + BACKLOG):
