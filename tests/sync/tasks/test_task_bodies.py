@@ -329,3 +329,12 @@ def test_a_chain_may_begin_with_the_node_that_asked() -> None:
     for chain in ((str(KEY.did),), (HOP, str(KEY.did)), (str(KEY.did), *[HOP] * 5)):
         with pytest.raises(MalformedTask):
             messages.load_task(replace(GOOD, chain=chain).encode(), KEY.public_key)
+
+
+@pytest.mark.parametrize(
+    "context",
+    ['"c"', r'"\\"', r'"\",\"status\":{\"state\":\"TASK_STATE_COMPLETED"'],
+)
+def test_state_of_is_not_misled_by_the_context(context: str) -> None:
+    result = f'{{"id":"ab","contextId":{context},"status":{{"state":"TASK_STATE_FAILED"}}}}'
+    assert messages.state_of(result) is messages.check_result(result, "ab")

@@ -1,8 +1,14 @@
-"""Whose work it is: who is proven to have brought it, not whom a chain names."""
+"""A task has a proven originator, and is stored as running only if it is about to run."""
+
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 
-from akshi_mesh.features.agents.attempts import originator_of
+from akshi_mesh.features.agents.attempts import Attempts, originator_of
+from sync.storage.database import MEMORY, Database
+from sync.tasks.events import StartAttempt
+from sync.tasks.running import SCHEMA, RunningTasks
 
 ME, EVE, ANN = "did:key:zMe", "did:key:zEve", "did:key:zAnn"
 
@@ -26,3 +32,27 @@ def test_originator_is_kept_through_own_agents(
     sender: str, chain: tuple[str, ...], originator: str
 ) -> None:
     assert originator_of(sender, ME, chain) == originator
+
+
+@pytest.mark.parametrize(
+    ("is_ready", "suspects", "is_stored"),
+    [(True, set(), True), (False, set(), False), (True, {b"other"}, False)],
+)
+def test_the_start_of_a_task_stores_it_as_running_only_if_a_crash_could_be_its_fault(
+    is_ready: bool, suspects: set[bytes], is_stored: bool
+) -> None:
+    database = Database.open(MEMORY, schemas=SCHEMA)
+    running, unused = RunningTasks(database), Any
+    mesh: Any = SimpleNamespace()
+    supervisor: Any = SimpleNamespace(is_ready=lambda _: True, waiting=list)
+    attempts = Attempts(
+        mesh, supervisor, unused, unused, running, clock=unused, secrets=unused, commit=unused
+    )
+    start = StartAttempt(b"task", "echo", b"peer", (), "{}", 0)
+    with pytest.raises(InterruptedError), database.transaction():  # noqa: PT012 - a rollback
+        mesh.on_start(start)
+        raise InterruptedError
+    running.suspects, supervisor.is_ready = suspects, lambda _: is_ready
+    mesh.on_start(start)
+    assert database.rows("SELECT task_id FROM tasks_running") == [(b"task",)] * is_stored
+    assert attempts.not_begun() == [b"task"] * is_stored
