@@ -365,12 +365,12 @@ class _Requests:
         send = load("task", "operations").send
         message_id = message_id or os.urandom(16).hex()
         end_s, most_s = time.monotonic() + wait_s, BRIEF_WAIT_S
-        said: dict[str, Any] = {"text": text}
+        content: dict[str, Any] = {"text": text}
         if not fits_inline(text):
-            said = {"parts": [await self.patiently(partial(self.upload, text))]}
+            content = {"parts": [await self.patiently(partial(self.upload, text))]}
         while True:
             left_s = max(0.0, end_s - time.monotonic())
-            passed = send.bind(agent, **said, message_id=message_id, wait_s=min(left_s, most_s))
+            passed = send.bind(agent, **content, message_id=message_id, wait_s=min(left_s, most_s))
             task = await self.patiently(partial(self.call, send, passed))
             if task["final"]:
                 if task["state"] != "TASK_STATE_COMPLETED":
@@ -550,8 +550,8 @@ def _refusal(status: int, body: bytes) -> ControlError:
     """Return the error in the answer of the node; `NodeBug` if the answer has none."""
     kind = BY_STATUS.get(status)
     try:
-        told = json.loads(body)
-        message, hint = str(told["error"]), str(told["hint"])
+        answer = json.loads(body)
+        message, hint = str(answer["error"]), str(answer["hint"])
     except (ValueError, KeyError, TypeError):
         if status == HTTPStatus.UNAUTHORIZED:
             return BadToken("the node knows no such token", hint="akshi-node client list")

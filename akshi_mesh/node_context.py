@@ -105,7 +105,7 @@ class NodeContext(ABC):
         self.spent_today: Callable[[], SpentToday] = lambda: (False, ())
         # Returns the budget of a program with a token, such as `client.editor`.
         self.budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
-        self.looks_around = False  # True if something looks for the addresses of peers
+        self.has_discovery = False  # True if something looks for the addresses of peers
 
         # Features add to these; the node uses the first five in this order when it starts.
         self.starts: list[Callable[[], None]] = []  # called before the node serves anybody

@@ -118,9 +118,11 @@ def peer_process(trusted: bytes, *, flood: int = 0) -> Iterator[Peer]:
     with process:
         assert process.stdin is not None, "asked for"
         assert process.stdout is not None, "asked for"
-        said = json.loads(process.stdout.readline())
+        announced = json.loads(process.stdout.readline())
         here = partial(Address, "127.0.0.1")
-        yield Peer(bytes.fromhex(said["key"]), here(said["link"]), here(said["bare"]))
+        yield Peer(
+            bytes.fromhex(announced["key"]), here(announced["link"]), here(announced["bare"])
+        )
         process.stdin.close()
         process.wait()
 

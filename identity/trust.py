@@ -219,7 +219,7 @@ class CapRight:
         """Return whether the scope contains a target, written as a scope; not for endpoints."""
         return self.scope is None or _SCOPES[self.capability].covers(self.scope, target)
 
-    def as_said_by(self, node: str) -> "CapRight":
+    def resolve_self(self, node: str) -> "CapRight":
         """Return this right for readers on other nodes: `self` becomes the DID of `node`."""
         if self.capability == "a2a" and self.scope and self.scope.startswith(f"{SELF}/"):
             return CapRight(self.capability, node + self.scope[len(SELF) :])
@@ -366,7 +366,7 @@ class Scope(Record):
             return False
         return other.spend is None or (self.spend is not None and self.spend.covers(other.spend))
 
-    def meet(self, other: "Scope") -> "Scope":
+    def intersection(self, other: "Scope") -> "Scope":
         """Return the scope that both allow, without capabilities that overlap only in part."""
         caps = {
             narrower
@@ -390,9 +390,9 @@ class Scope(Record):
         kept = sorted((self.caps | other.caps) - {SPEND}, key=str)[: CAPS_MAX - 1]
         return Scope(frozenset(kept) | ((self.caps | other.caps) & {SPEND}), spend)
 
-    def as_said_by(self, node: str) -> "Scope":
-        """Return this scope for readers on other nodes; see `CapRight.as_said_by`."""
-        return Scope(frozenset(cap.as_said_by(node) for cap in self.caps), self.spend)
+    def resolve_self(self, node: str) -> "Scope":
+        """Return this scope for readers on other nodes; see `CapRight.resolve_self`."""
+        return Scope(frozenset(cap.resolve_self(node) for cap in self.caps), self.spend)
 
     def check(self) -> None:
         if not all(cap.is_absolute for cap in self.caps):

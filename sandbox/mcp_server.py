@@ -117,15 +117,15 @@ def _check_version(message: Json, headers: Mapping[str, str]) -> bool:
     Raises:
         RpcError: no common revision, or the headers say something else than the message.
     """
-    said = headers.get(VERSION_HEADER)
+    asked_version = headers.get(VERSION_HEADER)
     params = message.get("params")
     meta = params.get("_meta") if isinstance(params, dict) else None
     wanted = meta.get(f"{META}protocolVersion") if isinstance(meta, dict) else None
     if wanted is None:
-        if said == WITHOUT_HELLO:
+        if asked_version == WITHOUT_HELLO:
             raise RpcError(BAD_PARAMS, f"_meta: want {META}protocolVersion")
-        if said not in (None, *WITH_HELLO):
-            raise _no_version(said)
+        if asked_version not in (None, *WITH_HELLO):
+            raise _no_version(asked_version)
         return False
     assert isinstance(params, dict), "it has the revision"
     assert isinstance(meta, dict), "it has the revision"

@@ -181,7 +181,7 @@ class ModulePort(Protocol):
 class GuestLog(Protocol):
     """The node's structured log, for lines of agents."""
 
-    def guest_said(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
+    def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
 
     def guest_called(
         self, *, agent: str, task_id: bytes, function: str, target: str, fault: Fault | None

@@ -53,9 +53,9 @@ def demo(
     with (
         ended_by_signals(),
         _directory(session) as directory,
-        progress("dealing files", steps=nodes + 3) as told,
+        progress("dealing files", steps=nodes + 3) as on_step,
     ):
-        report = run_demo(directory, nodes=nodes, corpus=corpus, question=question, told=told)
+        report = run_demo(directory, nodes=nodes, corpus=corpus, question=question, on_step=on_step)
     if not session.as_json:
         _print_answers(report, question)
     session.answer(report.as_json(), text="")
@@ -86,8 +86,8 @@ def up(
         for member in members:
             member.config = session.config_path or member.config
         with contextlib.ExitStack() as stack:
-            with progress("starting nodes", steps=nodes + 1) as told:
-                testnet = stack.enter_context(Testnet(members).running(told))
+            with progress("starting nodes", steps=nodes + 1) as on_step:
+                testnet = stack.enter_context(Testnet(members).running(on_step))
             for node in testnet.nodes:
                 output.say(f"{node.name}  {node.did}  {node.address}  --home {node.home.path}")
             _say_what_to_try(testnet, "echo" if config is None else _first_agent(config))

@@ -82,7 +82,7 @@ def run_demo(
     nodes: int,
     corpus: Path,
     question: str,
-    told: Callable[[str], None],
+    on_step: Callable[[str], None],
 ) -> DemoReport:
     """Run the whole demo, with the homes of the nodes in `directory`.
 
@@ -97,12 +97,12 @@ def run_demo(
         raise UsageError(f"{corpus}: no text file of at most 1 MiB here", hint=_CORPUS)
     members = [_member(directory, dealt, number, nodes) for number in range(nodes)]
     files = plural(len(dealt.files), "file")
-    told(f"{files} distributed to {plural(nodes, 'node')}, {dealt.skipped} skipped")
-    with Testnet(members).running(told) as testnet:
+    on_step(f"{files} distributed to {plural(nodes, 'node')}, {dealt.skipped} skipped")
+    with Testnet(members).running(on_step) as testnet:
         began_s = time.monotonic()
         answers = _ask(testnet, question)
         seconds = time.monotonic() - began_s
-        told("the answer is here, comparing journals")
+        on_step("the answer is here, comparing journals")
         converged = _wait_converged(testnet)
         tasks = testnet.counts()
         conserved = tasks["sent"] == sum(
@@ -141,10 +141,10 @@ def _ask(testnet: Testnet, question: str) -> list[dict[str, Any]]:
     ended = client.call(task_operations.wait, sent["id"], wait_s=ANSWER_S)
     if ended["state"] != "TASK_STATE_COMPLETED":
         raise BadNews(f"the librarian gave no answer: {ended['why'] or ended['state']}")
-    told = json.loads(ended["text"])
-    if told["failed"] or told["unread"]:
-        raise BadNews(f"not every node read its files: {told['failed'] or told['unread']}")
-    answers: list[dict[str, Any]] = told["answers"]
+    result = json.loads(ended["text"])
+    if result["failed"] or result["unread"]:
+        raise BadNews(f"not every node read its files: {result['failed'] or result['unread']}")
+    answers: list[dict[str, Any]] = result["answers"]
     return answers
 
 

@@ -177,17 +177,17 @@ class Testnet:
         self.nodes = list(nodes)
 
     @contextlib.contextmanager
-    def running(self, told: Callable[[str], None] = lambda _: None) -> Iterator[Self]:
+    def running(self, on_step: Callable[[str], None] = lambda _: None) -> Iterator[Self]:
         """Start and connect all nodes; stop them at the end of the block, even after an error."""
         try:
             for node in self.nodes:
                 node.launch()
             for node in self.nodes:
                 node.wait_ready()
-                told(f"{node.name} is ready")
+                on_step(f"{node.name} is ready")
             self._introduce()
             self.wait_linked()
-            told("all nodes are linked")
+            on_step("all nodes are linked")
             yield self
         finally:
             with _undisturbed():
@@ -196,7 +196,7 @@ class Testnet:
                 for node in self.nodes:
                     node.stop()
 
-    def wait_ended(self, told: Callable[[str], None]) -> None:
+    def wait_ended(self, on_step: Callable[[str], None]) -> None:
         """Return when every node has been stopped; `told` is called for each.
 
         Raises:
@@ -210,7 +210,7 @@ class Testnet:
                 assert node.process is not None, "it has ended"
                 if node.process.returncode != 0:
                     raise _failed(node, "ended by itself")
-                told(f"{node.name} was stopped")
+                on_step(f"{node.name} was stopped")
 
     def wait_linked(self) -> None:
         """Return when every node has a link to every other.
@@ -338,12 +338,12 @@ def _leash() -> tuple[str, ...]:
 def _failed(node: NodeProcess, what: str) -> BadNews:
     """Return the error for a node that did not start, or ended by itself."""
     last = node.said[-1] if node.said else "it said nothing"
-    why = _told(node.said, "error") or last
+    why = _first_line(node.said, "error") or last
     # The hint of the node already names its home.
-    return BadNews(f"{node.name} {what}: {why}", hint=_told(node.said, "hint"))
+    return BadNews(f"{node.name} {what}: {why}", hint=_first_line(node.said, "hint"))
 
 
-def _told(said: Sequence[str], kind: str) -> str:
+def _first_line(lines: Sequence[str], kind: str) -> str:
     """Return the first output line of this kind, or an empty string."""
     prefix = f"akshi-node: {kind}: "
-    return next((line.removeprefix(prefix) for line in said if line.startswith(prefix)), "")
+    return next((line.removeprefix(prefix) for line in lines if line.startswith(prefix)), "")

@@ -151,8 +151,8 @@ class LocalNode:
             connected.settimeout(CONNECT_S)
             connected.connect(str(self._path))
             if sys.platform == "linux":  # elsewhere the directory alone keeps others out
-                told = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-                if _CREDENTIALS.unpack(told)[1] != os.geteuid():
+                credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+                if _CREDENTIALS.unpack(credentials)[1] != os.geteuid():
                     raise PermissionError(f"{self._path}: another user's process listens there")
         except BaseException:
             connected.close()

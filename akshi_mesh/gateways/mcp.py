@@ -154,8 +154,8 @@ class McpServer:
             artifacts = (task["result"] or {}).get("artifacts", ())
             is_text = all("text" in part for one in artifacts for part in one["parts"])
             return (is_text and task["text"]) or whole
-        said = {"task": task["id"], "state": task["state"], "why": task["why"]}
-        return said if task["final"] else {**said, "next": "call get_task with this task"}
+        summary = {"task": task["id"], "state": task["state"], "why": task["why"]}
+        return summary if task["final"] else {**summary, "next": "call get_task with this task"}
 
     async def _read_part(self, caller: Caller, given: Json) -> object:
         blob, offset = blob_at(given["url"]), given.get("offset", 0)

@@ -30,16 +30,16 @@ def configure_logs(telemetry: TelemetryConfig) -> None:
     """Set up structlog for this process. Call it once, before the node starts."""
     as_json = telemetry.log_format == "json"
     renderer: Any = structlog.processors.JSONRenderer() if as_json else _line
-    told: list[Any] = [
+    processors: list[Any] = [
         structlog.processors.add_log_level,
         structlog.processors.TimeStamper(fmt="iso", utc=as_json),
         structlog.processors.format_exc_info,
         _without_secrets,
-        _inert_values,
+        _escape_values,
         renderer,
     ]
     structlog.configure(
-        processors=[_LimitOfSources(), *told],
+        processors=[_LimitOfSources(), *processors],
         wrapper_class=structlog.make_filtering_bound_logger(_LEVELS[telemetry.log_level]),
         logger_factory=structlog.WriteLoggerFactory(file=sys.stderr),
         cache_logger_on_first_use=True,
@@ -47,7 +47,7 @@ def configure_logs(telemetry: TelemetryConfig) -> None:
 
     def dropped(lines: int) -> str:
         event: Any = {"event": "log.dropped", "lines": lines}
-        for processor in told:
+        for processor in processors:
             event = processor(None, "warning", event)
         return f"{event}\n"
 
@@ -109,7 +109,7 @@ class _LimitOfSources:
         return event
 
 
-def _inert_values(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
+def _escape_values(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
     """Cut every value, and escape control characters."""
     for key, value in event.items():
         if isinstance(value, bytes):

@@ -163,7 +163,7 @@ class LoopMonitor(trio.abc.Instrument):
 
     def _watch(self) -> NoReturn:
         """Read the stack of the loop at intervals of `held_s` / 2 while a turn lasts."""
-        told_s = 0.0
+        reported_s = 0.0
         while True:
             self._rests = True
             began_s = self._began_s
@@ -178,8 +178,8 @@ class LoopMonitor(trio.abc.Instrument):
             # thread, and the turn may end right after that call.
             stack = _stack(self._thread)
             self._samples.append((began_s, stack))
-            if took_s >= HANGS_S and told_s != began_s:
-                told_s = began_s
+            if took_s >= HANGS_S and reported_s != began_s:
+                reported_s = began_s
                 self._hangs(HeldTurn(took_s, 0.0, _place(stack), stack))
             time.sleep(self._held_s / 2)
 
@@ -249,21 +249,21 @@ class HeldTurns:
         return {"turns": turns, "held": self._count, "worst": self._worst, "last": self._last}
 
     def _add(self, turn: HeldTurn) -> None:
-        told: HeldInfo = {
+        held: HeldInfo = {
             "ms": round(1_000 * turn.held_s),
             "cpu_ms": round(1_000 * turn.cpu_s),
             "place": turn.place,
             "at_ms": time.time_ns() // 1_000_000,
         }
         self._count += 1
-        self._last = told
-        if self._worst is None or self._worst["ms"] < told["ms"]:
-            self._worst = told
+        self._last = held
+        if self._worst is None or self._worst["ms"] < held["ms"]:
+            self._worst = held
         left_out = self._lines.take(time.monotonic())
         if left_out is None:
             return
         facts = {"left_out": left_out} if left_out else {}
-        log.warning("loop.held", ms=told["ms"], cpu_ms=told["cpu_ms"], place=turn.place, **facts)
+        log.warning("loop.held", ms=held["ms"], cpu_ms=held["cpu_ms"], place=turn.place, **facts)
         log.debug("loop.stack", stack=" > ".join(turn.stack))
 
     def _hangs(self, turn: HeldTurn) -> None:

@@ -23,7 +23,7 @@ from typing import Final, TextIO
 QUEUE_BYTES_MAX: Final = 1 << 20
 BLOCKED_S: Final = 0.3  # `end` gives up if the reader takes nothing for this long
 END_S: Final = 3.0  # `end` waits no longer than this in all
-TOLD_EVERY_S: Final = 1.0  # between two lines about dropped lines
+REPORT_EVERY_S: Final = 1.0  # between two lines about dropped lines
 FILE_BYTES_MAX: Final = 32 << 20  # of a file that `move` named; the one before it is kept, too
 _POLL_MS: Final = 10
 
@@ -50,8 +50,8 @@ class QueuedStream(io.TextIOBase):
         self._queue: SimpleQueue[bytes | Callable[[], None] | None] = SimpleQueue()
         self._file: Path | None = None
         self._is_torn = False  # True if only the first part of a line was written
-        self._told = 0  # the part of `dropped` that the output mentions already
-        self._told_s = 0.0
+        self._reported = 0  # the part of `dropped` that the output mentions already
+        self._reported_s = 0.0
         self._ended = threading.Event()
         # Block all signals in this thread. Other threads wait for the node's signals, and a SIGTTOU
         # from a terminal without output of background jobs would stop the whole node.
@@ -141,13 +141,13 @@ class QueuedStream(io.TextIOBase):
 
     def _tell(self) -> None:
         """Write the number of lost lines once lines can be written again."""
-        missing, now_s = self.dropped - self._told, time.monotonic()
-        is_due = self._queue.empty() or now_s - self._told_s > TOLD_EVERY_S
+        missing, now_s = self.dropped - self._reported, time.monotonic()
+        is_due = self._queue.empty() or now_s - self._reported_s > REPORT_EVERY_S
         if missing and is_due and self.tell_dropped is not None:
             line = self.tell_dropped(missing)
             if self._try(line.encode(self.encoding, "backslashreplace")):
-                self._told += missing
-                self._told_s = now_s
+                self._reported += missing
+                self._reported_s = now_s
 
     def _try(self, data: bytes) -> bool:
         """Write `data` without a time limit; return False if the write fails.

@@ -273,10 +273,10 @@ class Authenticator:
                 initiation, connection = await self._answer(stream, source, ticket, read)
         except Stranger as stranger:
             self._note_stranger(stranger.claimed, source, why_not, is_named=is_named)
-        except CallerRefused as turned:
-            why = str(turned)
-            if self._lines_of_peers.may_write(f"{turned.peer.hex()} {why}", trio.current_time()):
-                self._sink.note("link.refused", did=str(Did(turned.peer)), source=source, why=why)
+        except CallerRefused as refused:
+            why = str(refused)
+            if self._lines_of_peers.may_write(f"{refused.peer.hex()} {why}", trio.current_time()):
+                self._sink.note("link.refused", did=str(Did(refused.peer)), source=source, why=why)
         except (HandshakeFailed, MalformedRecord) as failure:
             self._note("link.garbled", name=source, source=source, why=str(failure))
         else:

@@ -217,7 +217,7 @@ class Links:
         if peer not in self._current:
             self._down_since.setdefault(peer, trio.current_time())
 
-    async def meet(self, peer: bytes, addresses: tuple[Address, ...]) -> str:
+    async def dial_once(self, peer: bytes, addresses: tuple[Address, ...]) -> str:
         """Connect once to a peer that need not be trusted, to show it an invitation.
 
         Returns:
@@ -280,7 +280,7 @@ class Links:
 
     def note_epoch(self, peer: bytes, epoch: bytes) -> None:
         """Record the epoch of `peer`, which identifies the run of its node."""
-        if self._shared_keys.met(peer, epoch, trio.current_time()):
+        if self._shared_keys.record_epoch(peer, epoch, trio.current_time()):
             did = str(Did(peer))
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")

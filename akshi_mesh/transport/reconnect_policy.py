@@ -200,7 +200,7 @@ class ReconnectPolicy:
             case DialEnded(peer, pause_s):
                 self._end_dial(peer, pause_s, now)
             case Neighbours(exist):
-                self._meet_neighbours(exist, now)
+                self._set_neighbours(exist, now)
             case _:
                 assert_never(event)
         return []
@@ -225,7 +225,7 @@ class ReconnectPolicy:
         self._peers.setdefault(key, _Peer()).is_kept = True
         self._dial_soon(key, now)
 
-    def _meet_neighbours(self, exist: bool, now: float) -> None:
+    def _set_neighbours(self, exist: bool, now: float) -> None:
         self._has_neighbours = exist
         for key in self._peers:
             if not self._addresses.addresses(key, now):
@@ -319,7 +319,7 @@ class SharedKeys:
         self._runs: dict[bytes, list[bytes]] = {}
         self._until: dict[bytes, float] = {}
 
-    def met(self, peer: bytes, epoch: bytes, now: float) -> bool:
+    def record_epoch(self, peer: bytes, epoch: bytes, now: float) -> bool:
         """Record the epoch of a new link; return True if it proves a second running node."""
         runs = self._runs.setdefault(peer, [])  # small, since only trusted peers get here
         came_back = epoch in runs[:-1]

@@ -128,8 +128,8 @@ class Attempt:
         self._context = TaskContext(agent_context, task)
         # The calls for the trace; None if they are too large, or if a native program makes them,
         # which cannot be replayed.
-        self._told: list[AnsweredCall] | None = None if agent_context.spec.command else []
-        self._told_chars = 0
+        self._answered_calls: list[AnsweredCall] | None = None if agent_context.spec.command else []
+        self._answered_chars = 0
         self._priced: set[int] = set()  # calls that may have a reservation of money
         self._next = 0
         self._ports = agent_context.host_context.ports
@@ -212,7 +212,7 @@ class Attempt:
 
     def trace(self, end: tuple[str, str]) -> bytes | None:
         """Return the trace of the task, to be stored with its end; None if it is too large."""
-        if self._told is None:
+        if self._answered_calls is None:
             return None
         task = self.task
         data = Trace(
@@ -221,19 +221,21 @@ class Attempt:
             task.sender,
             task.message_json,
             self._context.module_cid,
-            tuple(self._told),
+            tuple(self._answered_calls),
             end,
         ).encode()
         return data if len(data) <= TRACE_BYTES_MAX else None
 
     def _trace(self, request: Request, answer: Answer) -> None:
-        if self._told is None:
+        if self._answered_calls is None:
             return
-        told = AnsweredCall.of(request.function.name, request.hash, answer)
-        self._told.append(told)
-        self._told_chars += len(told.function) + len(told.request_hash) + len(told.text)
-        if self._told_chars > TRACE_BYTES_MAX or len(self._told) >= CALLS_MAX:
-            self._told = None
+        answered = AnsweredCall.of(request.function.name, request.hash, answer)
+        self._answered_calls.append(answered)
+        self._answered_chars += (
+            len(answered.function) + len(answered.request_hash) + len(answered.text)
+        )
+        if self._answered_chars > TRACE_BYTES_MAX or len(self._answered_calls) >= CALLS_MAX:
+            self._answered_calls = None
 
     async def _play_in_span(self, request: Request) -> Answer:
         """Answer the call; if it needs a capability, traces show how long that took."""

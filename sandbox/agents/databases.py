@@ -278,7 +278,7 @@ class _Database:
     write_lock: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     turn: trio.Lock = field(default_factory=trio.Lock)  # the lock for requests to the process
     process: DatabaseProcess | None = None
-    life: int = 0  # the number of processes so far
+    generation: int = 0  # the number of processes so far
     trouble: str = ""  # the last problem that the operator was told
     is_checked: bool = False  # whether the process was asked for missing changes
     is_kept: bool = False  # whether the file `NAME.kept` exists
@@ -320,7 +320,7 @@ class _Session:
 
     database: _Database
     task_id: bytes
-    life: int | None = None  # the number of the process that knows this task
+    generation: int | None = None  # the number of the process that knows this task
     has_write_lock: bool = False
     has_written: bool = False
     is_over: bool = False
@@ -514,9 +514,9 @@ class Databases:
             try:
                 return await self._converse(database, verb, session.task_id, *arguments)
             finally:
-                session.life = database.life
+                session.generation = database.generation
         except DatabaseClosed:  # so it cannot hold changes of this task
-            session.has_written, session.life = had_written, None
+            session.has_written, session.generation = had_written, None
             raise
         except ChangesLost as lost:
             session.lost = lost.reason
@@ -554,7 +554,7 @@ class Databases:
                     process.kill()
                     await process.wait()  # the process holds the lock on the file until it ends
                 process = database.process = await self._start(database)
-                database.life += 1
+                database.generation += 1
                 database.is_checked = False
             try:
                 if not database.is_checked:
@@ -649,10 +649,12 @@ def _check_known(session: _Session, verb: Verb) -> None:
         raise ActFailed(FaultCode.CANCELLED, "the task has ended")
     if session.lost is None:
         database = session.database
-        if session.life is None or (session.life == database.life and database.is_up):
+        if session.generation is None or (
+            session.generation == database.generation and database.is_up
+        ):
             return
         if not session.has_written:
-            session.life = None
+            session.generation = None
             if verb is Verb.EXECUTE:
                 raise _unavailable("its process ended since this task read; read again")
             return

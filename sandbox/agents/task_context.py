@@ -289,7 +289,7 @@ class TaskContext:
         self._request: Request | None = None  # the current request, or the last one
         self._waiting: trio.CancelScope | None = None
         self._is_abandoned = False
-        self._counted = -1  # the last call that was counted for its rate limit
+        self._last_counted_call = -1  # the last call that was counted for its rate limit
         self._has_rate = True
         self._clock_s = math.inf
         self._end_by_s = math.inf
@@ -398,9 +398,9 @@ class TaskContext:
         return spend.account(self.task.agent, grants)
 
     def _count(self, capability: Capability, number: int) -> None:
-        if self._counted == number:  # the call is checked twice but counts once
+        if self._last_counted_call == number:  # the call is checked twice but counts once
             return
-        self._counted = number
+        self._last_counted_call = number
         budget = self._agent_context.rates.get(capability)
         self._has_rate = budget is None or budget.take(trio.current_time())
 
@@ -471,9 +471,11 @@ class TaskContext:
         if secrets is None or not request.function.is_kept:
             return
         texts = [
-            said.encode() if isinstance(said, str) else said  # CBOR contains texts unchanged
-            for said in request.arguments
-            if not isinstance(said, int)
+            argument.encode()
+            if isinstance(argument, str)
+            else argument  # CBOR contains texts unchanged
+            for argument in request.arguments
+            if not isinstance(argument, int)
         ]
         found = await secrets.leaks(self.task.agent, *texts)
         if found is not None:
@@ -532,7 +534,7 @@ class TaskContext:
             agent_context.log_left_out = 0
         # Count the escaped form, in which a control character needs up to ten characters.
         agent_context.log_chars.charge(LOG_LINE_CHARS + len(text.encode("unicode_escape")))
-        self.ports.log.guest_said(agent=agent, task_id=self.task.id, level=level, text=text)
+        self.ports.log.log_guest_line(agent=agent, task_id=self.task.id, level=level, text=text)
 
     def refusal(self, call: HostCall) -> str | None:
         assert self._request is not None, "within a call"
@@ -594,11 +596,11 @@ def canonical(request: Request, target: str) -> bytes:
     It contains the guest's arguments and the resolved target, because a petname or a route may
     later mean something else.
     """
-    said = [
+    arguments = [
         guest_json.write(json_cbor.loads(argument)) if isinstance(argument, bytes) else argument
         for argument in request.arguments
     ]
-    return guest_json.write([request.function.name, *said, {"at": target}]).encode()
+    return guest_json.write([request.function.name, *arguments, {"at": target}]).encode()
 
 
 def summary(request: Request) -> str:

@@ -236,9 +236,11 @@ def cutting_header(headers: Iterable[tuple[str, str]]) -> str | None:
 
 def is_searchable(status: int, headers: Iterable[tuple[str, str]]) -> bool:
     """Return whether an answer is complete and in a character set that can be searched."""
-    told = told_headers(headers)
-    kind = told.get("content-type", "").lower()
-    is_whole = status not in _PARTIAL and "content-range" not in told and "byteranges" not in kind
+    visible = visible_headers(headers)
+    kind = visible.get("content-type", "").lower()
+    is_whole = (
+        status not in _PARTIAL and "content-range" not in visible and "byteranges" not in kind
+    )
     return is_whole and _is_ascii_based(kind.partition("charset=")[2])
 
 
@@ -258,14 +260,14 @@ def _is_ascii_based(charset: str) -> bool:
         return False
 
 
-def told_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
+def visible_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
     """Return the headers for the guest: lower case, with equal names joined by commas."""
-    told: dict[str, str] = {}
+    visible: dict[str, str] = {}
     for name, value in headers:
         key = name.lower()
         if not _UNTOLD.fullmatch(key):
-            told[key] = f"{told[key]}, {value}" if key in told else value
-    return told
+            visible[key] = f"{visible[key]}, {value}" if key in visible else value
+    return visible
 
 
 def write_answer(

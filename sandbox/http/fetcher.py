@@ -21,7 +21,7 @@ from sandbox.capabilities.http_fetch import (
     FetchOrder,
     cutting_header,
     is_searchable,
-    told_headers,
+    visible_headers,
     write_answer,
 )
 from sandbox.endpoint import EndpointRule, Url
@@ -209,7 +209,7 @@ class Fetcher:
         body = await without_secrets(redactor, b"".join(answer.body))
         headers = {
             redactor.text(name): redactor.text(value)
-            for name, value in told_headers(answer.raw).items()
+            for name, value in visible_headers(answer.raw).items()
         }
         text = write_answer(
             answer.status,

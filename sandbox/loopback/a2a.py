@@ -142,6 +142,6 @@ def _outcome(result: Json) -> GuestReturned:
     if status["state"] == _DONE:
         text = guest_json.write(parts or [{"text": ""}])
         return GuestReturned(ok=True, text=text, fuel_used=0)
-    said = " ".join(str(part["text"]) for part in parts if "text" in part)
-    why = f"{status['state'].removeprefix('TASK_STATE_').lower()}: {said}"
+    words = " ".join(str(part["text"]) for part in parts if "text" in part)
+    why = f"{status['state'].removeprefix('TASK_STATE_').lower()}: {words}"
     return GuestReturned(ok=False, text=why, fuel_used=0)

@@ -37,7 +37,7 @@ def main(plan: MachinePlan) -> int:
         del relay.readers[ended]
         relay.send(Opcode.EXIT, life.exit_code(os.waitpid(launcher, 0)[1]))
 
-    relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), told=answer)
+    relay = StreamRelay(_CHANNEL, is_guest=True, ports=(plan.a2a_port,), on_frame=answer)
     launcher, sockets = _start(relay, sockets_max=2 + len(plan.ports))
     ended = libc.pidfd_open(launcher)
     relay.readers[ended] = report_exit

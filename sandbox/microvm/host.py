@@ -101,7 +101,9 @@ class HostEnd:
 
     def __init__(self, plan: MachinePlan, channel: int, *, pipes: tuple[int, int, int]) -> None:
         self.console = b""
-        self.relay = StreamRelay(channel, is_guest=False, ports=plan.ports, told=self._take_frame)
+        self.relay = StreamRelay(
+            channel, is_guest=False, ports=plan.ports, on_frame=self._take_frame
+        )
         for number, descriptor in enumerate(pipes):
             self.relay.add_pipe(number, descriptor, reads=number == 0)
         self.names = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)

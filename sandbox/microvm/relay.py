@@ -63,7 +63,7 @@ class StreamRelay:
         channel: a descriptor for reading and writing.
         is_guest: which end this is.
         ports: to which the other end may connect, on the loopback of this end.
-        told: takes the frames that belong to no stream.
+        on_frame: takes the frames that belong to no stream.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class StreamRelay:
         *,
         is_guest: bool,
         ports: Collection[int],
-        told: Callable[[Opcode, int, bytes], None],
+        on_frame: Callable[[Opcode, int, bytes], None],
     ) -> None:
         os.set_blocking(channel, False)
         self.readers: dict[int, Callable[[], None]] = {}  # called when the descriptor is readable
@@ -80,7 +80,7 @@ class StreamRelay:
         self.streams: dict[int, _Stream] = {}
         self._channel = channel
         self._ports = ports
-        self._told = told
+        self._on_frame = on_frame
         self._next = 3 if is_guest else 4
         self._received = bytearray()
         self._unsent = bytearray()
@@ -159,7 +159,7 @@ class StreamRelay:
 
     def _handle(self, kind: Opcode, number: int, payload: bytes) -> None:
         if kind > Opcode.END:
-            self._told(kind, number, payload)
+            self._on_frame(kind, number, payload)
         elif kind is Opcode.OPEN:
             self._connect(number, payload)
         elif (stream := self.streams.get(number)) is None:

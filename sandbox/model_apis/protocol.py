@@ -58,7 +58,7 @@ class ModelWriter(ABC):
         self._id = id
         self._created_s = created_s
         self._request = request
-        self._told = 0  # characters of the text
+        self._sent_chars = 0  # characters of the text
 
     @abstractmethod
     def whole(self, answer: Answer) -> Json:
@@ -66,17 +66,17 @@ class ModelWriter(ABC):
 
     def text(self, part: str) -> Iterator[Event]:
         """Yield the events for the next part of the text."""
-        if not self._told:
+        if not self._sent_chars:
             yield from self._begin()
-        self._told += len(part)
+        self._sent_chars += len(part)
         yield self._text(part)
 
     def end(self, answer: Answer) -> Iterator[Event]:
         """Yield the events for all of the answer that was not told yet."""
-        rest = answer["text"][self._told :]
+        rest = answer["text"][self._sent_chars :]
         if rest:
             yield from self.text(rest)
-        elif not self._told:
+        elif not self._sent_chars:
             yield from self._begin()
         yield from self._finish(answer)
 

@@ -40,8 +40,10 @@ def read_responses(body: object) -> ModelRequest:
     for key in ("previous_response_id", "conversation", "background"):
         if body.get(key):
             raise MalformedInput(f"{key}: this node keeps no conversations")
-    said = body.get("input")
-    items = [{"role": "user", "content": said}] if isinstance(said, str) else list_of(body, "input")
+    given = body.get("input")
+    items = (
+        [{"role": "user", "content": given}] if isinstance(given, str) else list_of(body, "input")
+    )
     if body.get("instructions"):
         items = [{"role": "system", "content": body["instructions"]}, *items]
     form = table_of(table_of(body.get("text") or {}, "text").get("format") or {}, "format")
@@ -132,7 +134,7 @@ class ResponsesWriter(ModelWriter):
     def __init__(self, id: str, created_s: int, request: ModelRequest) -> None:
         super().__init__(id, created_s, request)
         self._number = 0  # of the next event
-        self._said = ""
+        self._streamed_text = ""
 
     def whole(self, answer: Answer) -> Json:
         cut = answer["finish"] in CUT_OFF
@@ -150,23 +152,25 @@ class ResponsesWriter(ModelWriter):
         yield self._event("response.content_part.added", **self._place(), part=part)
 
     def _text(self, part: str) -> Event:
-        self._said += part
+        self._streamed_text += part
         return self._event("response.output_text.delta", **self._place(), delta=part, logprobs=[])
 
     def _finish(self, answer: Answer) -> Iterator[Event]:
-        place, part = self._place(), _text_part(self._said)
-        yield self._event("response.output_text.done", **place, text=self._said, logprobs=[])
+        place, part = self._place(), _text_part(self._streamed_text)
+        yield self._event(
+            "response.output_text.done", **place, text=self._streamed_text, logprobs=[]
+        )
         yield self._event("response.content_part.done", **place, part=part)
-        item = self._message(self._said)
+        item = self._message(self._streamed_text)
         yield self._event("response.output_item.done", output_index=0, item=item)
         for index, call in enumerate(self._calls(answer), 1):
             begun = call | {"arguments": "", "status": "in_progress"}
             at: Json = {"output_index": index}
             yield self._event("response.output_item.added", **at, item=begun)
-            said = at | {"item_id": call["id"]}
+            item_place = at | {"item_id": call["id"]}
             name = "response.function_call_arguments"
-            yield self._event(f"{name}.delta", **said, delta=call["arguments"])
-            done = said | {"name": call["name"], "arguments": call["arguments"]}
+            yield self._event(f"{name}.delta", **item_place, delta=call["arguments"])
+            done = item_place | {"name": call["name"], "arguments": call["arguments"]}
             yield self._event(f"{name}.done", **done)
             yield self._event("response.output_item.done", **at, item=call)
         output = [item, *self._calls(answer)]

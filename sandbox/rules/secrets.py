@@ -171,7 +171,7 @@ class Redactor:
 
     Args:
         search: the search for the watches.
-        told: called once for each watch that is found.
+        on_found: called once for each watch that is found.
         wanted: returns whether to remove a watch; None: remove all.
         with_parts: also remove the beginning of a secret; see `Search.beginnings`.
     """
@@ -179,13 +179,13 @@ class Redactor:
     def __init__(
         self,
         search: Search,
-        told: Callable[[Watch], None] | None = None,
+        on_found: Callable[[Watch], None] | None = None,
         *,
         wanted: Callable[[Watch], bool] | None = None,
         with_parts: bool = False,
     ) -> None:
         self._search = search
-        self._told = told
+        self._on_found = on_found
         self._wanted = wanted
         self._with_parts = with_parts
         self._hold = search.longest - 1
@@ -246,8 +246,8 @@ class Redactor:
         for hit in hits:
             name = hit.watch.name
             if hit.start >= ends.get(name, 0):
-                if name not in self.hits and self._told is not None:
-                    self._told(hit.watch)
+                if name not in self.hits and self._on_found is not None:
+                    self._on_found(hit.watch)
                 self.hits[name] = self.hits.get(name, 0) + 1
             ends[name] = max(ends.get(name, 0), hit.end)
         return [(hit.start, hit.end) for hit in hits]

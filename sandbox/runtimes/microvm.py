@@ -190,11 +190,11 @@ class MicrovmHost:
         with ours, theirs, trio.move_on_after(PROBE_S_MAX[accelerator]):
             try:
                 async with running(policy, "full", command=self._command) as guest:
-                    said = b"".join([piece async for piece in guest.stderr])
+                    stderr = b"".join([piece async for piece in guest.stderr])
                     code = await guest.wait()
             except ProgramNotStarted as failure:
                 return f"no jail for QEMU: {failure.why}"
-            why = " ".join(said.decode(errors="replace").split())[-300:]
+            why = " ".join(stderr.decode(errors="replace").split())[-300:]
             return (why or f"exit code {code}") if code else ""
         return f"a guest did not boot within {PROBE_S_MAX[accelerator]:g} s"
 

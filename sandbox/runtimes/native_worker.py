@@ -64,7 +64,7 @@ _SIGNALS: Final = frozenset(signal.Signals)
 class AgentLines(Protocol):
     """Takes the lines that an agent logs; see `sandbox.ports.GuestLog`."""
 
-    def guest_said(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
+    def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -266,7 +266,7 @@ class ProgramLog:
         left_out = self._limit.take(trio.current_time())
         if left_out is not None:
             note = f" ({left_out} lines before this one were left out)" if left_out else ""
-            self._lines.guest_said(
+            self._lines.log_guest_line(
                 agent=self._agent, task_id=self.task_id, level="info", text=text + note
             )
 
@@ -278,7 +278,7 @@ class ProgramOutput:
         self.share = LoopShare()
         self._log = log
         self._queue = queue
-        self._said = bytearray()
+        self._stdout = bytearray()
         log.last_line = ""
 
     async def converse(self, program: Program, text: str) -> int:
@@ -292,13 +292,13 @@ class ProgramOutput:
 
     def outcome(self, code: int, *, memory_mb: int) -> Faulted | GuestReturned:
         """Return the frame that ends the task."""
-        if len(self._said) > TEXT_BYTES_MAX:
+        if len(self._stdout) > TEXT_BYTES_MAX:
             return Faulted(FaultKind.TOO_LONG, f"its answer is over {TEXT_BYTES_MAX} bytes")
         if code == 0 and self._queue.used.is_set():
             return GuestReturned(ok=False, text="the program ended without an answer", fuel_used=0)
         if code == 0:
             try:
-                text = self._said.decode().removesuffix("\n")
+                text = self._stdout.decode().removesuffix("\n")
             except UnicodeDecodeError:
                 return Faulted(FaultKind.MALFORMED_TEXT, "its answer is no UTF-8 text")
             return GuestReturned(ok=True, text=guest_json.write([{"text": text}]), fuel_used=0)
@@ -328,8 +328,8 @@ class ProgramOutput:
                     with self.share:
                         lines.feed(piece)
                     continue
-                self._said += piece
-                if len(self._said) > TEXT_BYTES_MAX:
+                self._stdout += piece
+                if len(self._stdout) > TEXT_BYTES_MAX:
                     program.kill()
                     break
             nursery.cancel_scope.cancel()
@@ -337,7 +337,7 @@ class ProgramOutput:
     async def _log_answer(self, lines: "_LogLines") -> None:
         """Log the output from before the program asked for its task, which is not an answer."""
         await self._queue.used.wait()
-        lines.feed(bytes(self._said))
+        lines.feed(bytes(self._stdout))
 
     async def _read_errors(self, program: Program) -> None:
         lines = _LogLines(self._log)

@@ -65,12 +65,12 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
         )
     except (OSError, subprocess.SubprocessError) as failure:
         return NativeJail(None, f"the launcher does not start: {failure}"[:300], is_known=False)
-    said = done.stdout.strip()
-    if said == "full":
+    printed = done.stdout.strip()
+    if printed == "full":
         return NativeJail("full", "namespaces, landlock, seccomp, resource limits")
-    if said == "no-namespaces":
+    if printed == "no-namespaces":
         return NativeJail("no-namespaces", "landlock, seccomp, resource limits; no namespaces here")
-    return NativeJail(None, said or "the launcher said nothing")
+    return NativeJail(None, printed or "the launcher said nothing")
 
 
 class Program:
@@ -162,12 +162,12 @@ def require(found: NativeJail) -> Level:
 
 
 def _execute(policy: JailPolicy, level: Level, command: Sequence[str]) -> tuple[Program, int]:
-    with Memfile(policy.to_json()) as told, contextlib.ExitStack() as ours:
+    with Memfile(policy.to_json()) as policy_file, contextlib.ExitStack() as ours:
         life_theirs, life_ours = os.pipe()
         status_ours, status_theirs = os.pipe()
         for descriptor in (life_theirs, status_theirs):
             ours.callback(os.close, descriptor)
-        words = [level, str(told.descriptor), str(life_theirs), str(status_theirs)]
+        words = [level, str(policy_file.descriptor), str(life_theirs), str(status_theirs)]
         try:
             process = subprocess.Popen(
                 [*command, *words],
@@ -177,7 +177,7 @@ def _execute(policy: JailPolicy, level: Level, command: Sequence[str]) -> tuple[
                 stdout=subprocess.PIPE,
                 stderr=subprocess.PIPE,
                 pass_fds=(
-                    *(told.descriptor, life_theirs, status_theirs, *policy.channels),
+                    *(policy_file.descriptor, life_theirs, status_theirs, *policy.channels),
                     *([policy.loopback] if policy.loopback >= 0 else []),
                 ),
             )
@@ -190,15 +190,15 @@ def _execute(policy: JailPolicy, level: Level, command: Sequence[str]) -> tuple[
 
 async def _read_status(descriptor: int) -> str | None:
     """Return the reason why the program did not start; None if it runs and has closed the pipe."""
-    said = b""
+    received = b""
     with trio.move_on_after(START_S_MAX):
-        while len(said) < _STATUS_BYTES_MAX:
+        while len(received) < _STATUS_BYTES_MAX:
             await trio.lowlevel.wait_readable(descriptor)
             piece = os.read(descriptor, _STATUS_BYTES_MAX)
             if not piece:
-                text = said.decode(errors="replace").removeprefix("failed ")
+                text = received.decode(errors="replace").removeprefix("failed ")
                 return text[:300] or None
-            said += piece
+            received += piece
     return f"the launcher did not finish within {START_S_MAX:g} s"
 
 

@@ -145,7 +145,7 @@ class _PendingChild:
 
     def __init__(self, accepted: frozenset[FrameKind]) -> None:
         self.accepted = accepted
-        self.said = trio.Event()
+        self.reported = trio.Event()
         self.worker: WorkerProcess | None = None
         self.failure: StartFailed | ZygoteLost | None = None
         self.abandoned = False
@@ -162,7 +162,7 @@ class Zygote:
         self._command = tuple(command)
         self.jail_required = jail_required
         self._control: trio.socket.SocketType | None = None
-        self._births: dict[int, _PendingChild] = {}
+        self._pending: dict[int, _PendingChild] = {}
         self._workers: dict[int, WorkerProcess] = {}
         self._next_number = 0
         self._sending = trio.Lock()
@@ -226,28 +226,28 @@ class Zygote:
             ZygoteLost: the zygote has ended; try again.
         """
         await self._up.wait()
-        number, birth = self._next_number, _PendingChild(accepted)
+        number, pending = self._next_number, _PendingChild(accepted)
         self._next_number = (self._next_number + 1) % (1 << 32)
-        self._births[number] = birth
+        self._pending[number] = pending
         try:
             await self._send(SpawnOrder(purpose, number, memory_bytes).pack(), descriptors)
         except BaseException:
             # The order was not sent. If the zygote was lost, the entry is gone already.
-            self._births.pop(number, None)
+            self._pending.pop(number, None)
             raise
         try:
-            await birth.said.wait()
+            await pending.reported.wait()
         except trio.Cancelled:
             # The child may still be created later; it is then killed immediately.
-            birth.abandoned = True
-            if birth.worker is not None:
-                birth.worker.kill()
-                birth.worker.close()
+            pending.abandoned = True
+            if pending.worker is not None:
+                pending.worker.kill()
+                pending.worker.close()
             raise
-        if birth.failure is not None:
-            raise birth.failure
-        assert birth.worker is not None
-        return birth.worker
+        if pending.failure is not None:
+            raise pending.failure
+        assert pending.worker is not None
+        return pending.worker
 
     def kill_all(self) -> None:
         """Kill all children immediately, without waiting. Safe to call anywhere on the loop."""
@@ -323,31 +323,31 @@ class Zygote:
             worker = self._workers.pop(report.number)
             worker.ended(_exit(report.value))
             return
-        birth = self._births.pop(report.number)
+        pending = self._pending.pop(report.number)
         if report.event is ChildEvent.REFUSED:
-            birth.failure = StartFailed(why=f"no process: {os.strerror(report.value)}")
+            pending.failure = StartFailed(why=f"no process: {os.strerror(report.value)}")
         else:
             channel, pidfd = descriptors
             worker = WorkerProcess(
                 pid=report.value,
                 pidfd=pidfd,
                 channel=WorkerChannel(socket.socket(fileno=channel)),
-                accepted=birth.accepted,
+                accepted=pending.accepted,
             )
             self._workers[report.number] = worker
-            birth.worker = worker
-            if birth.abandoned:
+            pending.worker = worker
+            if pending.abandoned:
                 worker.kill()
                 worker.close()
-        birth.said.set()
+        pending.reported.set()
 
     def _lose_all(self) -> None:
         """Mark all children as lost, because the zygote is dead."""
         self._up = trio.Event()
-        for birth in self._births.values():
-            birth.failure = ZygoteLost(why="it ended while a worker was being born")
-            birth.said.set()
-        self._births.clear()
+        for pending in self._pending.values():
+            pending.failure = ZygoteLost(why="it ended while a worker was being born")
+            pending.reported.set()
+        self._pending.clear()
         for worker in self._workers.values():
             worker.kill()  # the kernel has killed it already, or does so now
             worker.ended(Exit())

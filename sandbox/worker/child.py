@@ -38,47 +38,47 @@ class ChildParameters:
     inherited: frozenset[int] = frozenset()  # other files that stay open
 
 
-def work(birth: ChildParameters, load: Load) -> NoReturn:
+def work(parameters: ChildParameters, load: Load) -> NoReturn:
     """Run a worker: load the component in the jail, then run its tasks one by one."""
 
-    def life(channel: Channel, compiled: bytes) -> None:
+    def serve(channel: Channel, compiled: bytes) -> None:
         guest = load(compiled, channel)
-        jail.shut_off_new_code(birth.lock)
-        channel.send(Ready(jailed=birth.lock is not None))
+        jail.shut_off_new_code(parameters.lock)
+        channel.send(Ready(jailed=parameters.lock is not None))
         while True:
             order = channel.receive()
             assert isinstance(order, Run), "the node speaks out of turn"
             channel.send(guest.run(order))
 
-    _live(birth, life)
+    _run_jailed(parameters, serve)
 
 
-def compile_component(birth: ChildParameters, compile_: Compile) -> NoReturn:
+def compile_component(parameters: ChildParameters, compile_: Compile) -> NoReturn:
     """Run a compile process: send the machine code in chunks, then end."""
     jail.processor_time(settings.COMPILE_CPU_S_MAX)
 
-    def life(channel: Channel, wasm: bytes) -> None:
+    def serve(channel: Channel, wasm: bytes) -> None:
         code = memoryview(compile_(wasm))
         for at in range(0, len(code), CHUNK_BYTES):
             channel.send(Chunk(bytes(code[at : at + CHUNK_BYTES])))
         channel.send(GuestReturned(ok=True, text="", fuel_used=0))
 
-    _live(birth, life)
+    _run_jailed(parameters, serve)
 
 
-def _live(birth: ChildParameters, life: Callable[[Channel, bytes], None]) -> NoReturn:
-    """Enter the jail, run `life`, and exit without the interpreter's cleanup."""
+def _run_jailed(parameters: ChildParameters, serve: Callable[[Channel, bytes], None]) -> NoReturn:
+    """Enter the jail, run `serve`, and exit without the interpreter's cleanup."""
     code = EXIT_BUG
-    channel = Channel(birth.channel)
+    channel = Channel(parameters.channel)
     try:
-        libc.close_all_but({birth.channel, *birth.payloads, *birth.inherited})
-        (module,) = birth.payloads
+        libc.close_all_but({parameters.channel, *parameters.payloads, *parameters.inherited})
+        (module,) = parameters.payloads
         payload = _read_whole(module)
         os.close(module)
         jail.leave_privileges()
-        jail.die_with(birth.parent_pid)
-        jail.shut(birth.lock, memory_bytes=birth.memory_bytes + 2 * len(payload))
-        life(channel, payload)
+        jail.die_with(parameters.parent_pid)
+        jail.shut(parameters.lock, memory_bytes=parameters.memory_bytes + 2 * len(payload))
+        serve(channel, payload)
         code = 0
     except NodeGone:
         code = EXIT_NODE_GONE

@@ -30,31 +30,31 @@ FILE_FACTOR: Final = 4  # the maximum length of the log, as a multiple of the da
 _READ_BYTES: Final = 1 << 18
 
 
-def serve(birth: ChildParameters) -> NoReturn:
+def serve(parameters: ChildParameters) -> NoReturn:
     """Serve one database until the node closes the channel, or nothing is asked."""
     code = EXIT_BUG
     try:
-        libc.close_all_but({birth.channel, *birth.payloads})
+        libc.close_all_but({parameters.channel, *parameters.payloads})
         jail.leave_privileges()
-        jail.die_with(birth.parent_pid)
-        channel = socket.socket(fileno=birth.channel)
-        passed_files.use(*birth.payloads)
-        requests = _RequestReader(birth.channel)
+        jail.die_with(parameters.parent_pid)
+        channel = socket.socket(fileno=parameters.channel)
+        passed_files.use(*parameters.payloads)
+        requests = _RequestReader(parameters.channel)
         verb, cpu_s, memory_bytes, file_bytes, durability, forgets, idle_s = requests.next()
         assert verb == Verb.OPEN
         patience = struct.pack("@ll", idle_s, 0)
         channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, patience)
         limits = SqlLimits(cpu_s, memory_bytes, file_bytes)
         apsw.hard_heap_limit(memory_bytes)
-        sessions = Sessions(limits, durability, forgets=forgets, log=birth.payloads[1])
+        sessions = Sessions(limits, durability, forgets=forgets, log=parameters.payloads[1])
         signal.signal(signal.SIGPROF, lambda *_: sessions.stop(too_much("takes too long")))
         signal.signal(STOP, lambda *_: sessions.stop(_STOPPED))
         files = jail.OpenFileLimits(
             bytes_max=FILE_FACTOR * file_bytes, descriptors_max=DESCRIPTORS_MAX
         )
-        jail.shut(birth.lock, memory_bytes=birth.memory_bytes, files=files)
-        jail.shut_off_new_code(birth.lock)
-        _answer_all(birth.channel, requests, sessions, cpu_s)
+        jail.shut(parameters.lock, memory_bytes=parameters.memory_bytes, files=files)
+        jail.shut_off_new_code(parameters.lock)
+        _answer_all(parameters.channel, requests, sessions, cpu_s)
         code = 0
     except NodeGone:
         code = EXIT_NODE_GONE

@@ -102,7 +102,7 @@ class ZygoteProcess:
                 self._report(ChildEvent.REFUSED, order.number, refused.errno or 0)
                 return
             if pid == 0:
-                birth = child.ChildParameters(
+                parameters = child.ChildParameters(
                     channel=ours.fileno(),
                     payloads=tuple(payloads),
                     parent_pid=self._pid,
@@ -111,10 +111,10 @@ class ZygoteProcess:
                     inherited=inherited,
                 )
                 if order.purpose in {Purpose.WORK, Purpose.PYTHON_WORK}:
-                    child.work(birth, load)
+                    child.work(parameters, load)
                 if order.purpose is Purpose.DATABASE:
-                    database.serve(birth)
-                child.compile_component(birth, compile_)
+                    database.serve(parameters)
+                child.compile_component(parameters, compile_)
             # The pid is still this child, because only we reap it, later.
             pidfd = libc.pidfd_open(pid)
             self._children[pidfd] = (pid, order.number)

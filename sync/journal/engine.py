@@ -407,7 +407,7 @@ class JournalEngine(Writer):
         authors = {
             author
             for link in self._sharing.links.values()
-            for name, author in link.told
+            for name, author in link.refusals_sent
             if name == journal and not admission.admits(journal, author)
         }
         return {author: admission.claims.get(author, author) for author in authors}
@@ -452,7 +452,7 @@ class JournalEngine(Writer):
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())
             # Authors that were refused may be admitted now, so forget the refusals.
-            link.told.clear()
+            link.refusals_sent.clear()
             link.asked.clear()
             effects.append(self._sharing.send(link, messages.Names(link.mine)))
         return effects
@@ -547,9 +547,9 @@ class JournalEngine(Writer):
             mine = self._sharing.rows_within(link, *have.bounds)
             link.looked += len(mine)
             same = set(have.rows).intersection(mine)
-            told = tuple(to_tell(mine, have))
-            if told:
-                effects.append(self._sharing.send(link, messages.Have(told, None)))
+            ahead = tuple(to_tell(mine, have))
+            if ahead:
+                effects.append(self._sharing.send(link, messages.Have(ahead, None)))
         for row in have.rows:
             link.note_size(row.log, row.size)
             if row in same:
@@ -655,7 +655,7 @@ class JournalEngine(Writer):
             log = self._store.log(message.log)
             start = 0 if log is None else log.size
             return [self._sharing.send(link, messages.Want(message.log, start, True))]
-        if not remember(link.told, key):
+        if not remember(link.refusals_sent, key):
             return []
         return [self._sharing.send(link, messages.Refuse(*key))]
 

@@ -217,7 +217,9 @@ class JournalLink:
     theirs: frozenset[str] | None = None  # None until the peer has sent its names
     # Authors that the peer refuses.
     refused: dict[tuple[str, bytes], None] = field(default_factory=dict)
-    told: dict[tuple[str, bytes], None] = field(default_factory=dict)  # refusals that we have sent
+    refusals_sent: dict[tuple[str, bytes], None] = field(
+        default_factory=dict
+    )  # refusals that we have sent
     # Authors whose attestation we have requested.
     asked: dict[tuple[str, bytes], None] = field(default_factory=dict)
     known: dict[bytes, int] = field(default_factory=dict)  # entries that the peer has, by log

@@ -10,14 +10,14 @@ from typing import Final, Generic, TypeVar
 
 from identity.envelope import ID_BYTES
 from sync.sql import SqlConnection
-from sync.tasks.store import RECEIVED, SENT, ReceivedTask, RecordRows, Row, SentTask
+from sync.tasks.store import RECEIVED, SENT, SENT_COLUMNS, ReceivedTask, RecordRows, Row, SentTask
 
 RecordT = TypeVar("RecordT", bound=Row)
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
 Place = tuple[int, int]  # of a client's task: the time of its last update, and its row
 # Without the answers, which may be long.
 _BRIEF: Final = "json_remove(result, '$.artifacts', '$.history')"
-_SENT_BRIEF = RecordRows(SentTask, result=_BRIEF)
+_SENT_BRIEF = RecordRows(SentTask, **SENT_COLUMNS, result=_BRIEF)
 _RECEIVED_BRIEF = RecordRows(ReceivedTask, provenance="chain", result=_BRIEF, message="''")
 _WANTED: Final = """number < ?1 AND number >= ?2 AND created_ms < ?3 AND (?4 = '' OR agent = ?4)
     AND (?5 = '' OR instr(lower(title), ?5) OR instr(lower(hex(id)), ?5) = 1)

@@ -176,8 +176,8 @@ class TaskBody(_Body):
         The trace does not count: a client that repeats a message may do so in another trace.
         """
         message, traceparent = split_traceparent(self.message)
-        said = replace(self, message=message).encode() if traceparent else data
-        return hashlib.sha256(said).digest()
+        hashed = replace(self, message=message).encode() if traceparent else data
+        return hashlib.sha256(hashed).digest()
 
 
 @dataclass(frozen=True, slots=True)

@@ -184,7 +184,7 @@ class TaskSender:
             raise UnknownTask(task_id)
         if task.ended_ms is not None or task.cancel:
             return []
-        if task.counted is DeliveryStatus.QUEUED:
+        if task.status is DeliveryStatus.QUEUED:
             outcome = Cancelled("withdrawn before the peer acknowledged it")
             self._end(task, DeliveryStatus.EXPIRED, outcome, now)
         until_ms = task.expires_ms + self._limits.result_grace_ms
@@ -208,7 +208,7 @@ class TaskSender:
         match line.disposition:
             case Disposition.ACCEPTED | Disposition.DUPLICATE | Disposition.DONE:
                 self._move(task, DeliveryStatus.ACKNOWLEDGED)
-                self._store.sent.set_counted(task.id, DeliveryStatus.ACKNOWLEDGED)
+                self._store.sent.set_status(task.id, DeliveryStatus.ACKNOWLEDGED)
                 self._outbox.keep(outgoing)
                 return [Changed(task.id)]
             case Disposition.EXPIRED:
@@ -254,10 +254,10 @@ class TaskSender:
         self._outbox.observer.result_received(task, envelope, state)
         if task.answered:
             return []
-        counted = DeliveryStatus.ACKNOWLEDGED
-        self._settle(task, counted)
+        status = DeliveryStatus.ACKNOWLEDGED
+        self._settle(task, status)
         self._store.sent.end(
-            task_id, counted, ended_ms=now.wall_ms, answered=True, reason="", result=text
+            task_id, status, ended_ms=now.wall_ms, answered=True, reason="", result=text
         )
         return [Changed(task_id), *self._outbox.pump(task.peer, now)]
 
@@ -328,18 +328,18 @@ class TaskSender:
             raise SubmitRefused(f"the task came through {hops}")
         message = messages.user_message(order.parts, message_id, order.context_id)
         title = messages.check_message(message).title
-        said = TaskBody(order.agent, message_id, order.chain, message, order.scope)
-        body = said.encode()
+        task = TaskBody(order.agent, message_id, order.chain, message, order.scope)
+        body = task.encode()
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, at most {BODY_BYTES_MAX} fit an envelope"
             raise SubmitRefused(f"the task has {too_long}")
         if order.scope is not None:  # the only field whose limits are checked when it is read
             TaskBody.decode(body)
-        check_task(said, self._author.public_key)
-        body_hash = said.hash(body)
+        check_task(task, self._author.public_key)
+        body_hash = task.hash(body)
         if order.traceparent:
             traced = replace(
-                said, message=messages.with_traceparent(message, order.traceparent)
+                task, message=messages.with_traceparent(message, order.traceparent)
             ).encode()
             if len(traced) <= BODY_BYTES_MAX:  # else the task goes without
                 body = traced
@@ -372,14 +372,14 @@ class TaskSender:
             )
 
     def _end(
-        self, task: SentTask, counted: DeliveryStatus, outcome: Outcome, now: Moment
+        self, task: SentTask, status: DeliveryStatus, outcome: Outcome, now: Moment
     ) -> list[Effect]:
         """End a task that got no result from the peer."""
-        self._settle(task, counted)
+        self._settle(task, status)
         assert not isinstance(outcome, Completed), "only the peer can say that"
         self._store.sent.end(
             task.id,
-            counted,
+            status,
             ended_ms=now.wall_ms,
             answered=False,
             reason=outcome.why,
@@ -387,18 +387,18 @@ class TaskSender:
         )
         return [Changed(task.id)]
 
-    def _settle(self, task: SentTask, counted: DeliveryStatus) -> None:
+    def _settle(self, task: SentTask, status: DeliveryStatus) -> None:
         """Count the task as ended, and stop sending its envelopes."""
-        self._move(task, counted)
+        self._move(task, status)
         for number in (task.outbox, task.cancel_outbox):
             if number is not None:
                 self._outbox.drop(task.peer, number)
 
-    def _move(self, task: SentTask, counted: DeliveryStatus) -> None:
+    def _move(self, task: SentTask, status: DeliveryStatus) -> None:
         """Move the task to another status in the peer's account."""
-        if task.counted is counted:
+        if task.status is status:
             return
-        changes = {task.counted.name.lower(): -1, counted.name.lower(): 1}
-        if task.counted is DeliveryStatus.QUEUED:
+        changes = {task.status.name.lower(): -1, status.name.lower(): 1}
+        if task.status is DeliveryStatus.QUEUED:
             changes["queued_bytes"] = -task.size_bytes
         self._store.count(task.peer, **changes)

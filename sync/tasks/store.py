@@ -180,7 +180,7 @@ class SentTask(NamedTuple):
     size_bytes: int  # size of the envelope
     outbox: int | None  # its row in the outbox, until it has ended
     is_named: bool = False  # the caller chose the message id, so a repeat is possible
-    counted: DeliveryStatus = DeliveryStatus.QUEUED
+    status: DeliveryStatus = DeliveryStatus.QUEUED
     ended_ms: int | None = None
     answered: bool = False  # the result comes from the peer, not from an assumption of this node
     cancel: bool = False  # the peer was asked to stop
@@ -327,7 +327,8 @@ class RecordRows(Generic[RecordT]):
         return self._record(*values)
 
 
-SENT = RecordRows(SentTask)
+SENT_COLUMNS = {"status": "counted"}  # fields whose column has another name
+SENT = RecordRows(SentTask, **SENT_COLUMNS)
 RECEIVED = RecordRows(ReceivedTask, provenance="chain")
 _OUTGOING = RecordRows(Outgoing)
 _TOTALS = RecordRows(PeerTotals)
@@ -497,7 +498,7 @@ class SentTable:
 
     def _update(self, task_id: bytes, **changes: Any) -> None:
         new = self._new.drop(task_id)
-        self._db.execute(_update_of("tasks_sent", *changes), (*changes.values(), task_id))
+        self._db.execute(_update_of_sent(*changes), (*changes.values(), task_id))
         if new is not None:
             self._new.add(task_id, new._replace(**changes))
 
@@ -551,11 +552,11 @@ class SentTable:
         )
         return [row[0] for row in rows]
 
-    def overdue(self, counted: DeliveryStatus, before_ms: int, limit: int) -> list[SentTask]:
+    def overdue(self, status: DeliveryStatus, before_ms: int, limit: int) -> list[SentTask]:
         """Return unfinished tasks that expired at `before_ms` or earlier, oldest first."""
         return self._where(
             "ended_ms IS NULL AND counted = ? AND expires_ms <= ? ORDER BY expires_ms LIMIT ?",
-            *(counted, before_ms, limit),
+            *(status, before_ms, limit),
         )
 
     def release(self, client: str) -> list[bytes]:
@@ -580,16 +581,16 @@ class SentTable:
         queued, acknowledged = (
             self._db.value(
                 "SELECT min(expires_ms) FROM tasks_sent WHERE ended_ms IS NULL AND counted = ?",
-                (counted,),
+                (status,),
             )
-            for counted in (DeliveryStatus.QUEUED, DeliveryStatus.ACKNOWLEDGED)
+            for status in (DeliveryStatus.QUEUED, DeliveryStatus.ACKNOWLEDGED)
         )
         if acknowledged is not None:
             acknowledged += grace_ms
         return min((at for at in (queued, acknowledged) if at is not None), default=None)
 
-    def set_counted(self, task_id: bytes, counted: DeliveryStatus) -> None:
-        self._update(task_id, counted=counted)
+    def set_status(self, task_id: bytes, status: DeliveryStatus) -> None:
+        self._update(task_id, status=status)
 
     def set_progress(self, task_id: bytes, update: str, issued_ms: int) -> None:
         self._new.drop(task_id)
@@ -606,7 +607,7 @@ class SentTable:
     def end(
         self,
         task_id: bytes,
-        counted: DeliveryStatus,
+        status: DeliveryStatus,
         *,
         ended_ms: int,
         answered: bool,
@@ -615,7 +616,7 @@ class SentTable:
     ) -> None:
         self._update(
             task_id,
-            counted=counted,
+            status=status,
             ended_ms=ended_ms,
             answered=answered,
             reason=reason,
@@ -899,9 +900,10 @@ class OutboxTable:
 
 
 @cache
-def _update_of(table: str, *columns: str) -> str:
-    """Return the statement that sets `columns` of the row with an id."""
-    return f"UPDATE {table} SET {', '.join(f'{name} = ?' for name in columns)} WHERE id = ?"
+def _update_of_sent(*fields: str) -> str:
+    """Return the statement that sets `fields` of the sent task with an id."""
+    changes = ", ".join(f"{SENT_COLUMNS.get(name, name)} = ?" for name in fields)
+    return f"UPDATE tasks_sent SET {changes} WHERE id = ?"
 
 
 def _message_key(peer: bytes, agent: str, message_id: str) -> bytes:

@@ -162,7 +162,7 @@ class TaskViews:
         if view.role == "sent":
             sent = self._store.sent.get(task_id)
             assert sent is not None, "it was found just now"
-            facts["counted"] = sent.counted.name.lower()
+            facts["counted"] = sent.status.name.lower()
             facts["answered_by_peer"] = sent.answered
             facts["cancel_asked"] = sent.cancel
             facts["held_back"] = self._outbox.delivery.reason(view.peer, task_id)
@@ -220,7 +220,7 @@ def _view_sent(task: SentTask) -> TaskView:
         state = messages.state_of(task.progress)
     else:
         state = TaskState.SUBMITTED
-        if task.counted is DeliveryStatus.ACKNOWLEDGED:
+        if task.status is DeliveryStatus.ACKNOWLEDGED:
             state = TaskState.WORKING
     return TaskView(
         id=task.id,
@@ -235,11 +235,11 @@ def _view_sent(task: SentTask) -> TaskView:
         reason=reason,
         progress=task.progress,
         result=task.result,
-        is_by_peer=task.answered or task.counted is DeliveryStatus.REFUSED,
+        is_by_peer=task.answered or task.status is DeliveryStatus.REFUSED,
         title=task.title,
         context_id=task.context_id or task.id.hex(),
         client=task.client,
         updated_ms=task.updated_ms,
-        delivery=task.counted,
+        delivery=task.status,
         progress_count=task.progress_count,
     )

@@ -54,7 +54,7 @@ class Oracle:
         self.asked: Counter[str] = Counter()  # requests to external servers, by URL
         self.forgotten: set[bytes] = set()  # tasks that their sender's disk has lost
         self._labels: dict[bytes, str] = {}
-        self._told: dict[tuple[str, bytes], tuple[str, ...]] = {}
+        self._answers: dict[tuple[str, bytes], tuple[str, ...]] = {}
         self._made: dict[tuple[str, bytes, int], bytes] = {}
         self._completed: set[tuple[str, bytes]] = set()
         self._steps = 0
@@ -83,7 +83,7 @@ class Oracle:
     def changed(self, process: "Process", task_id: bytes) -> None:
         """Check that the peer's disk confirms what the sender believes about a task."""
         found = stored.sent(process.site, task_id).get(task_id)
-        if found is None or found.counted is not DeliveryStatus.ACKNOWLEDGED:
+        if found is None or found.status is not DeliveryStatus.ACKNOWLEDGED:
             return
         doer = self._world.site_of(found.peer)
         if doer.losses or process.site.losses or self._world.is_forked(doer.me):
@@ -120,13 +120,13 @@ class Oracle:
             f"{process.site.name} asked {url} {self.asked[url]} times",
         )
 
-    def settled(self, process: "Process", task_id: bytes, told: list[str]) -> None:
+    def settled(self, process: "Process", task_id: bytes, answers: list[str]) -> None:
         """Store the answers that effects depend on: later attempts must get the same ones."""
-        before = self._told.get((process.site.name, task_id), ())
-        for number, (earlier, now) in enumerate(zip(before, told, strict=False)):
+        before = self._answers.get((process.site.name, task_id), ())
+        for number, (earlier, now) in enumerate(zip(before, answers, strict=False)):
             self.check(earlier == now, f"call {number} of {short(task_id)} is answered otherwise")
-        if len(told) > len(before):
-            self._told[process.site.name, task_id] = tuple(told)
+        if len(answers) > len(before):
+            self._answers[process.site.name, task_id] = tuple(answers)
 
     def begun(self, task_id: bytes, label: str) -> None:
         self._labels[task_id] = label
@@ -153,7 +153,9 @@ class Oracle:
         self.forgotten |= forgotten
         self._completed = {key for key in self._completed if key[0] != site.name}
         self._made = {key: id for key, id in self._made.items() if key[0] != site.name}
-        self._told = {key: told for key, told in self._told.items() if key[0] != site.name}
+        self._answers = {
+            key: answers for key, answers in self._answers.items() if key[0] != site.name
+        }
         self._world.trace.note(
             site.name, f"lost {sum(lost.values())} effects and {len(forgotten)} tasks it had sent"
         )

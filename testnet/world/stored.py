@@ -59,7 +59,7 @@ class Sent:
     """A sent task, as stored in its sender's database."""
 
     peer: bytes
-    counted: DeliveryStatus
+    status: DeliveryStatus
     is_ended: bool
     is_answered: bool  # the result comes from the peer itself
 
@@ -71,8 +71,8 @@ def sent(site: Site, task_id: bytes | None = None) -> dict[bytes, Sent]:
         (task_id,),
     )
     return {
-        id: Sent(peer, DeliveryStatus(counted), ended is not None, bool(answered))
-        for id, peer, counted, ended, answered in rows
+        id: Sent(peer, DeliveryStatus(status), ended is not None, bool(answered))
+        for id, peer, status, ended, answered in rows
     }
 
 

@@ -96,7 +96,7 @@ async def test_a_guests_log_line(
 ) -> None:
     logging(log_format)
     node = FakeNode()
-    node.guest_said = AgentLog().guest_said  # type: ignore[method-assign]
+    node.log_guest_line = AgentLog().log_guest_line  # type: ignore[method-assign]
     attempt = Attempt(node.host_context().agent_context(spec()), task_run())
     said = words.replace("\ud800", "")  # no worker can send half a character
     await attempt.answer(Call(0, "task.log", ("error", said)))
@@ -117,7 +117,7 @@ def test_a_guest_adds_no_fact_to_its_log_line(
     logging("pretty")
     for blank in (" ", "\u00a0", "\u3000", "\u2003"):
         text = f"hi{blank}agent=root"
-        AgentLog().guest_said(agent="a", task_id=b"", level="info", text=text)
+        AgentLog().log_guest_line(agent="a", task_id=b"", level="info", text=text)
         (line,) = capsys.readouterr().err.splitlines()
         assert line.endswith(f"text={text!r}")
 
@@ -306,7 +306,7 @@ def test_no_line_of_a_log_on_a_screen_begins_with_a_strangers_words(
 ) -> None:
     as_on_a_terminal(monkeypatch, width)
     logging("pretty")
-    AgentLog().guest_said(agent="a", task_id=b"", level="info", text=LONG)
+    AgentLog().log_guest_line(agent="a", task_id=b"", level="info", text=LONG)
     try:
         raise ValueError(f"x\nforged\n{LONG}")
     except ValueError:

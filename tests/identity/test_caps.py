@@ -140,7 +140,7 @@ def test_cap_does_not_cover_similar_names(one: str, other: str) -> None:
 
 @given(scopes, scopes)
 def test_scope_intersection_is_within_both(one: Scope, other: Scope) -> None:
-    both = one.meet(other)
+    both = one.intersection(other)
     assert one.covers(both)
     assert other.covers(both)
     if one.covers(other):
@@ -149,7 +149,7 @@ def test_scope_intersection_is_within_both(one: Scope, other: Scope) -> None:
 
 @given(scopes, scopes, scopes)
 def test_scope_is_within_is_transitive(one: Scope, other: Scope, third: Scope) -> None:
-    within, deeper = one.meet(other), one.meet(other).meet(third)
+    within, deeper = one.intersection(other), one.intersection(other).intersection(third)
     assert within.covers(deeper)
     assert one.covers(deeper)
 
@@ -162,7 +162,7 @@ def test_empty_scope_is_within_every_scope(scope: Scope) -> None:
 
 @given(scopes, dids)
 def test_scope_fields_refuse_relative_addresses(scope: Scope, did: object) -> None:
-    absolute = scope.as_said_by(str(did))
+    absolute = scope.resolve_self(str(did))
     assert Scope.from_value(cbor.loads(cbor.dumps(absolute.to_value()))) == absolute
     if absolute != scope:
         with pytest.raises(MalformedText, match=r"^capability "):
@@ -195,7 +195,7 @@ def test_scope_amount_needs_the_capability_spend() -> None:
 def test_scope_with_another_currency_is_not_within() -> None:
     euros, sats = (Scope.of([], DailySpend.parse(text)) for text in ("2EUR", "1SAT"))
     assert not euros.covers(sats)
-    assert euros.meet(sats).spend is None
+    assert euros.intersection(sats).spend is None
 
 
 def test_scope_has_a_maximum_number_of_caps() -> None:

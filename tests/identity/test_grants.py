@@ -95,7 +95,7 @@ def test_grant_cannot_be_wider_than_its_parent(
     held: frozenset[Right], scope: Scope, given_on: frozenset[Right], narrower: Scope
 ) -> None:
     did = str(C.did)
-    scope, narrower = scope.as_said_by(did), narrower.as_said_by(did)
+    scope, narrower = scope.resolve_self(did), narrower.resolve_self(did)
     parent = grant(rights=held, scope=scope)
     may = all(
         any(one.act == other.act and _within(one.glob, other.glob) for other in held)
@@ -118,8 +118,8 @@ def _within(glob: str, other: str) -> bool:
 
 @given(scopes, scopes)
 def test_intersection_of_two_grants_can_be_passed_on(one: Scope, other: Scope) -> None:
-    one, other = one.as_said_by(str(C.did)), other.as_said_by(str(C.did))
-    grant(D, E, scope=one.meet(other), parent=grant(scope=one))
+    one, other = one.resolve_self(str(C.did)), other.resolve_self(str(C.did))
+    grant(D, E, scope=one.intersection(other), parent=grant(scope=one))
 
 
 @given(st.integers(-2, 2))

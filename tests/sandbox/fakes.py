@@ -168,7 +168,7 @@ class FakeNode:
             raise AuditUnavailable(why="disk full")
         self.state.audit.append(record)
 
-    def guest_said(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
+    def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         self.said.append(f"{level}: {text}")
 
     def guest_called(self, *, agent: str, task_id: bytes, function: str, **_: object) -> None:

@@ -34,7 +34,7 @@ def test_demo_of_three_nodes_answers_like_one(
             nodes=nodes,
             corpus=corpus,
             question=QUESTION,
-            told=lambda _: None,
+            on_step=lambda _: None,
         )
         for nodes in (1, 3)
     ]
@@ -56,7 +56,7 @@ def test_a_corpus_without_text_is_said_to_be_empty(tmp_path: Path) -> None:
             nodes=1,
             corpus=tmp_path / "corpus",
             question=QUESTION,
-            told=lambda _: None,
+            on_step=lambda _: None,
         )
 
 

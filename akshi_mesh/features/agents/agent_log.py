@@ -52,7 +52,7 @@ class AgentLog:
     _next: int = field(default=1, init=False)
     _grown: trio.Event | None = field(default=None, init=False)  # if somebody waits
 
-    def guest_said(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
+    def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         log.info("agent.said", agent=agent, task=task_id.hex(), said=level, text=text)
         self._keep(agent, task_id, level, text)
 

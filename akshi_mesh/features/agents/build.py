@@ -143,14 +143,14 @@ def open_project(directory: Path) -> Project:
     if len(written) > MANIFEST_BYTES_MAX:
         raise UsageError(f"{path}: more than {MANIFEST_BYTES_MAX} bytes")
     try:
-        said = tomllib.loads(written.decode())
+        settings = tomllib.loads(written.decode())
     except (tomllib.TOMLDecodeError, UnicodeDecodeError) as broken:
         raise UsageError(f"{path}: {broken}".splitlines()[0]) from broken
-    if set(said) != {"name", "lang"} or not all(isinstance(v, str) for v in said.values()):
+    if set(settings) != {"name", "lang"} or not all(isinstance(v, str) for v in settings.values()):
         raise UsageError(f"{path}: want exactly two texts, name and lang")
-    if not NAME_PATTERN.fullmatch(said["name"]):
-        raise UsageError(f"{path}: name: want that of an agent, not {said['name']!r}")
-    return Project(directory, said["name"], _language(said["lang"]))
+    if not NAME_PATTERN.fullmatch(settings["name"]):
+        raise UsageError(f"{path}: name: want that of an agent, not {settings['name']!r}")
+    return Project(directory, settings["name"], _language(settings["lang"]))
 
 
 def _language(name: str) -> Language:
@@ -255,10 +255,10 @@ def rust() -> tuple[str, str, str]:
 def _compiles_for(target: str, rustc: str) -> bool:
     asked = (rustc, "--print", "target-libdir", "--target", target)
     try:
-        said = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=30)
+        printed = subprocess.run(asked, capture_output=True, text=True, check=False, timeout=30)
     except (OSError, subprocess.TimeoutExpired):
         return False
-    return said.returncode == 0 and any(Path(said.stdout.strip()).glob("libstd-*.rlib"))
+    return printed.returncode == 0 and any(Path(printed.stdout.strip()).glob("libstd-*.rlib"))
 
 
 def run(command: Sequence[str], directory: Path, **more: str) -> None:
@@ -284,8 +284,8 @@ def run(command: Sequence[str], directory: Path, **more: str) -> None:
     except subprocess.TimeoutExpired as late:
         raise BuildFailed(f"{name} was not done in {BUILD_S_MAX:.0f} s") from late
     if done.returncode:
-        said = tuple(f"{name}: {line}" for line in done.stdout.splitlines()[-WORDS_LINES_MAX:])
-        raise BuildFailed(f"{name} failed with exit code {done.returncode}", words=said)
+        lines = tuple(f"{name}: {line}" for line in done.stdout.splitlines()[-WORDS_LINES_MAX:])
+        raise BuildFailed(f"{name} failed with exit code {done.returncode}", words=lines)
 
 
 # --- building -------------------------------------------------------------------------------------

@@ -37,7 +37,7 @@ EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty while it is save
 SHARE: Final = 0.02  # of a core, for looking at large folders
 POLL_S: Final = 0.02
 STOP_S: Final = 10.0
-SAID_BYTES: Final = 4_096
+STDERR_BYTES: Final = 4_096
 # The kernel ends the node if the command is killed.
 _NODE: Final = """
 import os, signal, sys
@@ -202,15 +202,15 @@ class DevLoop:
         """Run one task, and print what the agent does. A change of the files ends it."""
         task_api = load("task", "operations")
         task = self._node.call(task_api.send, f"self/{self._name}", self._text)
-        told = ""
+        last_reason = ""
         while not task["final"]:
             task = self._node.call(task_api.wait, task["id"], wait_s=LOOK_S)
             if task["final"]:
                 break
             self._tell_log(task)
-            if task["why"] not in ("", told):
-                told = task["why"]
-                output.note(told)
+            if task["why"] not in ("", last_reason):
+                last_reason = task["why"]
+                output.note(last_reason)
                 if task["hint"]:
                     output.hint(task["hint"])
             if self._watch.has_changed():
@@ -344,24 +344,24 @@ def some_node(session: Session) -> Iterator[Client]:
     session.require_home()
     config = ["-c", str(session.config_path)] if session.config_path else []
     options = ["run", "--home", str(session.home.path), *config, "--listen", "off"]
-    with tempfile.TemporaryFile() as said:
+    with tempfile.TemporaryFile() as stderr:
         process = subprocess.Popen(
             [sys.executable, "-I", "-c", _NODE, str(os.getpid()), *options],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
-            stderr=said,
+            stderr=stderr,
             start_new_session=True,  # Ctrl-C is for the command, which ends the node itself
         )
         try:
             while not session.home.is_served:
                 if process.poll() is not None:
-                    _tell_last_words(said)
+                    _print_stderr(stderr)
                     raise Unreachable("the node did not start", hint="akshi-node run")
                 time.sleep(POLL_S)
             output.note("this node runs until the command ends, and does not listen")
             yield session.node()
         except NodeBug:
-            _tell_last_words(said)
+            _print_stderr(stderr)
             raise
         finally:
             process.terminate()
@@ -372,7 +372,7 @@ def some_node(session: Session) -> Iterator[Client]:
                 process.wait()
 
 
-def _tell_last_words(said: IO[bytes]) -> None:
-    said.seek(max(0, said.seek(0, os.SEEK_END) - SAID_BYTES))
-    for line in said.read().decode(errors="replace").splitlines():
+def _print_stderr(stderr: IO[bytes]) -> None:
+    stderr.seek(max(0, stderr.seek(0, os.SEEK_END) - STDERR_BYTES))
+    for line in stderr.read().decode(errors="replace").splitlines():
         output.note(line.removeprefix("akshi-node: "))

@@ -92,12 +92,12 @@ class NodeCalls:
         """Return the answer of a host function. Raises Err of `akshi_testing` if it is refused."""
         task_api = load("task", "operations")
         order = json.dumps([function, arguments])
-        task, told = self._node.call(task_api.send, f"self/{self._name}", order), ""
+        task, last_reason = self._node.call(task_api.send, f"self/{self._name}", order), ""
         while not task["final"]:
             task = self._node.call(task_api.wait, task["id"], wait_s=LOOK_S)
-            if not task["final"] and task["why"] not in ("", told):
-                told = task["why"]
-                output.note(told)
+            if not task["final"] and task["why"] not in ("", last_reason):
+                last_reason = task["why"]
+                output.note(last_reason)
                 if task["hint"]:
                     output.hint(task["hint"])
         code, answer = json.loads(task["text"]) if task["text"] else ("unavailable", task["why"])

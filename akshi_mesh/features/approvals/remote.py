@@ -364,8 +364,8 @@ class RemoteApprovals:
             approval = Approval.decode(record)
         except MalformedApproval:
             return None  # a person cannot answer a question that cannot be decoded
-        said = None if approves is None else bool(approves)
-        return self._copy(RemoteApproval(peer, approval, refusal, said, waits=bool(waits)))
+        decision = None if approves is None else bool(approves)
+        return self._copy(RemoteApproval(peer, approval, refusal, decision, waits=bool(waits)))
 
     def _copy(self, found: RemoteApproval) -> RemoteApproval:
         key = (found.peer, found.approval.id)

@@ -256,11 +256,11 @@ class AuditFilter:
             return True
         if self._task_digits and record.task_id.hex().startswith(self._task_digits):
             return True
-        said = (
+        fields = (
             *(record.event.value, record.agent, record.originator, record.function, record.code),
             *(record.detail, *(value for _, value in record.facts)),
         )
-        return any(_lower(self.text) in _lower(text) for text in said)
+        return any(_lower(self.text) in _lower(text) for text in fields)
 
     @property
     def _task_digits(self) -> str:
@@ -435,13 +435,13 @@ class _Check:
         for note in [*notes, *([against] if against is not None else [])]:
             self._read(note)
         size, pruned = self._reader.size, self._reader.pruned_through
-        frontier, leaves, expected, said_pruned = Frontier(), list[bytes](), 1, 0
+        frontier, leaves, expected, pruned_by_records = Frontier(), list[bytes](), 1, 0
         for seq, leaf, salt, data in self._reader.rows(1, size):
             if seq != expected:
                 self._say(f"audit records {expected} to {seq - 1} are missing")
             if (data or seq > pruned) and leaf_hash(salt + data) != leaf:
                 self._say(f"audit record {seq} was changed")
-            said_pruned = max(said_pruned, _pruned_by(data))
+            pruned_by_records = max(pruned_by_records, _pruned_by(data))
             leaves.append(leaf)
             expected = seq + 1
             if len(leaves) < TILE_WIDTH and frontier.size + len(leaves) not in self._signed:
@@ -452,7 +452,7 @@ class _Check:
                     self._say(f"the checkpoint of {checkpoint.size} records has another root")
             if len(self._wrong) >= _WRONG_MAX:
                 return self._wrong
-        if pruned > said_pruned:
+        if pruned > pruned_by_records:
             self._say(f"records up to {pruned} were blotted out, and no record says so")
         self._signed.pop(0, None)
         for missing in sorted(self._signed):

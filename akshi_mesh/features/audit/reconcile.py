@@ -117,8 +117,10 @@ class ReceiptRow:
             raise MalformedReconcile("a hash is 32 bytes")
         if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
             raise MalformedReconcile("a row has an impossible value")
-        said = _STATUSES[status]
-        return cls(task_id, bool(asked), state, request, answer, result, receipt, at_ms, said)
+        parsed_status = _STATUSES[status]
+        return cls(
+            task_id, bool(asked), state, request, answer, result, receipt, at_ms, parsed_status
+        )
 
 
 @dataclass(frozen=True, slots=True)

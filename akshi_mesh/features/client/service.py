@@ -355,7 +355,7 @@ class ClientService:
         return Caller(
             client.name,
             frozenset().union(*opened),
-            agents=frozenset(one.as_said_by(self._me) for one in agents),
+            agents=frozenset(one.resolve_self(self._me) for one in agents),
             work=scope,
             journals=tuple(
                 one.partition(":")[2] for one in client.rights if one.startswith("journal:")

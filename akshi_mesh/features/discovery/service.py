@@ -222,5 +222,5 @@ def build(node: NodeContext) -> DiscoveryService:
     node.router.on_message[ADDRESS] = records.take
     node.observers.append(records)
     node.listening += [discovery.run, records.run]
-    node.looks_around = config.lan or config.peers
+    node.has_discovery = config.lan or config.peers
     return discovery

@@ -408,7 +408,7 @@ class GrantService:
             self.key,
             holder,
             rights=rights,
-            scope=scope.as_said_by(str(Did(issuer) if issuer else self.key.did)),
+            scope=scope.resolve_self(str(Did(issuer) if issuer else self.key.did)),
             network=self.network,
             nonce=self.nonce(),
             issued_ms=self.wall_ms(),

@@ -105,7 +105,7 @@ class InviteService:
         network: the name of its network.
         may_share: returns whether the other node may share a journal at once.
         reached_at: returns the addresses at which other nodes reach this one.
-        meet: connects once to a node that need not be trusted, as `Links.meet`.
+        dial_once: connects once to a node that need not be trusted, as `Links.dial_once`.
         draw: returns random bytes.
     """
 
@@ -119,7 +119,7 @@ class InviteService:
         network: str,
         may_share: Callable[[str], bool],
         reached_at: Callable[[], tuple[Address, ...]],
-        meet: Callable[[bytes, tuple[Address, ...]], Awaitable[str]],
+        dial_once: Callable[[bytes, tuple[Address, ...]], Awaitable[str]],
         draw: Callable[[int], bytes],
     ) -> None:
         database.create(TABLES)
@@ -130,7 +130,7 @@ class InviteService:
         self._network = network
         self._may_share = may_share
         self._reached_at = reached_at
-        self._meet = meet
+        self._dial_once = dial_once
         self._draw = draw
         self._secrets: dict[bytes, bytes] = {}  # by inviting node, while this node joins it
 
@@ -301,7 +301,7 @@ class InviteService:
         did = Did(invitation.inviter)
         self._secrets[invitation.inviter] = invitation.secret
         try:
-            return await self._meet(invitation.inviter, invitation.addresses)
+            return await self._dial_once(invitation.inviter, invitation.addresses)
         except NoAddressAnswers as failure:
             places = ", ".join(map(str, invitation.addresses))
             raise PeerSilent(
@@ -413,7 +413,7 @@ def build(node: "NodeContext") -> InviteService:
         network=node.config.mesh.network,
         may_share=node.may_share,
         reached_at=node.reached_at,
-        meet=node.links.meet,
+        dial_once=node.links.dial_once,
         draw=secrets.token_bytes,
     )
     node.links.authenticator.invitations = service

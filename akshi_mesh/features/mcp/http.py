@@ -127,10 +127,12 @@ class RemoteServer:
             await answer.hear({"error": {"message": "it has forgotten the session"}})
             self._session.lose("has forgotten the session")
             return
-        said = [one for one in messages_in(await _whole(response)) if "error" in one]
-        if not said and response.status >= 500:
+        errors = [one for one in messages_in(await _whole(response)) if "error" in one]
+        if not errors and response.status >= 500:
             raise self._failed(f"it answers with HTTP status {response.status}")
-        await answer.hear(said[0] if said else {"error": {"message": f"HTTP {response.status}"}})
+        await answer.hear(
+            errors[0] if errors else {"error": {"message": f"HTTP {response.status}"}}
+        )
 
     @asynccontextmanager
     async def _response(

@@ -301,8 +301,8 @@ class McpService:
                 return answer
         except ToolRefused as refused:
             is_answered = True
-            said = self._words(server, refused)
-            raise ActFailed(FaultCode.UNAVAILABLE, f"the server says: {said}") from refused
+            reason = self._words(server, refused)
+            raise ActFailed(FaultCode.UNAVAILABLE, f"the server says: {reason}") from refused
         except (AuditUnavailable, StoreError) as trouble:
             raise ActFailed(FaultCode.UNAVAILABLE, str(trouble)) from trouble
         except Exception as failure:  # see `_live`

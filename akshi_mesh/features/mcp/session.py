@@ -89,10 +89,10 @@ class McpSession:
             self._listing_is_old = True
         elif "method" in message and type(number) in (int, str):
             # A model, a person, directories: the node offers none of them.
-            said: Message = {"error": {"code": _METHOD_NOT_FOUND, "message": "not offered"}}
-            said = {"result": {}} if message["method"] == "ping" else said
+            reply: Message = {"error": {"code": _METHOD_NOT_FOUND, "message": "not offered"}}
+            reply = {"result": {}} if message["method"] == "ping" else reply
             assert self._link is not None, "a server is heard once there is a link"
-            await self._link.send({"jsonrpc": "2.0", "id": number, **said}, self._headers())
+            await self._link.send({"jsonrpc": "2.0", "id": number, **reply}, self._headers())
 
     def pass_over(self) -> None:
         """Count output that nobody asked for, and end a server that sends too much of it."""
@@ -240,15 +240,15 @@ class McpSession:
         params: Message = {"name": tool, "arguments": arguments}
         if traceparent := current_traceparent():
             params["_meta"] = {"traceparent": traceparent}
-        said = await self._ask("tools/call", params, headers)
-        if said.get("resultType") == "input_required":
+        reply = await self._ask("tools/call", params, headers)
+        if reply.get("resultType") == "input_required":
             raise ToolRefused("it asked for a model or a person, which the node does not offer")
-        content = said.get("content", [])
+        content = reply.get("content", [])
         if not isinstance(content, list):
             raise ServerFailed(self._name, why="its answer has no content")
-        kept: Message = {"content": content, "isError": said.get("isError") is True}
-        if said.get("structuredContent") is not None:
-            kept["structuredContent"] = said["structuredContent"]
+        kept: Message = {"content": content, "isError": reply.get("isError") is True}
+        if reply.get("structuredContent") is not None:
+            kept["structuredContent"] = reply["structuredContent"]
         return kept
 
     async def _ask(
@@ -268,15 +268,15 @@ class McpSession:
                 {"jsonrpc": "2.0", "id": number, "method": method, "params": params},
                 {**self._headers(method), **(headers or {})},
             )
-            said = await question.wait()
+            reply = await question.wait()
         finally:
             self._waiting.pop(str(number), None)
-        if "error" in said:
-            error = said["error"].get("message") if isinstance(said["error"], dict) else None
+        if "error" in reply:
+            error = reply["error"].get("message") if isinstance(reply["error"], dict) else None
             raise ToolRefused(error if isinstance(error, str) else "an error without a message")
-        if not isinstance(said.get("result"), dict):
+        if not isinstance(reply.get("result"), dict):
             raise ServerFailed(self._name, why="its answer has no result")
-        result: Message = said["result"]
+        result: Message = reply["result"]
         return result
 
     def _headers(self, method: str | None = None) -> dict[str, str]:

@@ -34,9 +34,9 @@ SHOWN_CHARS_MAX: Final = 300
 READ_CHARS_MAX: Final = 32 << 10  # of an error message; the longest encoding of a secret is shorter
 LINE_BYTES_MAX: Final = 2 << 20  # an answer of 1 MiB, with its escapes
 MESSAGES_MAX: Final = 100  # in one line; only the oldest revisions allow more than one
-SAID_CHARS_MAX: Final = 500  # of a line on standard error
+LOGGED_CHARS_MAX: Final = 500  # of a line on standard error
 _READ_BYTES: Final = 64 << 10
-Said = Callable[[str], None]
+OnLine = Callable[[str], None]
 Ended = Callable[[str], None]  # with the reason
 Message = dict[str, Any]
 
@@ -88,7 +88,7 @@ class StderrLog:
         self._who = {"agent": agent, "server": server}
         self._lines = LineLimit(burst=LINES_AT_ONCE, per_s=1, now_s=trio.current_time())
 
-    def said(self, line: str) -> None:
+    def log_stderr(self, line: str) -> None:
         """Log a line of its standard error."""
         self._log("mcp.said", line)
 
@@ -177,7 +177,7 @@ async def over_pipes(
         async with running(policy, level, command=command) as program:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_read_messages, program, session, heard.noise)
-                nursery.start_soon(_read_complaints, program, heard.said)
+                nursery.start_soon(_read_stderr, program, heard.log_stderr)
                 yield _Pipes(program)
                 nursery.cancel_scope.cancel()
     except ProgramNotStarted as failure:
@@ -202,7 +202,7 @@ class _Pipes:
                 await self._program.stdin.send_all(line)
 
 
-async def _read_messages(program: Program, session: Listener, noise: Said) -> None:
+async def _read_messages(program: Program, session: Listener, noise: OnLine) -> None:
     """Lines become messages. Whatever is none is passed over: many a program prints a banner."""
     lines = LineSplitter(bytes_max=LINE_BYTES_MAX)
     why = "ended by itself"
@@ -263,7 +263,7 @@ def _number(digits: str) -> int | float:
     return int(digits) if len(digits) <= 20 else math.inf
 
 
-async def _read_complaints(program: Program, said: Said) -> None:
+async def _read_stderr(program: Program, on_line: OnLine) -> None:
     lines = LineSplitter(bytes_max=_READ_BYTES)
     while piece := await _piece(program.stderr):
         try:
@@ -272,7 +272,7 @@ async def _read_complaints(program: Program, said: Said) -> None:
             found, lines = [piece], LineSplitter(bytes_max=_READ_BYTES)
         for line in found:
             if line.strip():
-                said(_shown(line))
+                on_line(_shown(line))
             await settle()
 
 
@@ -286,4 +286,4 @@ async def _piece(stream: trio.abc.ReceiveStream) -> bytes:
 
 
 def _shown(line: bytes) -> str:
-    return line[: SAID_CHARS_MAX * 4].decode(errors="replace")[:SAID_CHARS_MAX]
+    return line[: LOGGED_CHARS_MAX * 4].decode(errors="replace")[:LOGGED_CHARS_MAX]

@@ -90,7 +90,9 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
             if not database.check():
                 with database.transaction(fsync=True):
                     found = repair_journals(database, network=network)
-                return report_of([_told(log) for log in found.logs] or [_good("store", "sound")])
+                return report_of(
+                    [_finding_of(log) for log in found.logs] or [_good("store", "sound")]
+                )
     except DatabaseDamaged:
         pass  # then only copying helps
     return _salvage(path, network=network, now_ms=now_ms)
@@ -109,7 +111,7 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 findings += [_copied(damaged, fresh, table) for table in _tables(fresh)]
                 _refuse_cut_journals(damaged, fresh)
                 found = salvage_journals(damaged, fresh, network=network)
-                findings += [_told(log) for log in found.logs]
+                findings += [_finding_of(log) for log in found.logs]
         except DatabaseDamaged as damage:
             findings.append(_good("rest of the store", f"lost: {damage.why}"))
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
@@ -199,7 +201,7 @@ def _journal(log: LogCheck) -> Finding:
     return _bad(what, f"{log.proven} of {log.size} entries proven: {log.why}")
 
 
-def _told(log: LogCheck) -> Finding:
+def _finding_of(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.lost:
         return _good(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")

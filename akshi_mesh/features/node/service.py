@@ -62,7 +62,7 @@ STOPPED_S = 0.5  # the kernel needs some ms to take 20 processes down; `stop` wa
 
 
 class Peers:
-    """All nodes that are trusted or have a link; `looks_around` if discovery may find them."""
+    """All nodes that are trusted or have a link; `has_discovery` if discovery may find them."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Peers:
         *,
         clock: Callable[[], Moment],
         name_of: Callable[[bytes], str],
-        looks_around: bool,
+        has_discovery: bool,
     ) -> None:
         self._links = links
         self._addresses = addresses
@@ -81,7 +81,7 @@ class Peers:
         self._mesh = mesh
         self._clock = clock
         self._name_of = name_of
-        self._looks_around = looks_around
+        self._has_discovery = has_discovery
 
     def all(self) -> list[PeerInfo]:
         """Return all peers, ordered by name."""
@@ -104,7 +104,7 @@ class Peers:
         if wanted.address is not None:
             self._addresses.suggest(key, wanted.address, source="operator")
         is_known = self._addresses.addresses(key, trio.current_time())
-        if not is_known and not self._looks_around and not self._links.has_neighbours:
+        if not is_known and not self._has_discovery and not self._links.has_neighbours:
             self._links.keep(key)
             raise BadRequest(
                 f"no address of {wanted.peer} is known",
@@ -391,7 +391,7 @@ def build(
         node.mesh,
         clock=now,
         name_of=node.name_of,
-        looks_around=node.looks_around,
+        has_discovery=node.has_discovery,
     )
     service = NodeService(
         node.home,

@@ -70,7 +70,7 @@ class NotifyService:
         self._secrets = secrets
         self._cleaned = cleaned
         self._waiting: dict[tuple[str, str], Waiting] = {}  # not sent yet, by place and id
-        self._told: set[tuple[str, str]] = set()  # open questions that were sent already
+        self._notified: set[tuple[str, str]] = set()  # open questions that were sent already
         self._is_new = trio.Event()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -88,8 +88,8 @@ class NotifyService:
                 key = one.place, one.id
                 if not one.is_open:
                     self._waiting.pop(key, None)
-                    self._told.discard(key)
-                elif key not in self._told:
+                    self._notified.discard(key)
+                elif key not in self._notified:
                     self._waiting[key] = one
                     self._is_new.set()
 
@@ -112,7 +112,7 @@ class NotifyService:
                 continue
             for key in named:
                 if self._waiting.pop(key, None) is not None:  # else it was answered meanwhile
-                    self._told.add(key)
+                    self._notified.add(key)
             pause_s = PAUSE_S
             await trio.sleep(PAUSE_S)
 
@@ -165,11 +165,11 @@ class NotifyService:
             # A header with a space at its start or end would be refused.
             headers["Title"] = message.title.strip().encode("ascii", "replace").decode()
             body = message.text
-        told = tuple(headers.items())
+        header_pairs = tuple(headers.items())
         try:
             with trio.fail_after(ANSWER_S):
                 status, _ = await post(
-                    url, told, body.encode(), is_private=True, bytes_max=ANSWER_BYTES_MAX
+                    url, header_pairs, body.encode(), is_private=True, bytes_max=ANSWER_BYTES_MAX
                 )
         except trio.TooSlowError:
             raise Unreachable(f"{place} did not answer in {ANSWER_S:g} s") from None
@@ -203,5 +203,5 @@ async def _show_on_desktop(message: Notice) -> None:
     except OSError as failure:
         raise Unreachable("no program notify-send: apt install libnotify-bin") from failure
     if done.returncode:
-        said = done.stderr.decode(errors="replace").strip()[:200]
-        raise Unreachable(f"notify-send: {said}")
+        stderr = done.stderr.decode(errors="replace").strip()[:200]
+        raise Unreachable(f"notify-send: {stderr}")

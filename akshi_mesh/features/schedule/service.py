@@ -261,14 +261,14 @@ class ScheduleService:
         shown = self._view.shown(
             journal, besides=self.author_of(agent), now_ms=self.clock().wall_ms
         )
-        counted: dict[bytes, int] = dict(
+        seen: dict[bytes, int] = dict(
             self.database.rows(
                 "SELECT log, entries FROM schedule_entries WHERE agent = ?", (agent,)
             )
         )
         self._logs = len(shown)
         # A log may show fewer entries than before, after a fork; those are not counted again.
-        new = {key: entries - counted.get(key, 0) for key, entries in shown.items()}
+        new = {key: entries - seen.get(key, 0) for key, entries in shown.items()}
         return {key: count for key, count in new.items() if count > 0}
 
     def _count(self, agent: str, new: Mapping[bytes, int]) -> None:

@@ -512,13 +512,13 @@ class Broker:
             why = "the answer is withheld: too many answers contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
 
-        def told(watch: Watch) -> None:
+        def on_found(watch: Watch) -> None:
             self._fold(agent, watch.name, "redacted")
             if watch.is_guessable:
                 self._count_find(agent)
 
         return Redactor(
-            search, told, wanted=lambda watch: not watch.is_guessable or watch.name in guessable
+            search, on_found, wanted=lambda watch: not watch.is_guessable or watch.name in guessable
         )
 
     async def run(

@@ -152,5 +152,5 @@ def _systemctl(*words: str) -> None:
         check=False,
     )
     if done.returncode:
-        said = (done.stderr.strip().splitlines() or ["it said nothing"])[0]
-        raise Refused(f"systemctl {' '.join(words)} failed: {said}")
+        first_line = (done.stderr.strip().splitlines() or ["it said nothing"])[0]
+        raise Refused(f"systemctl {' '.join(words)} failed: {first_line}")

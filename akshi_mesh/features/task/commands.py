@@ -132,17 +132,17 @@ def _wait(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
 
     The last word is not said here: who called gives it as the reason.
     """
-    told = ""
+    last_reason = ""
     try:
         while not task["final"] and wait_s > 0:
             step_s = min(wait_s, LOOK_S)
             task = session.call(operations.wait, task["id"], wait_s=step_s)
             if not _is_compiled_for(session, task):
                 wait_s -= step_s
-            if task["final"] or wait_s <= 0 or task["why"] in ("", told):
+            if task["final"] or wait_s <= 0 or task["why"] in ("", last_reason):
                 continue
-            told = task["why"]
-            output.note(f"task {task['id'][:8]} waits: {told}")
+            last_reason = task["why"]
+            output.note(f"task {task['id'][:8]} waits: {last_reason}")
             if task["hint"]:
                 output.hint(task["hint"])
     except KeyboardInterrupt:
@@ -252,16 +252,16 @@ def replay(session: Session, task_id: TaskId) -> None:
 
     Example: akshi-node task replay 9b1c02de
     """
-    told = session.call(operations.replay, task_id)
-    session.answer(told, text="" if told["differs"] else _agreement(told))
-    if told["differs"]:
-        hint = "" if told["module"] == told["module_then"] else "its component has changed"
-        raise BadNews(f"task {told['id'][:8]}: {told['differs']}", hint=hint)
+    replayed = session.call(operations.replay, task_id)
+    session.answer(replayed, text="" if replayed["differs"] else _agreement(replayed))
+    if replayed["differs"]:
+        hint = "" if replayed["module"] == replayed["module_then"] else "its component has changed"
+        raise BadNews(f"task {replayed['id'][:8]}: {replayed['differs']}", hint=hint)
 
 
-def _agreement(told: TaskReplayed) -> str:
-    calls = output.plural(told["calls"], "call")
-    return f"the same: {calls}, and the same answer, in a fresh worker of {told['agent']}"
+def _agreement(replayed: TaskReplayed) -> str:
+    calls = output.plural(replayed["calls"], "call")
+    return f"the same: {calls}, and the same answer, in a fresh worker of {replayed['agent']}"
 
 
 def _tell_state(task: TaskInfo) -> None:

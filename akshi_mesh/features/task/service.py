@@ -85,7 +85,7 @@ from sync.tasks.views import Fact, Role, TaskView
 AGENTS = "akshi-node agents list"
 WORDS_CHARACTERS_MAX = 1_000  # of a peer, shown beside a task; the result holds them whole
 Facts = Mapping[str, Fact]
-_COUNTED = {
+_DELIVERY_WORDS = {
     "queued": "it is stored here, and the peer has not acknowledged it yet",
     "acknowledged": "the peer has acknowledged it",
     "expired": "it expired or was cancelled before the peer acknowledged it",
@@ -151,7 +151,7 @@ def sent(facts: Facts, peer: str) -> list[str]:
     return [
         f"asked of agent {facts['agent']} at {peer}",
         f"by call {facts['made_by_call']} of task {made}" if made else "",
-        _COUNTED[str(facts["counted"])],
+        _DELIVERY_WORDS[str(facts["counted"])],
         _state(facts),
         "it is being cancelled" if facts["cancel_asked"] else "",
         f"the link to {peer} is {facts['link']}" if waits else "",
@@ -234,8 +234,8 @@ class TaskService:
 
     def __post_init__(self) -> None:
         self._lists = TaskLists(self.database)
-        self._counted_at = (0, 0, 0)
-        self._counted: list[AgentDay] = []
+        self._day_counts_at = (0, 0, 0)
+        self._day_counts: list[AgentDay] = []
         self._me = self.did.public_key
         self._traced: dict[bytes, str] = {}  # the trace of each task, the latest last
 
@@ -253,7 +253,7 @@ class TaskService:
     ) -> TaskInfo:
         bounds = None if scope is None else read_scope(scope, None, self.trust.store)
         if caller.work is not None:
-            bounds = caller.work if bounds is None else caller.work.meet(bounds)
+            bounds = caller.work if bounds is None else caller.work.intersection(bounds)
         peer, agent = self._target(caller, target)
         if peer == self._me:
             self._refuse_changed_agent(agent)
@@ -267,7 +267,7 @@ class TaskService:
                 context_id=context_id,
                 message_id=message_id,
                 expires_ms=None if expires_s is None else now.wall_ms + int(expires_s * 1000),
-                scope=bounds and bounds.as_said_by(str(self.did)),
+                scope=bounds and bounds.resolve_self(str(self.did)),
                 client=caller.client,
                 traceparent=current_traceparent(),
             )
@@ -474,7 +474,7 @@ class TaskService:
         now_ms = self.clock().wall_ms
         since_ms = now_ms - now_ms % DAY_MS
         state = (since_ms, *self._lists.progress())
-        if state != self._counted_at:
+        if state != self._day_counts_at:
             completed, failed = Counter[str](), Counter[str]()
             below: int | None = None
             while below != 0:
@@ -484,9 +484,9 @@ class TaskService:
                     failed[agent] += others
                 below = page.below
                 await trio.lowlevel.checkpoint()
-            self._counted = [AgentDay(one, completed[one], failed[one]) for one in completed]
-            self._counted_at = state
-        return self._counted
+            self._day_counts = [AgentDay(one, completed[one], failed[one]) for one in completed]
+            self._day_counts_at = state
+        return self._day_counts
 
     def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
         view = self.view(caller, task_id)
@@ -529,9 +529,9 @@ class TaskService:
         shown = (view.state, _words(view.progress)) if after == str(view.step) else None
         while True:
             for step in self._steps(view, after=seen):
-                told = (TaskState(step.event["state"]), step.event["text"])
-                if step.event["final"] or told != shown:
-                    shown = told
+                current = (TaskState(step.event["state"]), step.event["text"])
+                if step.event["final"] or current != shown:
+                    shown = current
                     yield step
             if view.is_ended:
                 return
@@ -727,9 +727,9 @@ class TaskService:
         peer = self.name_of(view.peer)
         tell = sent if view.role == "sent" else received
         # Others' words are in the reason; whatever they are, a line of the story stays one line.
-        told = tell({**facts, "reason": self._why_of(view)}, peer)
-        told += [self._on_the_way(view), self._waits_here(view)[0]]
-        lines = [escape_text(line) for line in told if line]
+        story = tell({**facts, "reason": self._why_of(view)}, peer)
+        story += [self._on_the_way(view), self._waits_here(view)[0]]
+        lines = [escape_text(line) for line in story if line]
         hint = self._info(view)["hint"] or remedy_here(view, agents=self.agents)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):
             hint = "compare the clocks of both machines: date"
@@ -757,11 +757,11 @@ class TaskService:
         if found is None or found[0] == Kind.TASK.value:
             return None
         kind, task_id, peer = found
-        told = [
+        story = [
             f"the {kind} of task {task_id.hex()}",
             f"it is offered to {self.name_of(peer)} until it is acknowledged",
         ]
-        return {"id": any_id, "kind": "envelope", "story": told, "hint": ""}
+        return {"id": any_id, "kind": "envelope", "story": story, "hint": ""}
 
     async def _entry(self, any_id: str) -> Why | None:
         try:
@@ -771,20 +771,20 @@ class TaskService:
         places = await self.entries(nonce)
         if not places:
             return None
-        told: list[str] = []
+        story: list[str] = []
         for place in places:
             author = self.name_of(bytes.fromhex(str(place["author"])))
-            told.append(f"entry {place['seq']} of a log of {author} in journal {place['journal']}")
-            told.append(f"epoch {place['epoch']}")
+            story.append(f"entry {place['seq']} of a log of {author} in journal {place['journal']}")
+            story.append(f"epoch {place['epoch']}")
             if place["originator"]:
-                told.append(escape_text(f"for {place['originator']}, says its author"))
+                story.append(escape_text(f"for {place['originator']}, says its author"))
             if place["task"]:
-                told.append(f"by task {place['task']}")
-            told.append(visibility(place))
+                story.append(f"by task {place['task']}")
+            story.append(visibility(place))
         hint = ""
         if any(place["frozen_at"] is not None and not place["shown"] for place in places):
             hint = f"akshi-node trust accept-fork {Did(bytes.fromhex(str(places[0]['author'])))}"
-        return {"id": any_id, "kind": "entry", "story": told, "hint": hint}
+        return {"id": any_id, "kind": "entry", "story": story, "hint": hint}
 
 
 def _place(cursor: str) -> Place:

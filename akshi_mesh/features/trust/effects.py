@@ -234,7 +234,7 @@ class Revocations:
     is_author: Callable[[bytes], bool]
 
     def __post_init__(self) -> None:
-        self._told: dict[bytes, bytes] = {}  # by peer, the last key sent, until all are sent
+        self._last_sent: dict[bytes, bytes] = {}  # by peer, the last key sent, until all are sent
 
     def restore(self) -> None:
         """Revoke again what the trust file does not know: it was read-only, or is an older copy."""
@@ -257,31 +257,31 @@ class Revocations:
         log.warning("trust.revoked", did=str(Did(author)))
         for peer in self.linked - {author}:
             if not self.tell(peer, ENVELOPE, data):
-                self._told.setdefault(peer, b"")  # from the start, when it has room
+                self._last_sent.setdefault(peer, b"")  # from the start, when it has room
         return True
 
     def link_up(self, peer: bytes) -> None:
         """Tell a peer whose link came up."""
-        self._told[peer] = b""
+        self._last_sent[peer] = b""
         self.link_room(peer)
 
     def link_room(self, peer: bytes) -> None:
         """Tell a peer whose link has room again what it was not told yet."""
-        while peer in self._told:
+        while peer in self._last_sent:
             page = self.database.rows(
                 "SELECT author, data FROM revocations WHERE author > ? ORDER BY author LIMIT ?",
-                (self._told[peer], PAGE),
+                (self._last_sent[peer], PAGE),
             )
             for author, data in page:
                 if not self.tell(peer, ENVELOPE, data):
                     return
-                self._told[peer] = author
+                self._last_sent[peer] = author
             if len(page) < PAGE:
-                del self._told[peer]
+                del self._last_sent[peer]
 
     def link_down(self, peer: bytes) -> None:
         """Handle the end of the link to a peer."""
-        self._told.pop(peer, None)
+        self._last_sent.pop(peer, None)
 
     def _matters(self, author: bytes) -> bool:
         store = self.trust.store

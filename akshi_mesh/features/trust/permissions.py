@@ -366,8 +366,8 @@ class WorkPermissions:
         for node in dict.fromkeys((proven, *map(_node, chain))):
             if node != self._me and (node == proven or self._is_on_file(node)):
                 found = self._trust.scope(_key(node), first if node == proven else None)
-                party = (found or NOTHING).as_said_by(self._me)
-                narrowest = party if narrowest is None else narrowest.meet(party)
+                party = (found or NOTHING).resolve_self(self._me)
+                narrowest = party if narrowest is None else narrowest.intersection(party)
         return narrowest
 
     def _first_agent(self, chain: tuple[str, ...], agent: str) -> str:
@@ -389,7 +389,7 @@ class WorkPermissions:
         if made is not None and made[0] is scope:
             return made[1]
         hint = f"akshi-node trust add {did}"
-        permissions = permissions_of(did, scope.as_said_by(self._me), hint=hint)
+        permissions = permissions_of(did, scope.resolve_self(self._me), hint=hint)
         if len(self._made) >= MADE_MAX:
             self._made.clear()
         self._made[did] = scope, permissions
@@ -411,10 +411,10 @@ class WorkPermissions:
     def _of_task(self, run: "TaskRun", scope: Scope) -> Permissions:
         """Return the permissions of the task's own scope. Only its sender can widen them."""
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
-        said_by = _node(run.originator)
-        if said_by == self._me:  # each client has a daily amount of its own
+        claiming_node = _node(run.originator)
+        if claiming_node == self._me:  # each client has a daily amount of its own
             return permissions_of_client(self._client_of(run.id) or whose, scope)
-        hint = f"on {said_by}: akshi-node trust add {whose}"
+        hint = f"on {claiming_node}: akshi-node trust add {whose}"
         return permissions_of(f"the task of {whose}", scope, hint=hint)
 
     def _is_on_file(self, did: str) -> bool:

@@ -134,9 +134,9 @@ class Pusher:
                 async with aclosing(steps):
                     async for step in steps:
                         ended = step.event["task"]
-                        told = {"task": task_of(ended)} if ended else None
-                        told = told or next(events_of(step, task["context_id"]))
-                        await self._deliver(caller, push, self._encoded(told))
+                        event = {"task": task_of(ended)} if ended else None
+                        event = event or next(events_of(step, task["context_id"]))
+                        await self._deliver(caller, push, self._encoded(event))
             # If this fails, too, the next start of the node tells the client again.
             with contained("client.not_told", client=caller.name), suppress(NotKnown):
                 self._clients.pushes.drop(caller.name, push.task_id, push.id)

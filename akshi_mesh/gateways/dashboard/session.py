@@ -33,7 +33,7 @@ class BrowserSession:
     began_s: float
     used_s: float
     requests: TokenBucket
-    said: str = ""  # the result of the last form, for the next page
+    flash: str = ""  # the result of the last form, for the next page
     has_ended: bool = False  # the person logged out
 
     def is_over(self, now_s: float) -> bool:

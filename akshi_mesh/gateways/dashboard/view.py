@@ -6,7 +6,7 @@
 
     async def answer(view: View) -> Response:                # the CSRF token is checked already
         await view.call(approvals_operations.answer, view.path["id"], ...)
-        return view.go("/approvals", said="Allowed once.")
+        return view.go("/approvals", flash="Allowed once.")
 
     ROUTES = (Get("/tasks", tasks), Post("/approvals/{id}", answer))
 
@@ -83,7 +83,7 @@ class View:
     knocks: "Sequence[PendingPeer]"
     _: KW_ONLY
     here: str
-    is_live: bool  # the page asks by itself, so the person does not see `said`
+    is_live: bool  # the page asks by itself, so the person does not see `flash`
     pages: frozenset[str]
     api: Api
     caller: Caller
@@ -119,26 +119,26 @@ class View:
 
     def page(self, template: str, *, status: int = 200, **data: Any) -> Response:
         """Return the page that `template` makes of `data`."""
-        said = ""
+        flash = ""
         if not self.is_live:
-            said, self.session.said = self.session.said, ""
+            flash, self.session.flash = self.session.flash, ""
         html = self.templates.get_template(template).render(
             node=self.node,
             waiting=self.waiting,
             here=self.here,
             pages=self.pages,
             csrf_token=self.session.csrf,
-            said=said,
+            flash=flash,
             **data,
         )
         response = html_response(html, status=status)
         response.headers["x-akshi-page"] = "1"  # the script takes over nothing else
         return response
 
-    def go(self, to: str, *, said: str = "") -> Response:
-        """Go on to the page at the path `to`, which then shows `said`."""
+    def go(self, to: str, *, flash: str = "") -> Response:
+        """Go on to the page at the path `to`, which then shows `flash`."""
         assert to.startswith("/"), "a page of this dashboard"
-        self.session.said = said
+        self.session.flash = flash
         return Response(status_code=303, headers={"location": to})
 
 

@@ -65,11 +65,11 @@ def in_words(info: ApprovalInfo) -> Wording:
     function = info["function"]
     plain = _plain(info)
     try:
-        _, *said, checked = json.loads(info["request"])
+        _, *arguments, checked = json.loads(info["request"])
         kinds, names = FUNCTIONS[function], _NAMES.get(function, ("",))
         found = [
             (name, json.loads(value) if kind == "j" else value)
-            for name, kind, value in zip(names, kinds, said, strict=True)
+            for name, kind, value in zip(names, kinds, arguments, strict=True)
         ]
         found.append(("target", checked["at"]))
     except (ValueError, TypeError, LookupError, RecursionError):  # cut, or of another release

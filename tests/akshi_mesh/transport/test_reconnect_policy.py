@@ -339,9 +339,9 @@ def test_shared_key_is_proved_by_a_returning_earlier_run(links: list[int]) -> No
     keys = SharedKeys()
     for number, count in enumerate(links):
         for _ in range(count):
-            assert not keys.met(PEER, b"%d" % number, 0.0)
+            assert not keys.record_epoch(PEER, b"%d" % number, 0.0)
     if len(links) > 1:
-        assert keys.met(PEER, b"%d" % (len(links) - 2), 0.0)
+        assert keys.record_epoch(PEER, b"%d" % (len(links) - 2), 0.0)
         assert keys.is_shared(PEER, SHARED_S - 1)
         assert not keys.is_shared(PEER, SHARED_S)
 

@@ -16,7 +16,7 @@ from sandbox.capabilities.http_fetch import (
     FetchRequest,
     is_searchable,
     read_fetch,
-    told_headers,
+    visible_headers,
     write_answer,
 )
 from sandbox.endpoint import EndpointRule, Url
@@ -190,7 +190,7 @@ def test_rules_only_add_rights(lines: list[str], more: str) -> None:
 def test_connection_headers_are_removed_from_answers() -> None:
     headers = [("Content-Type", "a"), ("Set-Cookie", "s"), ("Vary", "b"), ("VARY", "c")]
     headers += [("Transfer-Encoding", "chunked"), ("Connection", "close")]
-    assert told_headers(headers) == {"content-type": "a", "vary": "b, c"}
+    assert visible_headers(headers) == {"content-type": "a", "vary": "b, c"}
 
 
 def test_answer_body_is_text_or_base64() -> None:

@@ -64,7 +64,7 @@ def world() -> Iterator[World]:
 def test_a_connection_passes_a_stalled_stream_and_ends_one_direction_at_a_time(
     world: World,
 ) -> None:
-    guest = StreamRelay(world.guest.fileno(), is_guest=True, ports=(), told=print)
+    guest = StreamRelay(world.guest.fileno(), is_guest=True, ports=(), on_frame=print)
     world.relays.append(guest)
     guest.add_pipe(1, os.open("/dev/zero", os.O_RDONLY), reads=True)  # nobody reads `stdout`
     world.turn_until(lambda: len(world.end.relay.streams[1].undelivered) == WINDOW_BYTES)

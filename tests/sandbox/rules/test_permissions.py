@@ -125,7 +125,7 @@ def test_every_limit_must_allow_the_call(several: list[Scope], wanted: str) -> N
 def test_no_call_is_allowed_by_a_narrower_scope_and_not_by_the_wider(
     wide: Scope, other: Scope, wanted: str
 ) -> None:
-    narrow = wide.meet(other)
+    narrow = wide.intersection(other)
     if refusal((permissions_of(DID, narrow),), USES[wanted]) is None:
         assert refusal((permissions_of(DID, wide),), USES[wanted]) is None
 

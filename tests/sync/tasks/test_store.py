@@ -41,7 +41,7 @@ def change(store: TaskStore, dice: Random) -> None:
     dice.choice(
         [
             lambda: sent.get(id_) or sent.add(new_sent),
-            lambda: sent.set_counted(id_, counted),
+            lambda: sent.set_status(id_, counted),
             lambda: sent.set_progress(id_, "{}", n),
             lambda: sent.set_cancel(id_, n),
             lambda: sent.end(id_, counted, ended_ms=n, answered=True, reason="", result="{}"),

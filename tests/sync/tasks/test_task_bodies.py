@@ -60,7 +60,7 @@ def test_a_traceparent_is_no_part_of_what_the_message_says(text: str) -> None:
 
 @given(scopes)
 def test_a_scope_comes_back_if_it_may_travel(scope: Scope) -> None:
-    body = replace(GOOD, scope=scope.as_said_by(str(KEY.did)))
+    body = replace(GOOD, scope=scope.resolve_self(str(KEY.did)))
     assert messages.load_task(body.encode(), ME) == body
     if body.scope != scope:
         with pytest.raises(MalformedTask):

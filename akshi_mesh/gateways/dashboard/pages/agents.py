@@ -102,7 +102,7 @@ async def agent(view: View) -> Response:
         picture=_picture(calls),
         rights=_rights(await view.call(operations.caps, name), info),
         log=[
-            (time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000)), _said(line))
+            (time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000)), _text_of(line))
             for line in log
             if line.kind != "called"
         ],
@@ -110,7 +110,7 @@ async def agent(view: View) -> Response:
     )
 
 
-def _said(line: operations.LogLine) -> str:
+def _text_of(line: operations.LogLine) -> str:
     text = line.text
     return f"{text}; to allow it: {line.remedy}" if line.remedy else text
 
@@ -166,9 +166,9 @@ async def change(view: View) -> Response:
     }
     if to not in changes:
         raise BadRequest("an agent can be started, stopped and restarted")
-    operation, said = changes[to]
+    operation, flash = changes[to]
     await view.call(operation, name)
-    return view.go(f"/agents/{name}", said=said)
+    return view.go(f"/agents/{name}", flash=flash)
 
 
 async def approve(view: View) -> Response:
@@ -177,7 +177,7 @@ async def approve(view: View) -> Response:
     if not cid:
         raise BadRequest("this form is incomplete; load the page again")
     await view.call(operations.reload, name, cid=cid)
-    return view.go(f"/agents/{name}", said="Approved. New tasks run with the new build.")
+    return view.go(f"/agents/{name}", flash="Approved. New tasks run with the new build.")
 
 
 ROUTES = (

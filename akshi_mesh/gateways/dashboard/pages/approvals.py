@@ -163,11 +163,11 @@ async def answer(view: View) -> Response:
     chosen = view.form.get("answer")
     if not shown or chosen not in {"allow", "always", "deny"}:
         raise BadRequest("this answer is incomplete; load the page again")
-    said = await (_always(view, shown) if chosen == "always" else _once(view, shown))
+    flash = await (_always(view, shown) if chosen == "always" else _once(view, shown))
     asks = await waiting(view)
     if asks and view.form.get("from") is None:
-        return view.go(asks[0]["path"], said=f"{said} This is the next request.")
-    return view.go("/" if view.form.get("from") == "home" else "/approvals", said=said)
+        return view.go(asks[0]["path"], flash=f"{flash} This is the next request.")
+    return view.go("/" if view.form.get("from") == "home" else "/approvals", flash=flash)
 
 
 async def _once(view: View, shown: bytes) -> str:
@@ -181,10 +181,10 @@ async def _once(view: View, shown: bytes) -> str:
     )
     if not result["ok"]:
         raise Denied(result["why"])
-    said = "Allowed once." if decision == "approve" else "Denied."
+    flash = "Allowed once." if decision == "approve" else "Denied."
     if result["state"] == "on its way":
-        said += " The answer is on its way to the other node."
-    return said
+        flash += " The answer is on its way to the other node."
+    return flash
 
 
 async def _always(view: View, shown: bytes) -> str:

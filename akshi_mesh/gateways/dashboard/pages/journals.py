@@ -120,7 +120,7 @@ async def verify(view: View) -> Response:
     if wrong:
         why = "; ".join(f"{finding['what']}: {finding['why']}" for finding in wrong)
         return view.page("error.j2", why=why, hint=f"akshi-node journal verify {name}")
-    return view.go(f"/journals/{name}", said="Every hash and signature is right.")
+    return view.go(f"/journals/{name}", flash="Every hash and signature is right.")
 
 
 async def append(view: View) -> Response:
@@ -128,7 +128,7 @@ async def append(view: View) -> Response:
     name = view.path["name"]
     text, tag = view.form.get("text", ""), view.form.get("tag", "")
     await view.call(operations.append, name, text, tag=tag)
-    return view.go(f"/journals/{name}", said="Written.")
+    return view.go(f"/journals/{name}", flash="Written.")
 
 
 ROUTES = (

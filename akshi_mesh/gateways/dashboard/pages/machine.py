@@ -39,7 +39,7 @@ async def machine(view: View) -> Response:
 async def check(view: View) -> Response:
     """Check the machine again."""
     await view.call(operations.machine, again=True)
-    return view.go("/machine", said="Checked.")
+    return view.go("/machine", flash="Checked.")
 
 
 ROUTES = (Get("/machine", machine), Post("/machine", check))

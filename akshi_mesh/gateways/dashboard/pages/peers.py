@@ -153,24 +153,24 @@ async def peer(view: View) -> Response:
 
 async def dial(view: View) -> Response:
     await view.call(node_operations.add_peer, view.path["did"])
-    return view.go(f"/peers/{view.path['did']}", said="Connected.")
+    return view.go(f"/peers/{view.path['did']}", flash="Connected.")
 
 
 async def remove(view: View) -> Response:
     done = await view.call(trust_operations.remove, view.path["did"])
-    return view.go("/peers", said=f"This node no longer trusts it: {done['note']}.")
+    return view.go("/peers", flash=f"This node no longer trusts it: {done['note']}.")
 
 
 async def take_right(view: View) -> Response:
     right_text = view.form.get("right", "")
     await view.call(trust_operations.remove, view.path["did"], right=right_text)
-    return view.go(f"/peers/{view.path['did']}", said=f"It may no longer {right(right_text)}.")
+    return view.go(f"/peers/{view.path['did']}", flash=f"It may no longer {right(right_text)}.")
 
 
 async def allow(view: View) -> Response:
     """Give a trusted node more rights."""
     await view.call(trust_operations.add, view.path["did"], allow=view.form.getlist("allow"))
-    return view.go(f"/peers/{view.path['did']}", said="Allowed.")
+    return view.go(f"/peers/{view.path['did']}", flash="Allowed.")
 
 
 async def accept(view: View) -> Response:
@@ -181,19 +181,19 @@ async def accept(view: View) -> Response:
         name=view.form.get("name", "").strip() or None,
         allow=view.form.getlist("allow"),
     )
-    return view.go(f"/peers/{view.path['did']}", said="Accepted. It connects by itself.")
+    return view.go(f"/peers/{view.path['did']}", flash="Accepted. It connects by itself.")
 
 
 async def ignore(view: View) -> Response:
     await view.call(peers_operations.ignore, view.path["did"])
-    return view.go("/peers", said="Ignored. It is not shown again.")
+    return view.go("/peers", flash="Ignored. It is not shown again.")
 
 
 async def accept_journal(view: View) -> Response:
     """Share a journal that a peer offers."""
     did, journal = view.path["did"], view.form.get("journal", "")
     await view.call(journal_operations.accept, journal, peer=did)
-    return view.go(f"/peers/{did}", said=f"The journal {journal} is shared now.")
+    return view.go(f"/peers/{did}", flash=f"The journal {journal} is shared now.")
 
 
 # --- invitations ----------------------------------------------------------------------------------
@@ -249,7 +249,7 @@ async def make_invitation(view: View) -> Response:
 
 async def undo_invitation(view: View) -> Response:
     done = await view.call(invite_operations.undo, view.path["id"])
-    return view.go("/peers", said=f"{done['note'].capitalize()}.")
+    return view.go("/peers", flash=f"{done['note'].capitalize()}.")
 
 
 async def join(view: View) -> Response:
@@ -259,7 +259,7 @@ async def join(view: View) -> Response:
         raise BadRequest("paste the line that the other machine shows")
     name = view.form.get("name", "").strip() or None
     joined = await view.call(invite_operations.join, line, name=name)
-    return view.go(f"/peers/{joined.did}", said="Joined. Both machines trust each other now.")
+    return view.go(f"/peers/{joined.did}", flash="Joined. Both machines trust each other now.")
 
 
 ROUTES = (

@@ -127,13 +127,13 @@ async def stop(view: View) -> Response:
     """Stop all payments."""
     done = await view.call(operations.kill)
     cut = f"{done.cut_off} cut off on their way." if done.cut_off else "None was cut off."
-    return view.go("/spending", said=f"All payments are stopped. {cut}")
+    return view.go("/spending", flash=f"All payments are stopped. {cut}")
 
 
 async def resume(view: View) -> Response:
     """Allow payments again."""
     await view.call(operations.resume)
-    return view.go("/spending", said="Agents may spend again, within their caps.")
+    return view.go("/spending", flash="Agents may spend again, within their caps.")
 
 
 ROUTES = (

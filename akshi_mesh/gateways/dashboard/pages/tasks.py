@@ -137,12 +137,12 @@ async def send(view: View) -> Response:
 
 async def cancel(view: View) -> Response:
     await view.call(operations.cancel, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", said="Cancelled.")
+    return view.go(f"/tasks/{view.path['id']}", flash="Cancelled.")
 
 
 async def resume(view: View) -> Response:
     await view.call(operations.resume, view.path["id"])
-    return view.go(f"/tasks/{view.path['id']}", said="It runs again.")
+    return view.go(f"/tasks/{view.path['id']}", flash="It runs again.")
 
 
 # --- one task -------------------------------------------------------------------------------------

@@ -38,12 +38,12 @@ async def test_a_reader_waits_for_the_next_line_of_its_task(
     autojump_clock: trio.testing.MockClock,
 ) -> None:
     kept = AgentLog(wall_ms=lambda: 7)
-    kept.guest_said(agent="clerk", task_id=TASK, level="info", text="first")
+    kept.log_guest_line(agent="clerk", task_id=TASK, level="info", text="first")
     async with trio.open_nursery() as nursery:
 
         async def speak() -> None:
             await trio.sleep(1)
-            kept.guest_said(agent="clerk", task_id=b"\x02" * 32, level="info", text="another's")
+            kept.log_guest_line(agent="clerk", task_id=b"\x02" * 32, level="info", text="another's")
             await trio.sleep(1)
             kept.guest_called(
                 agent="clerk", task_id=TASK, function="journal.append", target="", fault=DENIED
@@ -63,7 +63,9 @@ async def test_a_reader_waits_for_the_next_line_of_its_task(
 async def test_an_agent_that_talks_without_end_fills_no_memory() -> None:
     kept = AgentLog(wall_ms=lambda: 7)
     for number in range(2_000):
-        kept.guest_said(agent="clerk", task_id=TASK, level="info", text=f"{number} " + "x" * 9_999)
+        kept.log_guest_line(
+            agent="clerk", task_id=TASK, level="info", text=f"{number} " + "x" * 9_999
+        )
     lines = await kept.read("clerk", after=0, task_prefix="", wait_s=0)
     assert lines[-1].text.startswith("1999 ")
     assert sum(len(line.text) for line in lines) <= CHARS_KEPT

@@ -57,7 +57,7 @@ class InvitingNode:
             network=network,
             may_share=lambda journal: journal != "diary",
             reached_at=lambda: (AT,),
-            meet=self._meet,
+            dial_once=self._dial_once,
             draw=lambda size: next(draws).to_bytes(size, "big"),
         )
 
@@ -67,7 +67,7 @@ class InvitingNode:
             name=name, allow=allow, caps=(), addresses=(), until_ms=self.now_ms + HOUR_MS
         ).line
 
-    async def _meet(self, peer: bytes, addresses: tuple[Address, ...]) -> str:
+    async def _dial_once(self, peer: bytes, addresses: tuple[Address, ...]) -> str:
         secret = self.invite.secret_for(peer)
         self.others[peer].knocked(self.pk, secret)
         return str(addresses[0])

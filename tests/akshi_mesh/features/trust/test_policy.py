@@ -272,10 +272,10 @@ def test_forwarded_task_has_no_more_rights_than_its_sender(
 ) -> None:
     world.trust.replace(TrustStore())
     world.give(ANN, mine)
-    task = given_on.as_said_by(str(ANN.did)) if has_scope else None
+    task = given_on.resolve_self(str(ANN.did)) if has_scope else None
     sent = world.work.scope_of("reader", str(ANN.did), (str(ANN.did),), task)
     assert sent is not None
-    assert mine.as_said_by(str(ME.did)).covers(sent)
+    assert mine.resolve_self(str(ME.did)).covers(sent)
     assert task is None or task.covers(sent)
     assert all(cap.is_absolute for cap in sent.caps)
     assert world.work.scope_of("reader", str(ME.did), (), None) is None
@@ -317,7 +317,7 @@ def test_capabilities_of_a_grant_are_for_the_agents_of_that_grant(world: World) 
         for run in (direct, through):
             assert (refusal(world.work.permissions(run), USE) is None) == may_read
             passed_on = world.work.scope_of(run.agent, ann, run.chain, None)
-            assert passed_on == (FILES.as_said_by(me) if may_read else NOTHING)
+            assert passed_on == (FILES.resolve_self(me) if may_read else NOTHING)
 
 
 def test_capabilities_of_a_trust_entry_are_for_the_agents_of_that_entry(world: World) -> None:
