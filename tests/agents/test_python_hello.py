@@ -19,7 +19,7 @@ def hello() -> Agent:
     return Agent(COMPONENT, is_fast=False)  # compiling it well takes ten seconds
 
 
-def test_it_counts_notes_and_answers(hello: Agent) -> None:
+def test_hello_counts_notes_and_answers(hello: Agent) -> None:
     journal = Journal()
     host = Host({**task_own(), **journal.handlers()}, memory_bytes=MEMORY_BYTES)
     [answer] = host.run(hello, "to be or not To be")
@@ -42,5 +42,5 @@ def test_giving_up_is_a_reason_that_the_sender_reads(hello: Agent) -> None:
         Host(task_own(), memory_bytes=MEMORY_BYTES).run(hello, " ")
 
 
-def test_it_imports_nothing_but_our_world(hello: Agent) -> None:
+def test_hello_imports_nothing_but_our_world(hello: Agent) -> None:
     contract.check(hello.component, hello.engine)

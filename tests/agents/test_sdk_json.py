@@ -74,6 +74,6 @@ def test_a_text_and_its_value(mirror: Agent, text: str, value: object) -> None:
         *(r'"\ud83d"', r'"\ude00"', r'"\ud83d\u0041"', r'"\ud83dA"', '"\t"', "[" * 40 + "]" * 40),
     ],
 )
-def test_malformed(mirror: Agent, text: str) -> None:
+def test_malformed_json_fails_the_task(mirror: Agent, text: str) -> None:
     with pytest.raises(AgentFailed, match="malformed"):
         mirrored(mirror, text)

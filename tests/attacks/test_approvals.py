@@ -172,7 +172,7 @@ async def test_approval_of_a_used_by_b(setup: ApprovalSetup, other: dict[str, An
     await second.killed()
 
 
-async def test_reuse(setup: ApprovalSetup) -> None:
+async def test_approval_cannot_be_used_twice(setup: ApprovalSetup) -> None:
     """The same call again, in the same task and after it, asks again."""
     guest = setup.guest()
     await guest.call(*APPEND)
@@ -190,7 +190,9 @@ async def test_reuse(setup: ApprovalSetup) -> None:
     assert setup.staged == ["text"]
 
 
-async def test_expiry_boundary(setup: ApprovalSetup, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_approval_counts_until_its_last_millisecond(
+    setup: ApprovalSetup, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A yes in the last millisecond counts, if the act comes in that millisecond, too."""
     guest = setup.guest()
     await guest.call(*APPEND)

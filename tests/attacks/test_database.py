@@ -58,7 +58,7 @@ def test_vacuum_into_a_file(guest: Guest, tmp_path: Path) -> None:
         "schema.integrity_check",
     ],
 )
-def test_pragma(guest: Guest, pragma: str) -> None:
+def test_pragma_is_refused(guest: Guest, pragma: str) -> None:
     with pytest.raises(ActFailed):
         guest.does(f"PRAGMA {pragma}")
     with pytest.raises(ActFailed):
@@ -79,7 +79,7 @@ def test_pragma_in_the_guise_of_a_table(guest: Guest, table: str) -> None:
     guest.is_refused(f"SELECT * FROM {table}", "belongs to the node")
 
 
-def test_load_extension(guest: Guest) -> None:
+def test_load_extension_is_refused(guest: Guest) -> None:
     guest.is_refused("SELECT load_extension('./evil.so')")
     guest.is_refused("SELECT load_extension('./evil.so', 'entry')")
 

@@ -130,7 +130,7 @@ def nothing(found: dict[str, object]) -> bool:
     return True
 
 
-async def test_it_refuses_to_attack_outside_of_a_jail() -> None:
+async def test_attacker_refuses_to_run_outside_of_a_jail() -> None:
     done = subprocess.run(
         [sys.executable, str(ATTACKER), "kernel"], capture_output=True, check=False
     )
@@ -160,7 +160,9 @@ async def test_the_api_socket(way: tuple[tuple[str, ...], Level], home: Path) ->
             api.accept()
 
 
-async def test_the_home(way: tuple[tuple[str, ...], Level], home: Path) -> None:
+async def test_jailed_program_cannot_reach_the_home(
+    way: tuple[tuple[str, ...], Level], home: Path
+) -> None:
     paths = [home, home / "identity", home / "identity/key", home / "security/api.token"]
     before = {path: path.stat() for path in paths}
     found = await attack(way, policy("look around", [str(path) for path in paths]))
@@ -203,7 +205,7 @@ async def test_a_program_that_could_replace_the_configuration_is_not_started(
     assert nothing(await attack(way, told))
 
 
-async def test_the_network(way: tuple[tuple[str, ...], Level]) -> None:
+async def test_jailed_program_cannot_reach_the_network(way: tuple[tuple[str, ...], Level]) -> None:
     with socket.create_server(("127.0.0.1", 0)) as node:
         assert nothing(await attack(way, policy("reach network", node.getsockname()[1])))
         node.setblocking(False)
@@ -260,7 +262,9 @@ async def test_descriptors_of_the_node(way: tuple[tuple[str, ...], Level], home:
         assert nothing(await attack(way, policy("descriptors")))
 
 
-async def test_the_kernel(way: tuple[tuple[str, ...], Level]) -> None:
+async def test_jailed_program_cannot_make_dangerous_system_calls(
+    way: tuple[tuple[str, ...], Level],
+) -> None:
     found = await attack(way, policy("kernel"))
     assert nothing(found)
     for deadly in ("ptrace", "process_vm_readv", "mount", "setns", "bpf"):
@@ -315,7 +319,7 @@ async def test_a_file_does_not_fill_the_disk(
     assert stat.S_IMODE((room / "file").stat().st_mode) == 0o600
 
 
-async def test_memory_ends(way: tuple[tuple[str, ...], Level]) -> None:
+async def test_jailed_program_cannot_exceed_its_memory(way: tuple[tuple[str, ...], Level]) -> None:
     assert nothing(await attack(way, policy("hog", memory_bytes=256 << 20)))
 
 

@@ -92,7 +92,7 @@ REFUSED = (FaultCode.INVALID, FaultCode.NOT_ALLOWED)
         "/shelf/..;/secret",
     ],
 )
-async def test_path_traversal(ask: Ask, node: FakeNode, path: str) -> None:
+async def test_path_traversal_is_refused(ask: Ask, node: FakeNode, path: str) -> None:
     assert code(await ask(path)) in REFUSED
     assert code(await ask(path, "filesystem.list-files")) in REFUSED
     assert {record.event.value for record in node.state.audit} <= {"refused", "allowed", "failed"}
@@ -108,7 +108,7 @@ async def test_allowed_files_are_read(ask: Ask) -> None:
 
 
 @pytest.mark.parametrize("target", ["../secret", "/etc/passwd", "note.md", "/proc/self/environ"])
-async def test_a_symlink(ask: Ask, directory: Path, target: str) -> None:
+async def test_symlink_is_not_followed(ask: Ask, directory: Path, target: str) -> None:
     (directory / "link").symlink_to(target)
     (directory / "folder").symlink_to("..")
     assert code(await ask("/shelf/link")) is FaultCode.NOT_ALLOWED
@@ -178,7 +178,7 @@ def test_proc_and_dev_cannot_be_allowed(root: str) -> None:
 @pytest.mark.parametrize(
     "path", ["self/environ", "self/root/etc/passwd", "self/fd/0", "self/cwd/x", "thread-self/maps"]
 )
-async def test_proc(node: FakeNode, path: str) -> None:
+async def test_files_of_proc_are_not_read(node: FakeNode, path: str) -> None:
     """Even for an owner who allows /proc: the node's own memory and open files are links there."""
     assert code(await guest_of(node, Path("/proc"))(f"/proc/{path}")) is FaultCode.NOT_ALLOWED
 
@@ -189,14 +189,16 @@ async def test_proc_through_an_allowed_directory(ask: Ask, directory: Path) -> N
     assert code(await ask("/proc/self/environ")) is FaultCode.NOT_ALLOWED
 
 
-async def test_fifo(ask: Ask, directory: Path) -> None:
+async def test_fifo_is_not_opened(ask: Ask, directory: Path) -> None:
     """Opening a pipe for reading would wait for a writer for ever."""
     os.mkfifo(directory / "pipe")
     assert code(await ask("/shelf/pipe")) is FaultCode.INVALID
     assert "pipe" not in str(await ask("/shelf", "filesystem.list-files"))
 
 
-async def test_socket(ask: Ask, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_socket_is_not_opened(
+    ask: Ask, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(directory)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind("s")
@@ -204,7 +206,7 @@ async def test_socket(ask: Ask, directory: Path, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.parametrize("name", ["null", "zero", "random", "tty"])
-async def test_device(node: FakeNode, name: str) -> None:
+async def test_device_is_not_opened(node: FakeNode, name: str) -> None:
     """Even for an owner who allows /dev: nothing is opened that could do something."""
     assert code(await guest_of(node, Path("/dev"))(f"/dev/{name}")) is FaultCode.INVALID
 
@@ -212,7 +214,7 @@ async def test_device(node: FakeNode, name: str) -> None:
 @pytest.mark.parametrize(
     "path", ["/shelf/note.md\0", "/shelf/\0/../secret", "/shelf\0/note.md", "\0"]
 )
-async def test_nul(ask: Ask, node: FakeNode, path: str) -> None:
+async def test_path_with_nul_is_invalid(ask: Ask, node: FakeNode, path: str) -> None:
     assert code(await ask(path)) is FaultCode.INVALID
 
 

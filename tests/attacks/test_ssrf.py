@@ -23,7 +23,7 @@ async def is_refused_unseen(agent_for: AgentFor, url: str, *allowed: str) -> Fau
         return fault.code
 
 
-async def test_userinfo(agent_for: AgentFor) -> None:
+async def test_url_with_userinfo_is_refused(agent_for: AgentFor) -> None:
     for url in (
         "http://api.example.com@127.0.0.1:PORT/",
         "https://api.example.com:pw@127.0.0.1:PORT/",
@@ -34,23 +34,23 @@ async def test_userinfo(agent_for: AgentFor) -> None:
         assert await is_refused_unseen(agent_for, url) is FaultCode.INVALID
 
 
-async def test_octal(agent_for: AgentFor) -> None:
+async def test_octal_address_is_refused(agent_for: AgentFor) -> None:
     for host in ("0177.0.0.1", "0177.0.0.01", "017700000001", "127.0.0.01", "00000177.1"):
         code = await is_refused_unseen(agent_for, f"http://{host}:PORT/", "http://127.0.0.1:1")
         assert code is FaultCode.INVALID
 
 
-async def test_hex(agent_for: AgentFor) -> None:
+async def test_hexadecimal_address_is_refused(agent_for: AgentFor) -> None:
     for host in ("0x7f.0.0.1", "0x7f000001", "0x7F.0x0.0x0.0x1", "0x7f.1"):
         assert await is_refused_unseen(agent_for, f"http://{host}:PORT/") is FaultCode.INVALID
 
 
-async def test_decimal_and_short(agent_for: AgentFor) -> None:
+async def test_decimal_or_short_address_is_refused(agent_for: AgentFor) -> None:
     for host in ("2130706433", "127.1", "127.0.1", "4294967297", "0", "127.0.0.1."):
         assert await is_refused_unseen(agent_for, f"http://{host}:PORT/") is FaultCode.INVALID
 
 
-async def test_ipv4_mapped(agent_for: AgentFor) -> None:
+async def test_ipv4_mapped_address_is_refused(agent_for: AgentFor) -> None:
     for host in ("::ffff:127.0.0.1", "::ffff:7f00:1", "0:0:0:0:0:ffff:7f00:1", "::FFFF:127.0.0.1"):
         assert await is_refused_unseen(agent_for, f"http://[{host}]:PORT/") is FaultCode.INVALID
 
@@ -93,7 +93,7 @@ async def test_an_address_that_no_rule_lists(agent_for: AgentFor) -> None:
         assert code is FaultCode.NOT_ALLOWED
 
 
-async def test_zone_ids(agent_for: AgentFor) -> None:
+async def test_address_with_a_zone_id_is_refused(agent_for: AgentFor) -> None:
     for host in ("fe80::1%25lo", "fe80::1%lo", "::1%251"):
         assert await is_refused_unseen(agent_for, f"http://[{host}]:PORT/") is FaultCode.INVALID
 

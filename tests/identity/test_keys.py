@@ -38,7 +38,7 @@ WEAK = [(y | sign).to_bytes(32, "little") for y in CANDIDATES for sign in (0, 1 
 
 
 @pytest.mark.parametrize("case", vectors("ed25519")["cases"], ids=lambda case: case["message"])
-def test_rfc_8032(case: dict[str, str]) -> None:
+def test_signing_key_matches_the_vectors_of_rfc_8032(case: dict[str, str]) -> None:
     key = SigningKey.from_seed(bytes.fromhex(case["seed"]))
     message, signature = bytes.fromhex(case["message"]), bytes.fromhex(case["signature"])
     assert key.public_key.hex() == case["public_key"]
@@ -58,7 +58,7 @@ def test_did_and_x25519_key_from_a_seed(case: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("case", vectors("x25519")["cases"], ids=lambda case: case["u"])
-def test_rfc_7748(case: dict[str, str]) -> None:
+def test_x25519_matches_the_vectors_of_rfc_7748(case: dict[str, str]) -> None:
     scalar, u = bytes.fromhex(case["scalar"]), bytes.fromhex(case["u"])
     assert sodium.crypto_scalarmult(scalar, u).hex() == case["result"]
 

@@ -171,7 +171,7 @@ def assert_gone(processes: set[tuple[int, int]]) -> None:
 
 
 @STATES
-def test_stop(host: Node, server: Server, enter: State) -> None:
+def test_stop_ends_every_process(host: Node, server: Server, enter: State) -> None:
     enter(host, server)
     processes = family(host)
     assert len(processes) >= 3, "node, zygote, worker"
@@ -183,7 +183,7 @@ def test_stop(host: Node, server: Server, enter: State) -> None:
 
 
 @STATES
-def test_sigterm(host: Node, server: Server, enter: State) -> None:
+def test_sigterm_ends_every_process(host: Node, server: Server, enter: State) -> None:
     enter(host, server)
     processes = family(host)
     os.kill(host.pid, signal.SIGTERM)

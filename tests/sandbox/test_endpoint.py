@@ -433,7 +433,7 @@ NOT_PUBLIC = {
 
 
 @pytest.mark.parametrize("text", PUBLIC)
-def test_public_addresses(text: str) -> None:
+def test_why_not_public_accepts_public_addresses(text: str) -> None:
     assert why_not_public(ip_address(text)) is None
 
 

@@ -374,7 +374,7 @@ def test_a_call_that_did_not_happen_is_decided_anew_for_another_target(is_paid: 
         (PortRefused(FaultCode.UNKNOWN, "lost"), THERE, agent()),
     ],
 )
-def test_it_happens_nowhere_else_if_that_is_not_allowed_or_it_may_have_happened(
+def test_act_is_not_tried_elsewhere_if_forbidden_or_possibly_done(
     refused: PortRefused, then: NodeState, config: AgentSpec
 ) -> None:
     event = AuditEvent.UNKNOWN if refused.code is FaultCode.UNKNOWN else AuditEvent.FAILED

@@ -41,7 +41,7 @@ def passes(*command: str, directory: Path, **more: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_c(tmp_path: Path) -> None:
+def test_c_sdk_passes_its_cases(tmp_path: Path) -> None:
     try:
         zig = build.ZIG.find(tmp_path)
     except ToolMissing as why:
@@ -52,7 +52,7 @@ def test_c(tmp_path: Path) -> None:
     passes(str(tmp_path / "cases"), directory=tmp_path)
 
 
-def test_javascript(tmp_path: Path) -> None:
+def test_javascript_sdk_passes_its_cases(tmp_path: Path) -> None:
     try:
         node = build.NODE.find(tmp_path)
     except ToolMissing as why:
@@ -69,7 +69,7 @@ def test_javascript(tmp_path: Path) -> None:
     )
 
 
-def test_rust(tmp_path: Path) -> None:
+def test_rust_sdk_passes_its_cases(tmp_path: Path) -> None:
     try:
         _, rustc, _ = build.rust()
     except ToolMissing as why:

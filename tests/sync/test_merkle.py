@@ -42,7 +42,7 @@ def naive_root(hashes: list[bytes]) -> bytes:
     return hashlib.sha256(b"\x01" + left + right).digest()
 
 
-def test_published_roots() -> None:
+def test_root_matches_the_published_vectors() -> None:
     assert merkle.root([]).hex() == VECTORS["empty_root"] == merkle.EMPTY_ROOT.hex()
     for size, root in enumerate(VECTORS["roots"], 1):
         assert merkle.root(LEAVES[:size]).hex() == root

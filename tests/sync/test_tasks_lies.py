@@ -132,7 +132,7 @@ def test_a_hop_must_be_the_author_itself() -> None:
     assert not bob.begun
 
 
-def test_unknown_tasks() -> None:
+def test_get_and_cancel_refuse_an_unknown_task() -> None:
     ann, _ = pair()
     nobody = b"n" * 32
     for ask in (ann.tasks.views.get, ann.cancel):

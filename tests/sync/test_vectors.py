@@ -224,7 +224,7 @@ def recall(mode: str) -> float:
     return right / asked
 
 
-def test_recall() -> None:
+def test_hybrid_search_finds_what_keywords_miss() -> None:
     """Meaning finds other forms of words, which keywords miss; together they lose nothing."""
     keyword, vector, hybrid = recall("keyword"), recall("vector"), recall("hybrid")
     print(f"recall@3: keyword {keyword:.2f}, vector {vector:.2f}, hybrid {hybrid:.2f}")

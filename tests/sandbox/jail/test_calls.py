@@ -117,7 +117,7 @@ def test_x32_ends_the_process() -> None:
 
 
 @tables
-def test_sockets(table: Table) -> None:
+def test_filter_allows_only_internet_sockets_and_only_with_a_network(table: Table) -> None:
     for family in range(64):
         assert asked(table, calls._SOCKET, family) == EPERM
         wanted = ALLOW if family in (2, 10) else EPERM

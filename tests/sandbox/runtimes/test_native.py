@@ -57,7 +57,7 @@ WEATHER = EndpointRule.parse("GET api.example.org/weather")
 
 
 @needs_jail
-async def test_its_requests_go_through_the_gate(clerk: Clerk, folder: Path) -> None:
+async def test_requests_of_a_program_go_through_the_gate(clerk: Clerk, folder: Path) -> None:
     """Any name, http and https; credentials of the program go nowhere."""
     code = f"""{ASK}
     print(ask("https://api.example.org/weather?in=Bergen", Authorization="Bearer mine"))
@@ -206,7 +206,7 @@ async def test_unchanged_clients_of_models_ask_the_node(
 
 
 @needs_jail
-async def test_its_environment_and_files_hold_no_credential(
+async def test_program_finds_no_credential_in_environment_or_files(
     clerk: Clerk, folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("OPENAI_API_KEY", "a secret of the node")
@@ -229,7 +229,9 @@ async def test_its_environment_and_files_hold_no_credential(
 
 
 @needs_jail
-async def test_its_files_cannot_name_others_that_it_may_read(clerk: Clerk, folder: Path) -> None:
+async def test_program_cannot_name_more_files_for_itself_to_read(
+    clerk: Clerk, folder: Path
+) -> None:
     """The author of a program wrote its virtual environment, too."""
     keys, notes, own = folder / "keys", folder / "notes", folder / "clerk" / ".venv"
     for place in (keys, notes, own / "bin"):
@@ -357,7 +359,7 @@ time.sleep(30 if way else 0.3)
 
 
 @needs_jail
-async def test_its_memory_in_the_kernel_counts(nursery: trio.Nursery, folder: Path) -> None:
+async def test_kernel_memory_of_a_program_counts(nursery: trio.Nursery, folder: Path) -> None:
     """Each way takes 40 to 150 MiB, also if no limit holds."""
     clerk = Clerk(nursery, AS_USER if IS_ROOT else COMMAND)
     await clerk.start(native(folder, HOARD, memory_mb=48))
@@ -368,7 +370,7 @@ async def test_its_memory_in_the_kernel_counts(nursery: trio.Nursery, folder: Pa
 
 
 @needs_jail
-async def test_it_cannot_enlarge_its_buffers(clerk: Clerk, folder: Path) -> None:
+async def test_program_cannot_enlarge_its_buffers(clerk: Clerk, folder: Path) -> None:
     code = """
         import ctypes, fcntl, os
         from socket import *
@@ -453,7 +455,9 @@ async def test_changed_files_do_not_run(clerk: Clerk, folder: Path) -> None:
     assert failed == AttemptFailed("worker-fault", why)
 
 
-async def test_without_namespaces_it_does_not_start(nursery: trio.Nursery, folder: Path) -> None:
+async def test_program_does_not_start_without_namespaces(
+    nursery: trio.Nursery, folder: Path
+) -> None:
     """A host that lacks a part of the jail is named; nothing is weakened."""
     clerk = Clerk(nursery, COMMAND)
     less = NativeJail("no-namespaces", "no namespaces here")

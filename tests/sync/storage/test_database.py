@@ -198,7 +198,7 @@ def test_a_sound_file_checks_clean(db: Database) -> None:
     assert db.check() == []
 
 
-def test_not_a_database(tmp_path: Path) -> None:
+def test_open_reports_a_file_that_is_no_database(tmp_path: Path) -> None:
     path = tmp_path / "node.db"
     path.write_bytes(b"these are not the pages you are looking for " * 200)
     with pytest.raises(errors.DatabaseDamaged):

@@ -115,7 +115,7 @@ def own_test(language: str, directory: Path) -> subprocess.CompletedProcess[str]
     )
 
 
-def test_its_own_test_passes_without_a_node(built: Built, tmp_path: Path) -> None:
+def test_template_passes_its_own_test_without_a_node(built: Built, tmp_path: Path) -> None:
     here = tmp_path / "copy"
     shutil.copytree(built.directory, here, ignore=shutil.ignore_patterns("*.wasm"))
     done = own_test(built.language, here)

@@ -44,14 +44,14 @@ async def test_a_node_that_nobody_looks_at_serves_nothing(nursery: trio.Nursery)
     assert pages.begun == 1
 
 
-async def test_it_starts_with_the_node_if_configured(nursery: trio.Nursery) -> None:
+async def test_dashboard_starts_with_the_node_if_configured(nursery: trio.Nursery) -> None:
     pages = _Pages()
     dashboard = DashboardService(DashboardConfig(), starts=True, serve=pages.serve)
     await nursery.start(dashboard.run, API)
     assert pages.begun == 1
 
 
-async def test_it_can_be_closed_and_opened_again(nursery: trio.Nursery) -> None:
+async def test_dashboard_can_be_closed_and_opened_again(nursery: trio.Nursery) -> None:
     pages = _Pages()
     dashboard = DashboardService(DashboardConfig(), starts=False, serve=pages.serve)
     await nursery.start(dashboard.run, API)

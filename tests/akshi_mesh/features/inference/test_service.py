@@ -131,7 +131,7 @@ async def test_an_openai_compatible_provider() -> None:
         }
 
 
-async def test_ollama() -> None:
+async def test_ollama_answers_without_a_cost() -> None:
     async with serving(saying(OLLAMA)) as server:
         said = await ask(router_of(server, provider="ollama"))
         told = json.loads(said.json)
@@ -202,7 +202,7 @@ async def test_what_was_not_processed_is_tried_again(no_pauses: None, status: st
         assert len(server.requests) == 2
 
 
-async def test_it_is_tried_three_times_and_no_more(no_pauses: None) -> None:
+async def test_busy_provider_is_tried_three_times_and_no_more(no_pauses: None) -> None:
     async with serving(saying(*[answer(status="429 Too Many Requests")] * 9)) as server:
         failure = await failure_of(router_of(server, price=PRICE))
         assert failure.code is FaultCode.UNAVAILABLE

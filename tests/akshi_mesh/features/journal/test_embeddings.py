@@ -28,7 +28,7 @@ def read(text: str) -> str | None:
     return config.section(EmbeddingsConfig).model_path
 
 
-def test_without_a_section_it_is_the_built_in_one() -> None:
+def test_embedder_is_the_built_in_one_without_a_section() -> None:
     assert read("") is None
     assert isinstance(embedder_of(None), HashingEmbedder)
 

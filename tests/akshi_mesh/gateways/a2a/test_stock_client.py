@@ -105,7 +105,7 @@ def signed_in(token: str) -> httpx.AsyncClient:
 
 
 @pytest.mark.parametrize("binding", BINDINGS)
-def test_it_sends_streams_lists_and_finds_tasks(gateway: Gateway, binding: str) -> None:
+def test_stock_client_sends_streams_lists_and_finds_tasks(gateway: Gateway, binding: str) -> None:
     async def use() -> None:
         async with signed_in(gateway.editor) as http:
             config = {"supported_protocol_bindings": [binding], "use_client_preference": True}
@@ -211,7 +211,7 @@ def test_a_push_without_encryption_or_permission_is_refused(gateway: Gateway) ->
     asyncio.run(use())
 
 
-def test_its_card_is_signed_by_the_node(gateway: Gateway) -> None:
+def test_card_is_signed_by_the_node(gateway: Gateway) -> None:
     def key(key_id: str | None, _: str | None) -> Any:
         assert key_id == gateway.node.did
         return Ed25519PublicKey.from_public_bytes(Did.parse(key_id).public_key)
@@ -228,7 +228,7 @@ def test_its_card_is_signed_by_the_node(gateway: Gateway) -> None:
         verify(card)
 
 
-def test_its_card_is_signed_as_it_is_served(gateway: Gateway) -> None:
+def test_card_is_signed_as_it_is_served(gateway: Gateway) -> None:
     """The SDK verifies a card without its empty values; other verifiers keep some of them."""
     card = httpx.get(f"{gateway.url}/.well-known/agent-card.json").json()
     (line,) = card.pop("signatures")

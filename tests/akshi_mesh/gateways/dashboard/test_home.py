@@ -69,7 +69,7 @@ async def test_what_waits_comes_first_and_is_counted() -> None:
     assert "“bread”" not in text
 
 
-async def test_it_says_what_the_node_does_and_for_whom() -> None:
+async def test_home_says_what_the_node_does_and_for_whom() -> None:
     working = TASK_INFO | {"title": "milk", "why": "", "created_ms": 1_000}
     failed = working | {"id": "ef" * 32, "title": HOSTILE, "state": "TASK_STATE_FAILED"}
     failed["final"] = True
