@@ -155,7 +155,10 @@ class ApprovalRefused(SandboxError):
 
 
 class ApprovalClosed(ApprovalRefused):
-    """The approval is decided, expired or withdrawn already."""
+    """The approval is decided, expired or withdrawn already.
+
+    Raised by the methods of `Approval` that vote or use it. `state` tells which of these it is.
+    """
 
     hint = "akshi-node approvals list"
 
@@ -166,7 +169,11 @@ class ApprovalClosed(ApprovalRefused):
 
 
 class PortRefused(SandboxError):
-    """A port refused an act without doing anything. The guest gets the code and the reason."""
+    """A port refused an act without doing anything. The guest gets the code and the reason.
+
+    Raise it in a port or a capability. The gate turns it into the answer of the call, and the task
+    goes on. If the act may have happened, use the code `unknown`: see `after_the_act`.
+    """
 
     def __init__(self, code: FaultCode, why: str) -> None:
         super().__init__(f"{code}: {why}")
@@ -214,7 +221,10 @@ class DatabaseClosed(ActFailed):
 
 
 class AuditUnavailable(SandboxError):
-    """The audit record could not be stored, so the act did not happen."""
+    """The audit record could not be stored, so the act did not happen.
+
+    Whoever writes an audit record may get it. No act of an agent may go on without its record.
+    """
 
     hint = "akshi-node doctor"
 
@@ -228,7 +238,11 @@ class AgentFault(SandboxError):
 
 
 class Nondeterministic(AgentFault):
-    """A later attempt made another call than the first attempt under the same number."""
+    """A later attempt made another call than the first attempt under the same number.
+
+    Raised by the gate. The stored answers do not fit this attempt, so its worker is killed and the
+    task fails.
+    """
 
     def __init__(self, number: int, *, why: str) -> None:
         super().__init__(f"host call {number}: {why}")
@@ -237,7 +251,11 @@ class Nondeterministic(AgentFault):
 
 
 class ProtocolBroken(AgentFault):
-    """A worker sent an unexpected frame."""
+    """A worker sent an unexpected frame.
+
+    The frame is well formed, unlike with `MalformedFrame`. The attempt kills the worker in both
+    cases.
+    """
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"worker: {why}")
@@ -245,7 +263,11 @@ class ProtocolBroken(AgentFault):
 
 
 class WorkerLost(AgentFault):
-    """The worker process ended or closed its channel during an attempt."""
+    """The worker process ended or closed its channel during an attempt.
+
+    The attempt kills what is left of the process. How the process has ended decides whether the
+    task may be tried again.
+    """
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"worker lost: {why}")
@@ -274,7 +296,11 @@ class UnknownAgent(SandboxError):
 
 
 class AgentBusy(SandboxError):
-    """The task queue of the agent is full."""
+    """The task queue of the agent is full.
+
+    Raised when a task is given to the agent. The task was not queued, so the caller may give it
+    again later.
+    """
 
     def __init__(self, agent: str, *, queue: int) -> None:
         super().__init__(f"agent {agent!r} is busy: {queue} tasks wait")

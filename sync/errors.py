@@ -51,7 +51,11 @@ class StorageUnavailable(StoreError):
 
 
 class StoreFull(StorageUnavailable):
-    """The disk is full. Acknowledged data is safe; nothing new is accepted."""
+    """The disk is full. Acknowledged data is safe; nothing new is accepted.
+
+    An urgent write, such as a removal of trust, catches it and tries again with the disk reserve.
+    Other callers catch `StorageUnavailable`.
+    """
 
     hint = "free disk space; a running node continues by itself, else: akshi-node run"
 
@@ -75,7 +79,11 @@ class StoreStopped(StoreError):
 
 
 class DatabaseDamaged(StoreError):
-    """The content does not match its checksum or signature, or tables are missing."""
+    """The content does not match its checksum or signature, or tables are missing.
+
+    Any read may raise it. Let it pass: a node must not serve damaged data, so it ends. Even
+    `contained` does not catch it.
+    """
 
     hint = "akshi-node fsck"
 
@@ -128,7 +136,10 @@ class UnknownTask(SyncError):
 
 
 class SubmitRefused(SyncError):
-    """The node refuses to send this task; nothing was stored."""
+    """The node refuses to send this task; nothing was stored.
+
+    Raised by `TaskEngine.submit`. The same task is refused again, unless the error is `OutboxFull`.
+    """
 
 
 class OutboxFull(SubmitRefused):

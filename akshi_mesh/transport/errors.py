@@ -22,6 +22,11 @@ class TransportError(Exception):
 
 
 class MalformedAddress(TransportError, ValueError):
+    """The text is no address of a node.
+
+    Raised when an address is parsed, before any connection is tried.
+    """
+
     def __init__(self, text: str, *, why: str) -> None:
         super().__init__(f"address {text!r}: {why}")
         self.text = text

@@ -1,11 +1,27 @@
 """The receiving half of the task engine: stores a task, acknowledges it, and runs it once.
 
-    arrived ──▶ waiting ──slot free──▶ running ──outcome──▶ finished ──▶ result offered
-       │           │  ▲                   │                    ▲         until acknowledged
-       │           │  └──attempt lost─────┘                    │
-       │           └──cancelled, expired───────────────────────┘
-       ├──refused, conflict──▶ remembered, and answered the same way next time
-       └──busy, expired──▶ nothing stored
+All transitions of a task. To be "stopped" is to be cancelled, or to lose the right to its agent.
+
+    state     event                       next state                 method
+    --------  --------------------------  -------------------------  --------------------
+    (none)    arrives late, or no room    (none); nothing is stored  task
+    (none)    arrives without a right     refused                    task
+    (none)    its message id is taken     refused                    _answer_same_message
+    (none)    its message is being done   (none); the peer retries   _answer_same_message
+    (none)    its message was done        finished, same result      _answer_same_message
+    (none)    arrives otherwise           waiting                    task
+    waiting   its agent has a free slot   running                    _start
+    waiting   stopped                     finished                   _stop, _start
+    waiting   its time is up              finished                   _expire
+    running   stopped                     running, asked to end      _stop
+    running   the attempt is lost         waiting                    attempt_lost
+    running   the attempt ends            finished                   attempt_ended
+    waiting   a crash left its outcome    finished                   end_found
+    stored    arrives again               same; answered as before   _answer_repeat
+    finished  its time is up              (none)                     purge
+    refused   its time is up              (none)                     purge
+
+The result of a finished task is sent until the peer acknowledges it.
 
 The state "running" exists only in memory: after a restart an unfinished task is started again, and
 its stored host calls prevent repeated effects. The row is kept until the task has expired, so that

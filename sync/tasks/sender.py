@@ -1,11 +1,22 @@
 """The sending half of the task engine: stores a task and keeps it until its result arrives.
 
-    submit ──▶ QUEUED ──accepted──▶ ACKNOWLEDGED ──result──▶ ended, answered
-                 │ ▲ busy: later        │ └──new epoch of the peer: offered again
-                 │                      └──expiry + grace──▶ ended: unknown
-                 ├──expired, withdrawn──▶ EXPIRED, ended
-                 └──refused, conflict──▶ REFUSED, ended
+The state of a task is its `DeliveryStatus`, and whether it has ended. All transitions:
 
+    state         event                      next state            method
+    ------------  -------------------------  --------------------  ------------
+    (none)        submitted                  QUEUED                submit
+    QUEUED        cancelled here             EXPIRED, ended        cancel
+    QUEUED        its time is up             EXPIRED, ended        sweep
+    ACKNOWLEDGED  cancelled here             same; peer is asked   cancel
+    ACKNOWLEDGED  the peer has restarted     same; sent again      hello
+    ACKNOWLEDGED  its time and grace are up  ACKNOWLEDGED, ended   sweep
+    not ended     receipt: the peer has it   ACKNOWLEDGED          acknowledged
+    not ended     receipt: expired           EXPIRED, ended        acknowledged
+    not ended     receipt: any refusal       REFUSED, ended        acknowledged
+    not ended     our clock was ahead        EXPIRED, ended        date_again
+    any           the first result           ACKNOWLEDGED, ended   result
+
+A receipt that says "busy" changes no state: the outbox sends the task again later.
 Each transition updates the peer's account in the same transaction. A late result replaces an end
 that this node had assumed.
 """
