@@ -147,7 +147,8 @@ async def newest(
     """Return the newest entries of a journal (by `author`), the newest first."""
     caller.check_journal(journal)
     limit = _limit_for(caller, limit)
-    return await journals.newest(journal, after=after, author=author, limit=limit)
+    async with journals.turn_of(caller.client):
+        return await journals.newest(journal, after=after, author=author, limit=limit)
 
 
 @operations.reads(offline=True)
@@ -178,7 +179,8 @@ async def search(
     caller.check_journal(journal)
     below = None if after is None else _row_id(after)
     wanted = FindEntries(query, mode, _limit_for(caller, limit))
-    return await journals.search(journal, wanted, depth=depth, below=below)
+    async with journals.turn_of(caller.client):
+        return await journals.search(journal, wanted, depth=depth, below=below)
 
 
 def _limit_for(caller: Caller, limit: int) -> int:

@@ -21,6 +21,7 @@ short time, then returns the results with the number of entries that are not ind
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Final, Literal, NoReturn, TypeVar
 
@@ -480,6 +481,7 @@ class JournalService:
     _last_search: tuple[object, SearchResult] = field(
         default=(None, SearchResult([], 0)), init=False
     )
+    _turns: dict[str, trio.Lock] = field(default_factory=dict, init=False)  # by client
 
     @property
     def _scopes(self) -> Mapping[str, Scope | None]:
@@ -497,6 +499,13 @@ class JournalService:
             now_ms=now_ms,
             name_of=self.name_of,
         )
+
+    def turn_of(self, client: str | None) -> AbstractAsyncContextManager[None]:
+        """Return what a program holds while it reads; the owner waits for nobody.
+
+        Work in threads counts for no share of the event loop, so each program has one at a time.
+        """
+        return nullcontext() if client is None else self._turns.setdefault(client, trio.Lock())
 
     async def ask(self, question: Callable[[JournalReader], AnswerT]) -> AnswerT:
         """Run `question` in a thread with its own database connection."""

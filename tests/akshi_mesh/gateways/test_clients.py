@@ -399,7 +399,7 @@ async def test_a_program_reads_a_journal_in_short_pages() -> None:
     async def search(_: str, wanted: Any, **__: object) -> None:
         limits.append(wanted.limit)
 
-    journals = SimpleNamespace(newest=newest, search=search)
+    journals = SimpleNamespace(newest=newest, search=search, turn_of=lambda _: nullcontext())
     await journal_operations.newest.function(journals, EDITOR, "notes", limit=1_000)
     await journal_operations.search.function(journals, EDITOR, "notes", "train", limit=200)
     assert limits == [journal_operations.CLIENT_PAGE_MAX] * 2

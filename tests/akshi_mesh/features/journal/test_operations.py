@@ -4,9 +4,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
+import trio.testing
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
-from akshi_mesh.api.operation import OWNER, Operation
+from akshi_mesh.api.operation import OWNER, Caller, Operation
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
@@ -46,6 +48,27 @@ async def test_the_newest_entries_of_a_writer(service: JournalService) -> None:
     older = operations.newest.arguments({**asked, "after": page["after"]})
     page = await operations.newest.run(service, OWNER, older)
     assert [entry["text"] for entry in page["entries"]] == ["the price of bread"]
+
+
+async def test_a_program_has_one_thread_at_a_time(
+    service: JournalService, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reading: list[str] = []
+
+    async def read(journal: str, *_: object, **__: object) -> None:
+        reading.append(journal)
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(service, "newest", read)
+    monkeypatch.setattr(service, "search", read)
+    async with trio.open_nursery() as nursery:
+        for name in ("greedy", "greedy", "other"):
+            caller = Caller(name, frozenset(), agents=frozenset())
+            nursery.start_soon(operations.newest.function, service, caller, name)
+            nursery.start_soon(operations.search.function, service, caller, name, "bread")
+        await trio.testing.wait_all_tasks_blocked()
+        assert sorted(reading) == ["greedy", "other"]
+        nursery.cancel_scope.cancel()
 
 
 async def test_search_finds_words(service: JournalService) -> None:
