@@ -589,7 +589,7 @@ def test_an_interface_is_served_with_and_without_a_last_slash(echo: Asking) -> N
 
 def test_every_must_is_held_by_a_test() -> None:
     elsewhere: dict[Callable[..., object], tuple[str, ...]] = {
-        test_stock_client.test_its_card_is_signed_by_the_node: (
+        test_stock_client.test_card_is_signed_by_the_node: (
             "CARD-SIGN-001",
             "CARD-SIGN-002",
             "CARD-SIGN-003",
