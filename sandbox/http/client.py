@@ -335,14 +335,17 @@ async def post(
     is_private: bool,
     bytes_max: int,
     context: RequestContext | None = None,
+    share: LoopShare | None = None,
 ) -> tuple[int, bytes]:
     """Send one request over a connection of its own, and return the status and the answer.
+
+    `share` pays for the time on the loop; without one, the request has a share of its own.
 
     Raises:
         RequestFailed: as `HttpClient.connection` and `HttpConnection.ask`.
     """
     context = context or RequestContext()
-    with closing(HttpClient()) as client, client.share.charged():
+    with closing(HttpClient()) as client, (share or client.share).charged():
         async with client.connection(url, is_private=is_private) as connection:
             answer = await connection.ask(
                 "POST", url, headers, body, context=context, bytes_max=bytes_max

@@ -28,6 +28,7 @@ from akshi_mesh.process.containment import contained
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import MalformedInput, RequestFailed
 from sandbox.http.client import post
+from sandbox.rate import LoopShare
 
 AT_ONCE: Final = 8  # messages to one client that are on their way, so that it delays no other
 ANSWER_S: Final = 20.0
@@ -74,6 +75,7 @@ class Pusher:
         self._limits = defaultdict[str, trio.CapacityLimiter](
             partial(trio.CapacityLimiter, AT_ONCE)
         )
+        self._shares = defaultdict[str, LoopShare](LoopShare)  # for all servers of one client
         self._followed: dict[tuple[str, str, str], trio.CancelScope] = {}
         for name, push in clients.pushes.all():
             caller = clients.named(name)
@@ -156,7 +158,8 @@ class Pusher:
                 is_client = self._clients.named(caller.name) is not None
                 if not is_client or push not in self.of_task(caller, push.task_id):
                     return
-                why = await _post(url, headers, body, is_private=is_private)
+                share = self._shares[caller.name]
+                why = await _post(url, headers, body, is_private=is_private, share=share)
             if not why:
                 return
             await trio.sleep(pause_s)
@@ -164,13 +167,13 @@ class Pusher:
 
 
 async def _post(
-    url: Url, headers: Sequence[tuple[str, str]], body: bytes, *, is_private: bool
+    url: Url, headers: Sequence[tuple[str, str]], body: bytes, *, is_private: bool, share: LoopShare
 ) -> str:
     """Send one message; return why it did not arrive, or nothing."""
     try:
         with trio.fail_after(ANSWER_S):
             status, _ = await post(
-                url, headers, body, is_private=is_private, bytes_max=ANSWER_BYTES_MAX
+                url, headers, body, is_private=is_private, bytes_max=ANSWER_BYTES_MAX, share=share
             )
     except trio.TooSlowError:
         return f"no answer in {ANSWER_S:g} s"

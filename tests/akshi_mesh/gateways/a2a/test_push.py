@@ -114,3 +114,19 @@ async def test_a_client_whose_addresses_never_answer_delays_no_other(
     with trio.move_on_after(60):
         await follow(clients, UnknownTask(b"x"))
     assert len(told) == 1
+
+
+async def test_all_servers_of_a_client_have_one_share_of_the_loop(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    clients, shares = Clients(lambda: None), []
+
+    async def post(*_: object, share: object = None, **__: object) -> tuple[int, bytes]:
+        shares.append(share)
+        return 200, b""
+
+    clients.kept = [replace(PUSH, id=str(number)) for number in range(3)]
+    clients.every = [(name, push) for name in ("editor", "other") for push in clients.kept]
+    monkeypatch.setattr(module, "post", post)
+    await follow(clients, UnknownTask(b"x"))
+    assert (len(shares), len(set(shares))) == (6, 2)

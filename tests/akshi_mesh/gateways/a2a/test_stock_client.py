@@ -25,6 +25,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from akshi_mesh.gateways.a2a.push import _post
 from identity.keys import Did
 from sandbox.endpoint import Url
+from sandbox.rate import LoopShare
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -190,7 +191,7 @@ async def test_a_push_to_an_address_of_this_machine_is_not_sent() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         url = Url.parse(f"https://127.0.0.1:{listener.getsockname()[1]}/")
-        assert "public" in await _post(url, [], b"", is_private=False)
+        assert "public" in await _post(url, [], b"", is_private=False, share=LoopShare())
         with pytest.raises(BlockingIOError):
             listener.accept()
 
