@@ -52,6 +52,7 @@ COUNTERSIGN_MS: Final = 3_600_000  # the time after which a missing signature is
 ROWS_MAX: Final = 200_000
 BYTES_MAX: Final = 256 << 20  # of envelopes; beyond this, the oldest are deleted
 ROWS_A_TURN: Final = 500
+FREED_AT_ONCE: Final = 16  # rows that make room for new envelopes
 UNSEALED_MAX: Final = 4_096  # results whose receipt is not signed yet
 OPEN, AGREED, LATE, CONTRADICTED = "open", "agreed", "late", "contradicted"
 _COLUMNS = (
@@ -61,6 +62,8 @@ _COLUMNS = (
 _REPLACED = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", ")[2:])
 # What the audit record of a task has of its row.
 _RECORDED = "peer, task_id, asked, agent, state, request, answer, result_id, receipt_id"
+_SIZE = "length(result) + length(receipt) + length(other)"
+_OLDEST = "number IN (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)"
 _STATE_PREFIX = "TASK_STATE_"
 
 
@@ -99,6 +102,7 @@ class ReceiptStore(TaskObserver):
 
     def __post_init__(self) -> None:
         self._unsealed: dict[bytes, bytes] = {}  # the task of each result without a receipt
+        self._bytes = 0  # as `prune` has measured them, and all that were written since
 
     # --- TaskObserver, called in the engine's transaction -----------------------------------------
 
@@ -193,18 +197,13 @@ class ReceiptStore(TaskObserver):
     def prune(self, before_ms: int) -> None:
         """Delete rows that are older than `before_ms` or exceed the limits."""
         with self.database.transaction():
-            count, size = self.database.rows(
-                "SELECT count(*), coalesce(sum(length(result) + length(receipt)"
-                " + length(other)), 0) FROM audit_receipts"
+            count, self._bytes = self.database.rows(
+                f"SELECT count(*), coalesce(sum({_SIZE}), 0) FROM audit_receipts"  # noqa: S608
             )[0]
             surplus = max(count - ROWS_MAX, 0)
-            if size > BYTES_MAX:
+            if self._bytes > BYTES_MAX:
                 surplus = max(surplus, count // 4)
-            self.database.execute(
-                "DELETE FROM audit_receipts WHERE at_ms < ? OR number IN"
-                " (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)",
-                (before_ms, surplus),
-            )
+            self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
 
     def contradicted(self, held: HeldReceipts, other: bytes, why: str) -> None:
         """Record, once per task, that the peer has signed the contradicting envelope `other`."""
@@ -219,6 +218,7 @@ class ReceiptStore(TaskObserver):
                 " WHERE peer = ? AND task_id = ? AND asked = ?",
                 (CONTRADICTED, other, held.peer, held.task_id, held.asked),
             )
+            self._make_room(len(other))
 
     # --- inside -----------------------------------------------------------------------------------
 
@@ -248,6 +248,7 @@ class ReceiptStore(TaskObserver):
         now_ms = self.wall_ms()
         with as_store_error():
             self.audit.record(*(_record(AuditEvent.RECEIPT, row, now_ms) for row in rows))
+        self._make_room(len(rows) * len(receipt))
 
     def _leaf(
         self,
@@ -275,7 +276,24 @@ class ReceiptStore(TaskObserver):
             f" WHERE asked <> excluded.asked OR {over}",
             held,
         )
-        return self.database.changes() > 0
+        if not self.database.changes():
+            return False
+        self._make_room(len(held.result))
+        return True
+
+    def _make_room(self, written: int) -> None:
+        """Keep BYTES_MAX at once: in the day until `prune`, a peer could fill the disk."""
+        self._bytes += written
+        while self._bytes > BYTES_MAX:
+            if not self._delete(_OLDEST, FREED_AT_ONCE):
+                self._bytes = 0
+
+    def _delete(self, where: str, *values: int) -> int:
+        """Delete these rows, and return their number."""
+        sql = f"DELETE FROM audit_receipts WHERE {where} RETURNING {_SIZE}"  # noqa: S608
+        sizes = self.database.rows(sql, values)
+        self._bytes -= sum(size for (size,) in sizes)
+        return len(sizes)
 
 
 def _record(

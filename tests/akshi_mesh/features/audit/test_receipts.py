@@ -174,16 +174,31 @@ def test_stored_receipts_are_limited_in_number_and_age(monkeypatch: pytest.Monke
     bob.receipts.prune(0)
     assert of_task(bob.db, first) == []
     assert held(bob, second).status == AGREED
-    monkeypatch.setattr(receipts, "BYTES_MAX", 10)
     for _ in range(3):
         done(ann, bob, "more")
     monkeypatch.setattr(receipts, "ROWS_MAX", 1_000)
-    bob.receipts.prune(0)
+    with monkeypatch.context() as lowered:
+        lowered.setattr(receipts, "BYTES_MAX", 10)
+        bob.receipts.prune(0)
     assert bob.db.value("SELECT count(*) FROM audit_receipts") == 3
     monkeypatch.setattr(receipts, "UNSEALED_MAX", 1)
     ann.receipts._unsealed.update({b"a": b"x", b"b": b"y"})
     done(ann, bob, "again")
     assert ann.leaves[-1].event.value == "receipt"
+
+
+def test_envelopes_never_exceed_their_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each row has a copy of its receipt, which a peer can make 60 KB long."""
+    monkeypatch.setattr(receipts, "BYTES_MAX", 5_000)
+    monkeypatch.setattr(receipts, "FREED_AT_ONCE", 1)
+    ann, bob = signing_pair()
+    size = "SELECT sum(length(result) + length(receipt)) FROM audit_receipts"
+    for _ in range(20):
+        task_id = done(ann, bob)
+        for node in (ann, bob):
+            assert node.db.value(size) <= receipts.BYTES_MAX
+            assert held(node, task_id).status == AGREED
+    assert bob.db.value(size) > receipts.BYTES_MAX / 2
 
 
 def test_a_receipt_about_an_earlier_sealing_does_not_sign_this_one() -> None:
