@@ -63,9 +63,9 @@ class HeldTurn:
     """One turn that took too long.
 
     `held_s` is its duration without the time in which the thread waited for a processor, so a
-    busy machine causes no report. `cpu_s` is the CPU time of the thread; for the rest of
-    `held_s`, the thread was blocked or the machine was paused. `stack` has frames such as
-    ``file:line function``, the innermost last.
+    busy or paused machine causes no report. `cpu_s` is the CPU time of the thread; for the rest of
+    `held_s`, the thread was blocked. `stack` has frames such as ``file:line function``, the
+    innermost last.
     """
 
     held_s: float
@@ -154,7 +154,7 @@ class LoopMonitor(trio.abc.Instrument):
         waited_s = min(took_s - cpu_s, self._wait.total_s() - waited_s)
         ticked_s = _ticked_s() - ticked_s
         if ticked_s < _TICKED_SHARE_MIN * cpu_s:  # the machine was paused
-            cpu_s = ticked_s
+            waited_s, cpu_s = waited_s + cpu_s - ticked_s, ticked_s
         stacks = [stack for began, stack in self._samples.copy() if began == began_s]
         places = Counter(map(_place, stacks)).most_common(1)
         place = places[0][0] if places else "unknown"

@@ -76,7 +76,7 @@ def test_blocked_turn_is_logged() -> None:
     assert turn.stack[-1].endswith(" be_blocked")
 
 
-def test_a_pause_of_the_machine_is_no_cpu_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_pause_of_the_machine_is_no_held_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     """The time of day and the CPU time jump together, and no timer ticks."""
 
     def be_paused() -> None:
@@ -84,8 +84,7 @@ def test_a_pause_of_the_machine_is_no_cpu_time(monkeypatch: pytest.MonkeyPatch) 
             clock = getattr(time, name)
             monkeypatch.setattr(time, name, lambda clock=clock: clock() + 2 * HELD_S)
 
-    (turn,) = turns_of(be_paused)
-    assert turn.cpu_s < HELD_S
+    assert turns_of(be_paused) == []
 
 
 def test_turn_that_holds_the_gil_has_its_place() -> None:
