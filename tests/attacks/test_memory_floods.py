@@ -60,7 +60,7 @@ async def test_memory_of_remembered_calls_under_a_flood(
     now, _peak = tracemalloc.get_traced_memory()
     assert now < KEPT_BYTES_MAX + 4 * MIB
     assert attempt.trace(("ok", "[]")) is None
-    assert attempt._told_chars <= TRACE_BYTES_MAX + ANSWER_BYTES_MAX
+    assert attempt._answered_chars <= TRACE_BYTES_MAX + ANSWER_BYTES_MAX
 
 
 def test_rows_of_remembered_calls_under_a_flood() -> None:

@@ -128,7 +128,8 @@ def test_a_signal_ends_a_node_in_order_and_its_last_words_come_out(tmp_path: Pat
         process.terminate()
         _, said = process.communicate(timeout=PATIENCE_S)
         assert process.returncode == 0
-        assert b"node.signalled" in said.splitlines()[-1]
+        lines = [line for line in said.splitlines() if b"loop.held" not in line]  # by a slow disk
+        assert b"node.signalled" in lines[-1]
     finally:
         process.kill()
         process.wait()

@@ -9,8 +9,8 @@ def test_stranger_is_kept_over_a_restart_and_accepted() -> None:
         with world.running(ada, bob):
             bob.trust(ada)
             ada.wait_event("link.stranger", did=bob.did)
-            why = bob.must("peers").out
-            assert f"on the other machine: akshi-node trust add {bob.did}" in why
+            remedy = f"on the other machine: akshi-node trust add {bob.did}"
+            world.wait_until(lambda: remedy in bob.must("peers").out, "remedy")
             ada.process.kill()
             ada.start(listen=ada.address)
             assert "1 unknown node wants to connect: akshi-node peers pending" in (

@@ -10,6 +10,7 @@ from akshi_mesh.client import NoNode
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.commands import reload
+from identity.cid import wasm_cid
 from sandbox.errors import UnknownAgent
 from tests.akshi_mesh.features.secrets.world import new_home
 from tests.sandbox.fakes import spec
@@ -30,9 +31,9 @@ def test_reload_approves_without_a_node_only_where_none_runs(
     monkeypatch.setattr(Session, "last_config", lambda _: Config(agents=(spec(name="echo"),)))
     session = Session(new_home(tmp_path), None, as_json=False)
     with session.home.lock("node"), pytest.raises(NoNode):
-        reload(session, "echo", cid="bafk")
+        reload(session, "echo", cid=wasm_cid(bytes(32)))
     assert called == ["agents_reload"]
-    reload(session, "echo", cid="bafk")
+    reload(session, "echo", cid=wasm_cid(bytes(32)))
     assert called == ["agents_reload", "agents_reload", "agents_approve"]
     assert "is approved, and runs at the next start" in capsys.readouterr().out
     with pytest.raises(UnknownAgent):
