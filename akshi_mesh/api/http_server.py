@@ -13,9 +13,11 @@ from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any, Final, NoReturn
 from urllib.parse import unquote
+from weakref import WeakValueDictionary
 
 import structlog
 import trio
@@ -82,7 +84,7 @@ async def answer_requests(
     places = _Places(connections_max)
     connection: Callable[[socket.socket], _Connection] = _Connection
     if tls is not None:
-        connection = partial(_TlsConnection, tls=tls, handshakes=trio.Lock())
+        connection = partial(_TlsConnection, tls=tls, handshakes=_Handshakes())
     async with trio.open_nursery() as nursery:
         while True:
             await trio.lowlevel.wait_readable(listener)
@@ -428,6 +430,20 @@ def _expects_continue(request: Head) -> bool:
     return request.version == "1.1" and expected.lower() == b"100-continue"
 
 
+class _Handshakes:
+    """The queue of TLS handshakes. Each source has one place in it: an address, or an IPv6 /64."""
+
+    def __init__(self) -> None:
+        self.lock = trio.Lock()
+        self._sources = WeakValueDictionary[bytes, trio.Lock]()
+
+    def lock_of(self, connected: socket.socket) -> trio.Lock:
+        source = b""
+        with suppress(OSError):  # the client has gone
+            source = ip_address(connected.getpeername()[0]).packed[:8]
+        return self._sources.setdefault(source, trio.Lock())
+
+
 class _TlsConnection(_Connection):
     """The same over TLS. The handshake is part of the time for the head of the request.
 
@@ -436,10 +452,11 @@ class _TlsConnection(_Connection):
     """
 
     def __init__(
-        self, connected: socket.socket, *, tls: ssl.SSLContext, handshakes: trio.Lock
+        self, connected: socket.socket, *, tls: ssl.SSLContext, handshakes: _Handshakes
     ) -> None:
         super().__init__(connected)
-        self._handshakes = handshakes
+        self._handshakes = handshakes.lock
+        self._source = handshakes.lock_of(connected)
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = tls.wrap_bio(self._received, self._to_send, server_side=True)
         self._is_ready = False
@@ -462,7 +479,9 @@ class _TlsConnection(_Connection):
         return b""
 
     async def _go_on_with_handshake(self) -> None:
-        async with self._handshakes:
+        if self._source.locked():  # else one source could keep all places with its queue
+            self.falls_silent()
+        async with self._source, self._handshakes:
             began_s = time.perf_counter()
             try:
                 await trio.to_thread.run_sync(self._tls.do_handshake)

@@ -22,8 +22,10 @@ from akshi_mesh.api.http_messages import Head
 from akshi_mesh.api.http_server import (
     HEAD_S,
     _Connection,
+    _Handshakes,
     _Places,
     _ResponseWriter,
+    _TlsConnection,
     answer_requests,
     serve,
 )
@@ -290,6 +292,21 @@ async def test_handshakes_of_strangers_are_computed_beside_the_loop(tmp_path: Pa
     assert heard.endswith(b"/a " + BODY)
     assert threads
     assert threading.get_ident() not in threads
+
+
+async def test_a_source_has_one_place_in_the_queue_of_handshakes(tmp_path: Path) -> None:
+    """Its further connections wait as silent ones, which make room for others."""
+    handshakes, tls, silent = _Handshakes(), server_tls(tmp_path), list[str]()
+    async with handshakes.lock, trio.open_nursery() as nursery:
+        for host in ("192.0.2.1", "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2"):
+            connected: Any = SimpleNamespace(getpeername=partial(tuple, (host, 1)))
+            connection = _TlsConnection(connected, tls=tls, handshakes=handshakes)
+            connection.falls_silent = partial(silent.append, host)
+            nursery.start_soon(connection.request)
+            await trio.testing.wait_all_tasks_blocked()
+        assert handshakes.lock.statistics().tasks_waiting == 3
+        assert silent == ["192.0.2.1", "2001:db8::2"]
+        nursery.cancel_scope.cancel()
 
 
 async def test_clients_have_only_their_share_of_the_loop(path: Path) -> None:
