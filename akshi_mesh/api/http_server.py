@@ -431,7 +431,7 @@ def _expects_continue(request: Head) -> bool:
 
 
 class _Handshakes:
-    """The queue of TLS handshakes. Each source has one place in it: an address, or an IPv6 /64."""
+    """The queue of TLS handshakes. Each source has one place in it: an address, or an IPv6 /48."""
 
     def __init__(self) -> None:
         self.lock = trio.Lock()
@@ -440,7 +440,7 @@ class _Handshakes:
     def lock_of(self, connected: socket.socket) -> trio.Lock:
         source = b""
         with suppress(OSError):  # the client has gone
-            source = ip_address(connected.getpeername()[0]).packed[:8]
+            source = ip_address(connected.getpeername()[0]).packed[:6]
         return self._sources.setdefault(source, trio.Lock())
 
 

@@ -298,14 +298,14 @@ async def test_a_source_has_one_place_in_the_queue_of_handshakes(tmp_path: Path)
     """Its further connections wait as silent ones, which make room for others."""
     handshakes, tls, silent = _Handshakes(), server_tls(tmp_path), list[str]()
     async with handshakes.lock, trio.open_nursery() as nursery:
-        for host in ("192.0.2.1", "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8::2"):
+        for host in ("192.0.2.1", "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8:0:1::1"):
             connected: Any = SimpleNamespace(getpeername=partial(tuple, (host, 1)))
             connection = _TlsConnection(connected, tls=tls, handshakes=handshakes)
             connection.falls_silent = partial(silent.append, host)
             nursery.start_soon(connection.request)
             await trio.testing.wait_all_tasks_blocked()
         assert handshakes.lock.statistics().tasks_waiting == 3
-        assert silent == ["192.0.2.1", "2001:db8::2"]
+        assert silent == ["192.0.2.1", "2001:db8:0:1::1"]
         nursery.cancel_scope.cancel()
 
 
