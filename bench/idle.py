@@ -10,6 +10,7 @@ goes back to sleep counts (`voluntary_ctxt_switches` of the kernel).
 """
 
 import time
+from collections import Counter
 from pathlib import Path
 
 from akshi_mesh.features.task import operations as task_operations
@@ -45,17 +46,18 @@ def measure_wake_ups() -> Sample:
             processes = _settled(nodes[0])
             before, began = _wake_ups(processes), time.monotonic()
             time.sleep(QUIET_S)
-            return Sample((_wake_ups(processes) - before) / (time.monotonic() - began))
+            more = _wake_ups(processes) - before  # without the threads that have ended
+            return Sample(more.total() / (time.monotonic() - began))
 
 
-def _wake_ups(processes: list[int]) -> int:
-    """Return how often the threads of `processes` have gone to sleep since they began."""
-    count = 0
+def _wake_ups(processes: list[int]) -> Counter[Path]:
+    """Return how often each thread of `processes` has gone to sleep since it began."""
+    counts = Counter[Path]()
     for pid in processes:
         for thread in Path(f"/proc/{pid}/task").iterdir():
             status = (thread / "status").read_text()
-            count += int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
-    return count
+            counts[thread] = int(status.partition("\nvoluntary_ctxt_switches:")[2].split()[0])
+    return counts
 
 
 def _use_agent(node: NodeProcess) -> None:

@@ -57,7 +57,8 @@ def measure() -> Sample:
 async def _rates(node: NodeProcess, peer: Peer) -> Sample:
     did = str(Did(peer.key))
     async with local_node(node) as services:
-        await add_trust(services, did, str(peer.address), allow=())
+        # A peer without rights gets only a tenth of the time, in short turns with cold caches.
+        await add_trust(services, did, str(peer.address), allow=("a2a:*",))
         await wait_linked(services, did)
         services.mesh.tasks = cast(TaskEngine, _Idle(services.mesh.tasks))
         receiving_s = 0.0
