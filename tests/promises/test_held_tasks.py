@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from akshi_mesh.features.task import operations as task_api
 from akshi_mesh.features.task import operations as task_operations
 from tests.forks import Fork
 from tests.promises import world
@@ -68,7 +69,7 @@ def test_task_waits_after_two_crashes_and_can_be_cancelled(node: Node) -> None:
     assert running(node) == 0
     assert "the node crashed twice" in node.must("why", task_id).out
     node.must("task", "cancel", task_id)
-    (task,) = node.must("task", "get", task_id, "--json").objects
+    task = node.process.client.call(task_api.wait, task_id, wait_s=world.WAIT_S)
     assert task["state"] == "TASK_STATE_CANCELED"
 
 
