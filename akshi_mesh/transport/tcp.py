@@ -157,6 +157,8 @@ async def _connect(address: Address) -> TcpStream:
     except OSError as failure:
         why = _why(failure)
         raise NoAddressAnswers(f"{address}: {why}", hint=_HINTS.get(why, _LOOK)) from failure
+    except UnicodeError as failure:  # the resolver refuses an empty or a long label in this way
+        raise NoAddressAnswers(f"{address}: not a host", hint=_LOOK) from failure
     return TcpStream(stream)
 
 

@@ -402,7 +402,12 @@ class AddressRecords:
 
 
 def _ip(host: str) -> IPv4Address | IPv6Address | None:
-    """Return the IP address `host`, or None for a name."""
+    """Return the IP address `host`, or None for a name.
+
+    An address with a zone is none: the zone is free text, and means nothing on another machine.
+    """
+    if "%" in host:
+        return None
     try:
         address = ip_address(host)
     except ValueError:

@@ -155,6 +155,12 @@ async def test_failed_connection_says_whose_turn_it_is(
     assert who in (failure.value.hint or "")
 
 
+@pytest.mark.parametrize("host", ["::1%a..b", f"::1%{'a' * 64}"])
+async def test_a_host_that_no_resolver_takes_fails_only_its_dial(host: str) -> None:
+    with pytest.raises(NoAddressAnswers):
+        await _connect(Address(host, 4820))
+
+
 async def test_reach_says_that_no_neighbour_reaches_the_peer(autojump_clock: MockClock) -> None:
     alice, bob, carol = trusting(1, 2, 3)
     async with trio.open_nursery() as nursery:

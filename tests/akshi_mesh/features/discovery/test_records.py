@@ -25,6 +25,7 @@ from akshi_mesh.features.discovery.records import (
 )
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.wire import ADDRESS
+from identity import cbor
 from identity.envelope import ADDRESS_LIFE_MS_MAX, SKEW_MS, Author, Kind, open_envelope, seal
 from identity.errors import (
     BadSignature,
@@ -374,6 +375,18 @@ def test_public_address_that_peers_see_is_in_the_record() -> None:
         world.settle()
         seen = (Address(host, bob.address.port),) if host == "8.8.8.8" else ()
         assert carol.knows(bob) == (bob.address, *seen)
+
+
+@pytest.mark.parametrize("zone", ["a..b", "a b", "eth0"])
+def test_an_address_with_a_zone_is_neither_taken_nor_passed_on(zone: str) -> None:
+    """A zone is free text. Bob would sign it for alice, who need not trust its source."""
+    world, alice, bob, carol = three()
+    bob.records.take(carol.me, AddressMessage(seen_at=f"2600::1%{zone}").encode())
+    world.settle()
+    assert alice.knows(bob) == (bob.address,)
+    body = cbor.dumps({1: [f"[2600::1%{zone}]:4820"], 2: b""})
+    with pytest.raises(MalformedEnvelope):
+        alice.records.take(carol.me, AddressMessage(carol.sealed("10.0.0.7:1", body=body)).encode())
 
 
 def test_messages_wait_for_room_on_a_link() -> None:
