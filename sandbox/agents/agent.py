@@ -23,7 +23,7 @@ from typing import NoReturn
 
 import trio
 
-from sandbox.agent_spec import AgentSpec
+from sandbox.agent_spec import AgentSpec, client_in
 from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
 from sandbox.agents.pool import WorkerPool
 from sandbox.agents.replay import Replayed, rerun
@@ -618,8 +618,8 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
 
 
 def _whose(task: TaskRun) -> str:
-    """Return the originator that a worker is reserved for, with the node that sent the task."""
-    return f"{task.sender.partition('/')[0]} {task.originator}"
+    """Return whom a worker is reserved for: sending node, originator, and program with a token."""
+    return f"{task.sender.partition('/')[0]} {task.originator} {client_in(task.chain)}"
 
 
 class Supervisor:

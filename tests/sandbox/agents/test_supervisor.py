@@ -127,6 +127,17 @@ async def test_a_worker_serves_one_originator(start: ...) -> None:
     assert both < await pids_after(FRIEND, 4, sender=f"{STRANGER}/liar")
 
 
+async def test_a_program_with_a_token_shares_no_worker(start: ...) -> None:
+    """Its tasks begin at the node, as those of the owner do."""
+    world = await start(echo())
+    hops = [(), (f"{FRIEND}/client.a",), (f"{FRIEND}/client.b", f"{FRIEND}/relay")]
+    seen: set[int] = set()
+    for number, chain in enumerate(hops):
+        await world.run("hi", number, agent="echo", originator=FRIEND, sender=FRIEND, chain=chain)
+        seen |= {warm.worker.pid for warm in world.supervisor._runners["echo"]._pool._warm}
+    assert len(seen) == len(hops)
+
+
 async def test_an_agent_may_share_its_worker_between_originators(start: ...) -> None:
     world = await start(echo(share_originators=True))
     for number, originator in enumerate([FRIEND, STRANGER, FRIEND]):
