@@ -18,6 +18,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.audit_log import refuse_without_storage
+from sandbox.agent_spec import client_in
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (
     ApprovalClosed,
@@ -495,7 +496,8 @@ class LocalApprovals:
 
         Others' work keeps no question of the owner's own work back.
         """
-        return subject.agent if subject.originator == self.me else f"{subject.agent} for others"
+        is_owners = subject.originator == self.me and not client_in(subject.chain)
+        return subject.agent if is_owners else f"{subject.agent} for others"
 
     def _tell(self, approval: Approval) -> None:
         if approval.state is not ApprovalState.PENDING:

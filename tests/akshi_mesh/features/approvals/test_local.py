@@ -388,6 +388,23 @@ async def test_questions_of_peers_do_not_displace_those_of_the_owner(
     assert asking.decision is None
 
 
+async def test_questions_of_a_program_with_a_token_do_not_displace_those_of_the_owner(
+    world: World, nursery: trio.Nursery
+) -> None:
+    def from_here(number: int, *chain: str) -> Asking:
+        asked = question(number=number)
+        subject = replace(asked.subject, originator=HERE, chain=chain)
+        return Asking(approvals, replace(asked, subject=subject), nursery)
+
+    approvals = world.approvals()
+    for number in range(PENDING_PER_AGENT_MAX):
+        from_here(number, HERE, f"{HERE}/client.shop")
+    await settle()
+    own = from_here(100)
+    await settle()
+    assert own.decision is None
+
+
 async def test_repeated_questions_after_a_denial_are_delayed(
     world: World, nursery: trio.Nursery
 ) -> None:
