@@ -177,6 +177,8 @@ ALLOWED_MAX = 256  # lines in one allowlist; each call checks all of them
 CLIENT: Final = "client."
 # Names that secrets use for other users than agents: a route of [router], a rail of [spend].
 _NOT_AGENTS = frozenset({"rail", "route"})
+# The names under which services of the node get their secrets.
+SERVICES: Final = frozenset({"notify", "telemetry"})
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
 # The source of agents with a `url`.
 A2A_SERVER = str(PurePosixPath(__file__).parent / "runtimes/python/guest/a2a_server.py")
@@ -293,6 +295,8 @@ class AgentSpec:
             raise self._malformed(
                 "name", "names with route. and rail. are reserved for secrets of the node"
             )
+        if self.name.lower() in SERVICES:
+            raise self._malformed("name", "this name is reserved for secrets of the node")
 
     def _check_command(self) -> None:
         if self.tier > 1 and not self.command:

@@ -21,6 +21,7 @@ from sandbox.agent_spec import (
     NATIVE_WALL_CLOCK_S,
     PYTHON_MEMORY_MB,
     SERVERS_MAX,
+    SERVICES,
     AgentSpec,
     McpServerSpec,
 )
@@ -108,7 +109,7 @@ def read_secrets(root: Section, agents: Sequence[AgentSpec]) -> tuple[SecretSour
             table.wrong(why=f"secret {secret.name!r} has the same endpoint twice")
         sources[source.binding] = source
         # An owner with a dot is no agent but a route of [router] or a rail of [spend].
-        known = owner is None or owner.startswith(("rail.", "route."))
+        known = owner is None or owner in SERVICES or owner.startswith(("rail.", "route."))
         if not known and owner not in [spec.name for spec in agents]:
             why = f"there is no agent {owner!r}, so this secret is never used"
             table.note("agent", why=why)

@@ -2,6 +2,8 @@
 
 import pytest
 
+from akshi_mesh.features.notify import service as notify
+from akshi_mesh.features.telemetry import service as telemetry
 from sandbox.agent_spec import AgentSpec, McpServerSpec, mount_name
 from sandbox.errors import MalformedInput
 from tests.sandbox.fakes import spec
@@ -60,6 +62,12 @@ def test_a_wrong_value_names_its_key(key: str, value: object) -> None:
     with pytest.raises(MalformedInput) as malformed:
         spec(**{key: value})
     assert malformed.value.key.replace(".", "_") == key
+
+
+@pytest.mark.parametrize("name", [notify.SECRETS_USER, telemetry.SECRETS_USER])
+def test_no_agent_has_the_name_under_which_a_service_gets_secrets(name: str) -> None:
+    with pytest.raises(MalformedInput, match="reserved"):
+        spec(name=name)
 
 
 def test_directory_is_seen_under_its_last_name() -> None:
