@@ -81,6 +81,7 @@ from sync.tasks.store import TaskStore
 log = structlog.get_logger()
 
 TROUBLE_PAUSE_S = 1.0  # between two attempts to commit
+WITHHELD = "[redacted]: the answer holds a secret, and is too long or malformed without it"
 AnswerT = TypeVar("AnswerT")
 Clock = Callable[[], Moment]
 PAGE_BYTES_MAX = 900 << 10  # of entries in one answer, which may have 1 MiB
@@ -225,7 +226,7 @@ class Attempts:
     async def _store_outcome(self, attempt: StartAttempt, outcome: messages.Outcome | None) -> None:
         while outcome is not None:
             try:
-                outcome = presentable(self._without_secrets(attempt, outcome))
+                outcome = without_secrets(outcome, self.secrets, is_owners=self._is_owners(attempt))
                 if isinstance(outcome, messages.Completed):
                     self.mesh.journals.check_staged(attempt.task_id)
                     if attempt.task_id in self.databases.tasks:
@@ -251,20 +252,6 @@ class Attempts:
                     self.databases.finish(attempt.task_id)
                 return
         self.databases.roll_back(attempt.task_id)
-
-    def _without_secrets(
-        self, attempt: StartAttempt, outcome: messages.Outcome
-    ) -> messages.Outcome:
-        """Return `outcome` without secrets, so that it can be signed and stored."""
-        is_owners = self._is_owners(attempt)
-        cleaned = self.secrets.cleaned if is_owners else self.secrets.cleaned_for_others
-        match outcome:
-            case messages.Completed(parts):
-                return messages.Completed(cleaned(parts))
-            case messages.Failed(_, why):
-                return replace(outcome, why=cleaned(why))
-            case _:
-                return outcome
 
     def _is_owners(self, attempt: StartAttempt) -> bool:
         """Return whether the owner sent the task, and no agent, peer or client."""
@@ -341,6 +328,36 @@ class Attempts:
                 return None
             case _:
                 assert_never(ended)
+
+
+def without_secrets(
+    outcome: messages.Outcome, secrets: SecretCleaner, *, is_owners: bool
+) -> messages.Outcome:
+    """Return `outcome` without secrets, so that it can be signed and stored.
+
+    The agent learns whether its task has completed, from its journal or its database. So that never
+    depends on what is removed for the owner alone: it would tell whether a guess was right.
+    """
+    for_others = _cleaned(outcome, secrets.cleaned_for_others)
+    decided = presentable(for_others)
+    if not is_owners or (for_owner := _cleaned(outcome, secrets.cleaned)) == for_others:
+        return decided
+    shown = presentable(for_owner)
+    if type(shown) is type(decided):
+        return shown
+    if isinstance(decided, messages.Completed):
+        return messages.Completed(messages.text_parts(WITHHELD))
+    return presentable(_cleaned(decided, secrets.cleaned))
+
+
+def _cleaned(outcome: messages.Outcome, cleaned: Callable[[str], str]) -> messages.Outcome:
+    match outcome:
+        case messages.Completed(parts):
+            return messages.Completed(cleaned(parts))
+        case messages.Failed(_, why):
+            return replace(outcome, why=cleaned(why))
+        case _:
+            return outcome
 
 
 def _failed_by(bug: Exception, attempt: StartAttempt) -> messages.Failed:

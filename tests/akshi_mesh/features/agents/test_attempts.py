@@ -5,9 +5,11 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.features.agents.attempts import Attempts, originator_of
+from akshi_mesh.features.agents.attempts import Attempts, originator_of, without_secrets
 from sync.storage.database import MEMORY, Database
 from sync.tasks.events import StartAttempt
+from sync.tasks.messages import Completed, text_parts
+from sync.tasks.receiver import RESULT_BYTES_MAX
 from sync.tasks.running import SCHEMA, RunningTasks
 
 ME, EVE, ANN = "did:key:zMe", "did:key:zEve", "did:key:zAnn"
@@ -56,3 +58,19 @@ def test_the_start_of_a_task_stores_it_as_running_only_if_a_crash_could_be_its_f
     mesh.on_start(start)
     assert database.rows("SELECT task_id FROM tasks_running") == [(b"task",)] * is_stored
     assert attempts.not_begun() == [b"task"] * is_stored
+
+
+@pytest.mark.parametrize("password", ["summer99", "summer99summer99"])
+@pytest.mark.parametrize("beyond", [0, 1])
+def test_whether_a_task_completes_tells_nothing_about_a_guess(password: str, beyond: int) -> None:
+    """The mark is longer or shorter than the password, and the answer is at its limit."""
+    secrets: Any = SimpleNamespace(
+        cleaned=lambda text: text.replace(password, "[redacted]"), cleaned_for_others=str
+    )
+    room = RESULT_BYTES_MAX - len(text_parts("")) + beyond
+    right, wrong = (
+        without_secrets(Completed(text_parts(guess.ljust(room))), secrets, is_owners=True)
+        for guess in (password, password.upper())
+    )
+    assert type(right) is type(wrong)
+    assert password not in repr(right)
