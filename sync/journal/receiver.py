@@ -215,7 +215,16 @@ class EntryReceiver:
             if (full := self._admission.claim_log(checkpoint.log.author)) is not None:
                 return full
             log = self._store.create(checkpoint.log, checkpoint.previous, None)
-        return Stored(self._store.extend(log, batch, checkpoint), tuple(batch.times))
+        grown = self._store.extend(log, batch, checkpoint)
+        return Stored(self._checked_at_fork(grown), tuple(batch.times))
+
+    def _checked_at_fork(self, log: Log) -> Log:
+        """Dispute a log that has grown up to its known fork, but with a third history."""
+        raw = self._store.proof(log) if log.size == log.frozen_at else None
+        if raw is None:
+            return log
+        proof = ForkProof.parse(raw, network=self._network)
+        return log if proof.frontier == log.frontier else self._store.freeze(log, proof)
 
     def _with_proof(self, proof: ForkProof, message: Entries, log: Log | None) -> Intake:
         fresh: ForkProof | None = None

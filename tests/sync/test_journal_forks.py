@@ -299,6 +299,24 @@ def test_fork_proof_without_entries_reaches_later_peers() -> None:
     assert len(mesh.sent) - sent < 20, "it is asked for once, and not again and again"
 
 
+def test_a_third_history_before_a_known_fork_is_not_shown_as_the_common_part() -> None:
+    """The proof comes first. Then each of two nodes gets other entries up to its index."""
+    mesh = Mesh(3)
+    one, two, liar = mesh.nodes
+    mesh.connect(one, liar)
+    mesh.connect(two, liar)
+    mesh.settle(1)
+    common, log, proof = _forked_after_two(mesh, None)
+    third = [common[0], Entry(9, bytes(16), "o", "t", "only for two").encode()]
+    for node, entries in ((one, common), (two, third)):
+        for message in (proof, Entries(log.id, 0, tuple(entries), _head(mesh, log, entries, None))):
+            node.handle(Received(liar.id, encode(message)), mesh.now)
+    mesh.cut_all()
+    mesh.connect(one, two)
+    mesh.settle(30)
+    assert one.texts(mesh.now) == two.texts(mesh.now) == ["1"]
+
+
 def _proof_after(author: Node, log: LogName, before: Frontier, now: Moment) -> Entries:
     """The proof that `author` went on in two ways after the entries with this frontier."""
     branches = []
