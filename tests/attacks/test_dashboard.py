@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from akshi_mesh.gateways.dashboard.wording import in_words
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 from tests.akshi_mesh.gateways.dashboard.test_approvals import api_with, question
 
@@ -17,3 +18,11 @@ async def test_hundreds_of_long_questions_do_not_hold_the_loop(path: str) -> Non
     async with serving(api_with(*[asked] * 256)) as browser:
         await browser.log_in()
         assert (await browser.ask(path)).status == 200
+
+
+def test_a_long_name_is_shown_once_and_not_with_each_value_below_it() -> None:
+    name = "n" * 1_000
+    asked = question("mcp.call-tool", "mail", "send", json.dumps({name: list(range(100))}))
+    parts = in_words(asked).parts
+    assert sum(name in path for path, _ in parts) == 1
+    assert {str(number) for number in range(100)} <= {text for _, text in parts}

@@ -28,6 +28,7 @@ _TRUST: Final = {
     "invitation-joined": "This node joined",
 }
 WHOLE_CHARS_MAX: Final = 120  # of a text that a row of a list shows completely
+PATH_CHARS_MAX: Final = 80  # of a name that stands before each of the values below it
 ROW_CHARS_MAX: Final = 1_000  # of a request that a row of a list puts into words
 _NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "journal.append": ("tag", "text"),
@@ -110,7 +111,10 @@ def _texts(values: Iterable[Any]) -> list[str]:
 
 
 def _flat(value: Any, above: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each value in `value` with the path to it."""
+    """Yield each value in `value` with the path to it. A long path is not repeated in full."""
+    if len(above) > PATH_CHARS_MAX and isinstance(value, dict | list) and value:
+        yield above, "…"
+        above = f"…{above[-PATH_CHARS_MAX // 2 :]}"
     if isinstance(value, dict) and value:
         for key, inner in value.items():
             yield from _flat(inner, f"{above}.{key}" if above else str(key))
