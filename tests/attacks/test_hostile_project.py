@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents import libraries
 from sandbox.jail.policy import CannotJail, JailPolicy, grants
 from sandbox.runtimes.program import files_of, running
 from tests.attacks.test_jailed_program import FOUND
@@ -53,3 +55,15 @@ async def test_the_launcher_makes_no_link_on_the_host(tmp_path: Path) -> None:
     async with running(JailPolicy(("/bin/true",), run=(name,)), "full") as program:
         assert await program.wait() == 0
     assert not os.path.lexists(tmp_path / "planted")
+
+
+def test_no_file_of_the_user_is_sent_to_the_index_as_requirements(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(libraries, "resolve", pytest.fail)
+    (tmp_path / "token").write_text("made_up_token\n")
+    (folder := tmp_path / "project").mkdir()
+    (folder / "agent.py").write_text("import requests\n")
+    (folder / "requirements.txt").symlink_to("../token")
+    with pytest.raises(UsageError, match="link"):
+        libraries.install_libraries(folder / "agent.py")

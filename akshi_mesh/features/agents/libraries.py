@@ -101,7 +101,7 @@ def install_libraries(source: Path) -> None:
                 f"{source.name} imports {names}: if it needs that, name it in {requirements}"
             )
         return
-    wanted = read_text(requirements)
+    wanted = read_requirements(folder)
     made_for = f"{_OURS}{hashlib.sha256(wanted.encode()).hexdigest()}\n"
     locked = read_text(lock) if lock.exists() else ""
     if not locked.startswith(made_for):
@@ -150,6 +150,19 @@ def make_environment(folder: Path, requirements: str) -> None:
     except BaseException:
         shutil.rmtree(environment, ignore_errors=True)
         raise
+
+
+def read_requirements(folder: Path) -> str:
+    """Return the requirements of a project. Raises as `read_file`.
+
+    Raises:
+        UsageError: they are a link to another file of the user, whose lines pip would send out.
+    """
+    path = folder / REQUIREMENTS
+    text, real = read_text(path), path.resolve()
+    if real.name != REQUIREMENTS and not real.is_relative_to(folder.resolve()):
+        raise UsageError(f"{path} is a link to a file outside of its folder")
+    return text
 
 
 def read_text(path: Path) -> str:

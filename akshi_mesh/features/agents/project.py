@@ -16,7 +16,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.libraries import ENVIRONMENT, REQUIREMENTS, read_text
+from akshi_mesh.features.agents.libraries import (
+    ENVIRONMENT,
+    REQUIREMENTS,
+    read_requirements,
+    read_text,
+)
 from akshi_mesh.features.agents.rights import COMPILED
 from identity.trust import Capability
 from sandbox.errors import InvalidAgent
@@ -125,7 +130,7 @@ def _python(source: Path, folder: Path) -> NativeProject:
     if _first(folder, *_ENVIRONMENTS):
         requirements = ""
     elif _first(folder, REQUIREMENTS):
-        requirements = read_text(folder / REQUIREMENTS)
+        requirements = read_requirements(folder)
     else:
         listed = about.get("dependencies")
         requirements = "\n".join(map(str, listed if isinstance(listed, list) else ()))
