@@ -240,7 +240,8 @@ class EntryReceiver:
         if wanted and message.start <= log.size < message.end:
             batch = _batch(message, log.frontier)
             if proof.frontier is not None and batch.frontier == proof.frontier:
-                log, times = self._store.extend(log, batch, None), tuple(batch.times)
+                log = self._checked_at_fork(self._store.extend(log, batch, None))
+                times = tuple(batch.times)
             elif log.size:
                 return Diverges(log, proof.index)
         if fresh is None and not times:

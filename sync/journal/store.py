@@ -364,7 +364,7 @@ class JournalStore:
         )
         if found is not None:
             return Stretch(tuple(entries[: found[0] - start]), found[1], None)
-        if log.frozen_at == start + len(entries):
+        if log.frozen_at == start + len(entries) and not log.disputed:
             return Stretch(tuple(entries), None, self.proof(log))
         return None
 

@@ -5,6 +5,7 @@ import time
 import pytest
 
 from sync.clock import Moment
+from sync.journal.check import check_journals
 from sync.journal.entry import Branch, Checkpoint, Entry, ForkProof, LogName, Previous
 from sync.journal.messages import Entries, ForkFound, Misbehaved, Names, Received, encode
 from sync.journal.store import Batch
@@ -326,6 +327,22 @@ def _proof_after(author: Node, log: LogName, before: Frontier, now: Moment) -> E
         branches.append(Branch(head.raw, leaf, ()))
     proof = ForkProof.of_leaves(before, *branches, network=NETWORK)
     return Entries(log.id, before.size, (), None, proof.raw)
+
+
+def test_entries_under_another_proof_of_the_same_index_are_not_the_common_part() -> None:
+    victim, _, liar = (mesh := Mesh(3)).nodes
+    mesh.connect(victim, liar)
+    mesh.settle(1)
+    _, log, first = _forked_after_two(mesh, None)
+    others = tuple(Entry(n, bytes(16), "o", "t", "other").encode() for n in (8, 9))
+    second = _proof_after(liar, log, Frontier().extended(map(leaf_hash, others)), mesh.now)
+    for message in (first, Entries(log.id, 0, others, None, second.proof)):
+        victim.handle(Received(liar.id, encode(message)), mesh.now)
+    assert victim.texts(mesh.now) == []
+    assert check_journals(victim.database, network=NETWORK).is_sound
+    held = victim.store.log(log.id)
+    assert held is not None
+    assert victim.store.stretch(held, 0) is None, "its proof does not cover them: peers would ban"
 
 
 def test_further_proofs_about_a_forked_log_are_no_news() -> None:
