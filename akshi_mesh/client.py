@@ -51,6 +51,7 @@ from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.feature import has, load
 from akshi_mesh.process.home import Home
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
+from sync.tasks.states import TaskState
 
 __all__ = (
     "AsyncClient",
@@ -373,7 +374,7 @@ class _Requests:
             passed = send.bind(agent, **content, message_id=message_id, wait_s=min(left_s, most_s))
             task = await self.patiently(partial(self.call, send, passed))
             if task["final"]:
-                if task["state"] != "TASK_STATE_COMPLETED":
+                if task["state"] != TaskState.COMPLETED:
                     raise NotCompleted(task)
                 return await self.text_of(task)
             if not left_s:

@@ -12,7 +12,8 @@ from typing import Final, NamedTuple, Protocol
 from identity.envelope import Envelope
 from identity.trust import Scope
 from sync.messages import LinkDown, LinkRoom, LinkUp
-from sync.tasks.messages import Outcome, Receipt, TaskState
+from sync.tasks.messages import Outcome, Receipt
+from sync.tasks.states import TaskState
 from sync.tasks.store import Outgoing, ReceivedTask, SentTask
 
 # --- events ---------------------------------------------------------------------------------------

@@ -10,7 +10,17 @@ from typing import Final, Generic, TypeVar
 
 from identity.envelope import ID_BYTES
 from sync.sql import SqlConnection
-from sync.tasks.store import RECEIVED, SENT, SENT_COLUMNS, ReceivedTask, RecordRows, Row, SentTask
+from sync.tasks.store import (
+    FINISHED_STATE,
+    RECEIVED,
+    SENT,
+    SENT_COLUMNS,
+    SENT_STATE,
+    ReceivedTask,
+    RecordRows,
+    Row,
+    SentTask,
+)
 
 RecordT = TypeVar("RecordT", bound=Row)
 MS_MAX: Final = (1 << 63) - 1  # the largest time that SQLite can compare
@@ -22,19 +32,12 @@ _RECEIVED_BRIEF = RecordRows(ReceivedTask, provenance="chain", result=_BRIEF, me
 _WANTED: Final = """number < ?1 AND number >= ?2 AND created_ms < ?3 AND (?4 = '' OR agent = ?4)
     AND (?5 = '' OR instr(lower(title), ?5) OR instr(lower(hex(id)), ?5) = 1)
     AND (?6 = '' OR {state} = ?6) ORDER BY number DESC LIMIT ?7"""
-_OPEN: Final = "CASE WHEN {ended} IS NULL THEN 'open' ELSE"
-_SENT_WANTED: Final = _WANTED.format(
-    state=f"{_OPEN.format(ended='ended_ms')} json_extract(result, '$.status.state') END"
-)
+OPEN: Final = "open"  # in place of a state: any that is not final
+_SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SENT_STATE})")
 _RECEIVED_WANTED: Final = _WANTED.format(
-    state=f"{_OPEN.format(ended='finished_ms')} coalesce(json_extract(result, '$.status.state'),"
-    " 'TASK_STATE_REJECTED') END"
+    state=f"iif(finished_ms IS NULL, '{OPEN}', {FINISHED_STATE})"
 )
 _UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"  # as in the index
-_CLIENT_STATE: Final = (
-    "coalesce(json_extract(result, '$.status.state'), json_extract(progress, '$.status.state'),"
-    " iif(counted = 1, 'TASK_STATE_WORKING', 'TASK_STATE_SUBMITTED'))"
-)
 CLIENT_ROWS: Final = 64  # to look at in one turn; with answers of 46 KB it takes 5 ms
 # The rows to look at in one turn, which takes 1 ms.
 WINDOW_ROWS: Final = 250
@@ -49,7 +52,7 @@ class Wanted:
         since_ms: the list may end where older ones begin.
         agent: they are for this agent; empty: for any.
         text: a part of their title, or the first digits of their id; empty: any.
-        state: a final A2A state, or `open` for tasks that have not ended; empty: any.
+        state: a final A2A state, or `OPEN` for tasks that have not ended; empty: any.
         is_brief: leave out the answers of agents.
     """
 
@@ -129,7 +132,7 @@ class TaskLists:
         rows = self._database.rows(
             f"SELECT id, {_UPDATED}, number, peer = ?2 AND agent = ?3"
             " AND (?4 IS NULL OR coalesce(context_id, lower(hex(id))) = ?4)"
-            f" AND (?5 = '' OR {_CLIENT_STATE} = ?5)"
+            f" AND (?5 = '' OR {SENT_STATE} = ?5)"
             f" FROM tasks_sent WHERE client = ?1 AND {_UPDATED} >= ?6"
             f" AND ({_UPDATED}, number) < (?7, ?8) ORDER BY {_UPDATED} DESC, number DESC LIMIT ?9",
             (

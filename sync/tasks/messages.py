@@ -1,4 +1,4 @@
-"""The states of tasks, the bodies of envelopes about them, and the A2A JSON inside.
+"""The bodies of envelopes about tasks, and the A2A JSON inside.
 
     TASK     {1: agent, 2: message id, 3: [hop, ...], 4: A2A Message, JSON text, 5: scope}
     RECEIPT  {1: [[envelope id, disposition, reason], ...]}
@@ -12,17 +12,6 @@ Names and states of the JSON are those of the A2A 1.0 data model (specification/
 a2aproject/A2A, in its ProtoJSON form: lowerCamelCase, enums by name). A duplicate key, an unknown
 field, a number that is not JSON or text that is not Unicode is refused. A text is parsed once for
 the check and passed on unchanged.
-
-The states of a task at both nodes:
-
-    sender    QUEUED ──acknowledged──▶ ACKNOWLEDGED ──result──▶ ended
-                 ├──expired, withdrawn──▶ EXPIRED ┐   a late result still
-                 └──refused, conflict──▶ REFUSED ─┘   replaces the report
-
-    receiver  waiting ──slot free──▶ running ──outcome──▶ finished
-                 └───────cancelled, expired────────────────▲
-
-The A2A state is derived from these states and never stored separately.
 """
 
 import base64
@@ -44,6 +33,7 @@ from identity.errors import MalformedJson, MalformedText
 from identity.keys import Did
 from identity.trust import Scope
 from sync.errors import MalformedTask
+from sync.tasks.states import TaskState
 
 # The header, audience, times and signature need 250 bytes.
 BODY_BYTES_MAX = ENVELOPE_BYTES_MAX - 512
@@ -61,36 +51,6 @@ _TRACEPARENT = re.compile(
     r',"metadata":\{"traceparent":"(00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2})"\}\}'
 )
 _TRACEPARENT_CHARACTERS = 86
-
-
-class TaskState(enum.StrEnum):
-    """The states of A2A 1.0, with the names of its specification."""
-
-    SUBMITTED = "TASK_STATE_SUBMITTED"
-    WORKING = "TASK_STATE_WORKING"
-    COMPLETED = "TASK_STATE_COMPLETED"
-    FAILED = "TASK_STATE_FAILED"
-    CANCELED = "TASK_STATE_CANCELED"
-    REJECTED = "TASK_STATE_REJECTED"
-    INPUT_REQUIRED = "TASK_STATE_INPUT_REQUIRED"
-    AUTH_REQUIRED = "TASK_STATE_AUTH_REQUIRED"
-
-    @property
-    def word(self) -> str:
-        """The state as people read and write it, such as `input-required`."""
-        return self.removeprefix("TASK_STATE_").lower().replace("_", "-")
-
-
-ENDED = frozenset({TaskState.COMPLETED, TaskState.FAILED, TaskState.CANCELED, TaskState.REJECTED})
-
-
-class DeliveryStatus(enum.IntEnum):
-    """The status under which the peer's account counts a sent task; each task has exactly one."""
-
-    QUEUED = 0
-    ACKNOWLEDGED = 1
-    EXPIRED = 2
-    REFUSED = 3
 
 
 class Disposition(enum.IntEnum):
@@ -305,7 +265,7 @@ def check_result(text: str, task_id: str) -> TaskState:
         raise MalformedTask("the result is about another task")
     _name(task, "contextId", "task")
     state = _check_status(task.get("status"))
-    if state not in ENDED:
+    if not state.is_final:
         raise MalformedTask(f"a result does not say {state}")
     for artifact in _array(task.get("artifacts", []), "artifacts"):
         _check_artifact(artifact)
@@ -323,7 +283,7 @@ def check_update(text: str, task_id: str) -> TaskState:
     _required_name(update, "contextId", "update")
     _check_struct(update, "metadata")
     state = _check_status(update.get("status"))
-    if state in ENDED:
+    if state.is_final:
         raise MalformedTask(f"progress does not say {state}")
     return state
 

@@ -1,31 +1,8 @@
 """The receiving half of the task engine: stores a task, acknowledges it, and runs it once.
 
-All transitions of a task. To be "stopped" is to be cancelled, or to lose the right to its agent.
-
-    state     event                       next state                 method
-    --------  --------------------------  -------------------------  --------------------
-    (none)    arrives late, or no room    (none); nothing is stored  task
-    (none)    arrives without a right     refused                    task
-    (none)    its message id is taken     refused                    _answer_same_message
-    (none)    its message is being done   (none); the peer retries   _answer_same_message
-    (none)    its message was done        finished, same result      _answer_same_message
-    (none)    arrives otherwise           waiting                    task
-    waiting   its agent has a free slot   running                    _start
-    waiting   stopped                     finished                   _stop, _start
-    waiting   its time is up              finished                   _expire
-    running   stopped                     running, asked to end      _stop
-    running   the attempt is lost         waiting                    attempt_lost
-    running   the attempt ends            finished                   attempt_ended
-    waiting   a crash left its outcome    finished                   end_found
-    stored    arrives again               same; answered as before   _answer_repeat
-    finished  its time is up              (none)                     purge
-    refused   its time is up              (none)                     purge
-
-The result of a finished task is sent until the peer acknowledges it.
-
-The state "running" exists only in memory: after a restart an unfinished task is started again, and
-its stored host calls prevent repeated effects. The row is kept until the task has expired, so that
-a repeated task gets the stored answer instead of a second run.
+`RECEIVER_TRANSITIONS` in states.py lists the states of a received task, and why each is entered.
+To "stop" a task is to cancel it, because its sender asks for that or has lost the right to its
+agent. The result of a finished task is sent until the peer acknowledges it.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -63,6 +40,7 @@ from sync.tasks.messages import (
     load_task,
 )
 from sync.tasks.outbox import Outbox, TaskClock
+from sync.tasks.states import TaskState
 from sync.tasks.store import (
     Outgoing,
     Queue,
@@ -142,6 +120,11 @@ class TaskReceiver:
 
     def is_running(self, task_id: bytes) -> bool:
         return task_id in self._running
+
+    def state_of(self, task: ReceivedTask) -> TaskState:
+        if (final := task.final_state) is not None:
+            return final
+        return TaskState.WORKING if task.id in self._running else TaskState.SUBMITTED
 
     def is_ready(self, agent: str) -> bool:
         return agent in self._ready_agents

@@ -1,24 +1,7 @@
 """The sending half of the task engine: stores a task and keeps it until its result arrives.
 
-The state of a task is its `DeliveryStatus`, and whether it has ended. All transitions:
-
-    state         event                      next state            method
-    ------------  -------------------------  --------------------  ------------
-    (none)        submitted                  QUEUED                submit
-    QUEUED        cancelled here             EXPIRED, ended        cancel
-    QUEUED        its time is up             EXPIRED, ended        sweep
-    ACKNOWLEDGED  cancelled here             same; peer is asked   cancel
-    ACKNOWLEDGED  the peer has restarted     same; sent again      hello
-    ACKNOWLEDGED  its time and grace are up  ACKNOWLEDGED, ended   sweep
-    not ended     receipt: the peer has it   ACKNOWLEDGED          acknowledged
-    not ended     receipt: expired           EXPIRED, ended        acknowledged
-    not ended     receipt: any refusal       REFUSED, ended        acknowledged
-    not ended     our clock was ahead        EXPIRED, ended        date_again
-    any           the first result           ACKNOWLEDGED, ended   result
-
-A receipt that says "busy" changes no state: the outbox sends the task again later.
-Each transition updates the peer's account in the same transaction. A late result replaces an end
-that this node had assumed.
+This file finds out which `SenderEvent` has happened to a task; `SENDER_TRANSITIONS` in states.py
+says which phase follows. Each transition updates the peer's account in the same transaction.
 """
 
 import hashlib
@@ -39,7 +22,6 @@ from sync.tasks.messages import (
     HOPS_MAX,
     Cancelled,
     Completed,
-    DeliveryStatus,
     Disposition,
     Failed,
     JsonBody,
@@ -53,6 +35,7 @@ from sync.tasks.messages import (
 )
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.progress import ProgressUpdate
+from sync.tasks.states import SENDER_TRANSITIONS, DeliveryStatus, SenderEvent, SenderPhase
 from sync.tasks.store import Outgoing, SentTask, TaskStore
 
 _SWEEP_ROWS = 500  # rows handled in one transaction
@@ -195,9 +178,9 @@ class TaskSender:
             raise UnknownTask(task_id)
         if task.ended_ms is not None or task.cancel:
             return []
-        if task.status is DeliveryStatus.QUEUED:
+        if SENDER_TRANSITIONS[task.phase][SenderEvent.CANCELLED].is_ended:
             outcome = Cancelled("withdrawn before the peer acknowledged it")
-            self._end(task, DeliveryStatus.EXPIRED, outcome, now)
+            self._end(task, SenderEvent.CANCELLED, outcome, now)
         until_ms = task.expires_ms + self._limits.result_grace_ms
         return [Changed(task_id), *self._offer_cancel(task.peer, task_id, until_ms, now)]
 
@@ -218,19 +201,19 @@ class TaskSender:
         assert task is not None, "a task in the outbox has its row"
         match line.disposition:
             case Disposition.ACCEPTED | Disposition.DUPLICATE | Disposition.DONE:
-                self._move(task, DeliveryStatus.ACKNOWLEDGED)
-                self._store.sent.set_status(task.id, DeliveryStatus.ACKNOWLEDGED)
+                phase = self._transition(task, SenderEvent.ACCEPTED)
+                self._store.sent.set_status(task.id, phase.status)
                 self._outbox.keep(outgoing)
                 return [Changed(task.id)]
             case Disposition.EXPIRED:
                 expired = Failed("expired", "expired before the peer had it")
-                return self._end(task, DeliveryStatus.EXPIRED, expired, now)
+                return self._end(task, SenderEvent.UNDELIVERABLE, expired, now)
             case Disposition.CONFLICT:
                 why = line.reason or "another task has this message id"
-                return self._end(task, DeliveryStatus.REFUSED, Rejected("conflict", why), now)
+                return self._end(task, SenderEvent.REFUSED, Rejected("conflict", why), now)
             case _:
                 why = line.reason or "no reason given"
-                return self._end(task, DeliveryStatus.REFUSED, Rejected("refused", why), now)
+                return self._end(task, SenderEvent.REFUSED, Rejected("refused", why), now)
 
     def date_again(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
         """Replace a cancel from a time when our clock was ahead: the peer would take it then.
@@ -244,7 +227,7 @@ class TaskSender:
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"
         why = "it was sent while the clock of this node was ahead; send it again"
-        return self._end(task, DeliveryStatus.EXPIRED, Failed("expired", why), now)
+        return self._end(task, SenderEvent.UNDELIVERABLE, Failed("expired", why), now)
 
     def result(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Handle the result of a task that we sent; it also acknowledges the task."""
@@ -265,11 +248,8 @@ class TaskSender:
         self._outbox.observer.result_received(task, envelope, state)
         if task.answered:
             return []
-        status = DeliveryStatus.ACKNOWLEDGED
-        self._settle(task, status)
-        self._store.sent.end(
-            task_id, status, ended_ms=now.wall_ms, answered=True, reason="", result=text
-        )
+        phase = self._transition(task, SenderEvent.ANSWERED)
+        self._store.sent.end(task_id, phase, ended_ms=now.wall_ms, reason="", result=text)
         return [Changed(task_id), *self._outbox.pump(task.peer, now)]
 
     def progress(self, envelope: Envelope) -> list[Effect]:
@@ -305,11 +285,11 @@ class TaskSender:
         clock_ms = self._clock.settled_ms(now)
         for task in self._store.sent.overdue(DeliveryStatus.QUEUED, clock_ms, _SWEEP_ROWS):
             outcome: Outcome = Failed("expired", "expired before the peer acknowledged it")
-            effects += self._end(task, DeliveryStatus.EXPIRED, outcome, now)
+            effects += self._end(task, SenderEvent.TIMED_OUT, outcome, now)
         late_ms = clock_ms - self._limits.result_grace_ms
         for task in self._store.sent.overdue(DeliveryStatus.ACKNOWLEDGED, late_ms, _SWEEP_ROWS):
             outcome = Failed("unknown", "no result arrived; it may have been done")
-            effects += self._end(task, DeliveryStatus.ACKNOWLEDGED, outcome, now)
+            effects += self._end(task, SenderEvent.TIMED_OUT, outcome, now)
             self._outbox.observer.result_missed(task)
         if effects:
             self._clock.ms(now, exact=True)
@@ -383,33 +363,33 @@ class TaskSender:
             )
 
     def _end(
-        self, task: SentTask, status: DeliveryStatus, outcome: Outcome, now: Moment
+        self, task: SentTask, event: SenderEvent, outcome: Outcome, now: Moment
     ) -> list[Effect]:
         """End a task that got no result from the peer."""
-        self._settle(task, status)
+        phase = self._transition(task, event)
         assert not isinstance(outcome, Completed), "only the peer can say that"
         self._store.sent.end(
             task.id,
-            status,
+            phase,
             ended_ms=now.wall_ms,
-            answered=False,
             reason=outcome.why,
             result=messages.result_task(task.id.hex(), task.context_id, outcome, now.wall_ms),
         )
         return [Changed(task.id)]
 
-    def _settle(self, task: SentTask, status: DeliveryStatus) -> None:
-        """Count the task as ended, and stop sending its envelopes."""
-        self._move(task, status)
-        for number in (task.outbox, task.cancel_outbox):
-            if number is not None:
-                self._outbox.drop(task.peer, number)
+    def _transition(self, task: SentTask, event: SenderEvent) -> SenderPhase:
+        """Return the phase that follows `event`; the caller writes it to the row of the task.
 
-    def _move(self, task: SentTask, status: DeliveryStatus) -> None:
-        """Move the task to another status in the peer's account."""
-        if task.status is status:
-            return
-        changes = {task.status.name.lower(): -1, status.name.lower(): 1}
-        if task.status is DeliveryStatus.QUEUED:
-            changes["queued_bytes"] = -task.size_bytes
-        self._store.count(task.peer, **changes)
+        This moves the task in the peer's account, and stops sending its envelopes if it has ended.
+        """
+        phase = SENDER_TRANSITIONS[task.phase][event]
+        if phase.status is not task.status:
+            changes = {task.status.name.lower(): -1, phase.status.name.lower(): 1}
+            if task.status is DeliveryStatus.QUEUED:
+                changes["queued_bytes"] = -task.size_bytes
+            self._store.count(task.peer, **changes)
+        if phase.is_ended:
+            for number in (task.outbox, task.cancel_outbox):
+                if number is not None:
+                    self._outbox.drop(task.peer, number)
+        return phase

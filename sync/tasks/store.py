@@ -31,7 +31,8 @@ from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
 from sync.sql import SqlConnection
 from sync.tasks import progress, running
-from sync.tasks.messages import DeliveryStatus
+from sync.tasks.messages import state_of
+from sync.tasks.states import DeliveryStatus, SenderPhase, TaskState
 
 SCHEMA = (
     """
@@ -163,6 +164,8 @@ SCHEMA = (
 # --- rows as values -------------------------------------------------------------------------------
 # They are named tuples: a frozen dataclass with so many fields takes five times as long to make.
 
+_PHASES = {phase.value: phase for phase in SenderPhase}
+
 
 class SentTask(NamedTuple):
     """A task that this node sent to an agent, here or on another node."""
@@ -198,6 +201,26 @@ class SentTask(NamedTuple):
         """Return when its state changed for the last time."""
         return self.ended_ms or max(self.created_ms, self.progress_ms)
 
+    @property
+    def phase(self) -> SenderPhase:
+        return _PHASES[self.status, self.ended_ms is not None, self.answered]
+
+    @property
+    def state(self) -> TaskState:
+        """The state in its result or latest progress; without these, what its delivery implies."""
+        if (report := self.result or self.progress) is not None:
+            return state_of(report)
+        is_acknowledged = self.status is DeliveryStatus.ACKNOWLEDGED
+        return TaskState.WORKING if is_acknowledged else TaskState.SUBMITTED
+
+
+# `SentTask.state` in SQL.
+SENT_STATE = (
+    "coalesce(json_extract(coalesce(result, progress), '$.status.state'),"
+    f" iif(counted = {DeliveryStatus.ACKNOWLEDGED},"
+    f" '{TaskState.WORKING}', '{TaskState.SUBMITTED}'))"
+)
+
 
 class ReceivedTask(NamedTuple):
     """A task that a peer sent to an agent of this node; the row also protects from replay."""
@@ -229,6 +252,17 @@ class ReceivedTask(NamedTuple):
     def scope(self) -> Scope | None:
         """The most that the task may use, according to its sender."""
         return _read_provenance(self.provenance)[1]
+
+    @property
+    def final_state(self) -> TaskState | None:
+        """The state in which the task has ended; None if it has not."""
+        if self.disposition is not None:
+            return TaskState.REJECTED
+        return None if self.result is None else state_of(self.result)
+
+
+# `ReceivedTask.final_state` in SQL, for a task that has ended.
+FINISHED_STATE = f"coalesce(json_extract(result, '$.status.state'), '{TaskState.REJECTED}')"
 
 
 class Outgoing(NamedTuple):
@@ -607,18 +641,17 @@ class SentTable:
     def end(
         self,
         task_id: bytes,
-        status: DeliveryStatus,
+        phase: SenderPhase,
         *,
         ended_ms: int,
-        answered: bool,
         reason: str,
         result: str,
     ) -> None:
         self._update(
             task_id,
-            status=status,
+            status=phase.status,
             ended_ms=ended_ms,
-            answered=answered,
+            answered=phase.is_answered,
             reason=reason,
             result=result,
             progress=None,

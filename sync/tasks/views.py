@@ -7,10 +7,11 @@ from sync.clock import Moment
 from sync.errors import UnknownTask
 from sync.tasks import messages
 from sync.tasks.lists import ClientTasks, OfClient, Page, Place, TaskLists, Wanted
-from sync.tasks.messages import DeliveryStatus, Disposition, TaskState
+from sync.tasks.messages import Disposition
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.progress import ProgressUpdate
 from sync.tasks.receiver import TaskReceiver
+from sync.tasks.states import DeliveryStatus, TaskState
 from sync.tasks.store import ReceivedTask, SentTask, TaskStore
 
 Role = Literal["sent", "received"]
@@ -183,21 +184,13 @@ class TaskViews:
         return facts
 
     def _view_received(self, task: ReceivedTask) -> TaskView:
-        if task.disposition is not None:
-            state = TaskState.REJECTED
-        elif task.result is not None:
-            state = messages.state_of(task.result)
-        elif self._receiver.is_running(task.id):
-            state = TaskState.WORKING
-        else:
-            state = TaskState.SUBMITTED
         return TaskView(
             id=task.id,
             role="received",
             peer=task.peer,
             agent=task.agent,
             message_id=task.message_id,
-            state=state,
+            state=self._receiver.state_of(task),
             created_ms=task.created_ms,
             expires_ms=task.expires_ms,
             ended_ms=task.finished_ms,
@@ -211,17 +204,9 @@ class TaskViews:
 
 
 def _view_sent(task: SentTask) -> TaskView:
-    reason = task.reason
-    if task.result is not None:
-        state = messages.state_of(task.result)
-        if not reason and state is not TaskState.COMPLETED:
-            reason = messages.words_of(task.result)
-    elif task.progress is not None:
-        state = messages.state_of(task.progress)
-    else:
-        state = TaskState.SUBMITTED
-        if task.status is DeliveryStatus.ACKNOWLEDGED:
-            state = TaskState.WORKING
+    state, reason = task.state, task.reason
+    if task.result is not None and not reason and state is not TaskState.COMPLETED:
+        reason = messages.words_of(task.result)
     return TaskView(
         id=task.id,
         role="sent",

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from sandbox.errors import Fault, FaultCode
 from sync.journal.messages import ForkFound
-from sync.tasks.messages import DeliveryStatus, TaskState
+from sync.tasks.states import DeliveryStatus, TaskState
 from sync.tasks.views import TaskView
 from testnet.world import stored
 from testnet.world.guest import Job

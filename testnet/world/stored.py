@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from sync.journal.entry import Entry
-from sync.tasks.messages import DeliveryStatus
+from sync.tasks.states import DeliveryStatus
 from sync.tasks.views import TaskView
 from testnet.world.site import JOURNALS, Site
 

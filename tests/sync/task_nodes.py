@@ -33,11 +33,11 @@ from sync.tasks.messages import (
     Completed,
     ReceiptBody,
     TaskBody,
-    TaskState,
     text_parts,
     user_message,
 )
 from sync.tasks.sender import NewTask
+from sync.tasks.states import TaskState
 from sync.tasks.store import SCHEMA, TaskStore
 
 NETWORK = "test"

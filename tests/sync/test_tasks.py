@@ -14,8 +14,9 @@ from sync.tasks.events import (
     TrustLost,
 )
 from sync.tasks.lists import CLIENT_ROWS, MS_MAX, OfClient, TaskLists
-from sync.tasks.messages import Cancelled, Completed, Failed, TaskState, words_of
+from sync.tasks.messages import Cancelled, Completed, Failed, words_of
 from sync.tasks.sender import Origin
+from sync.tasks.states import TaskState
 from sync.tasks.store import SentTable
 from tests.sync.task_nodes import Clock, Node, deliver, linked, pass_time, ready, unlinked
 

@@ -19,9 +19,11 @@ from sync.tasks.events import (
     SendEnvelope,
     TaskLimits,
 )
-from sync.tasks.messages import ENDED, TaskState
 from sync.tasks.sender import Origin
+from sync.tasks.states import FINAL_STATES, TaskState
+from sync.tasks.store import FINISHED_STATE, SENT_STATE
 from tests.sync.task_nodes import Clock, Node, deliver, pass_time
+from tests.sync.tasks.transitions import DECLARED, WatchedNode
 
 LIMITS = TaskLimits(
     outbox_rows_max=12, waiting_max=4, window=3, received_rows_max=40, life_ms=3_600_000
@@ -37,7 +39,7 @@ class AnySchedule(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.clock = Clock()
-        self.nodes = [Node("ann", self.clock, LIMITS), Node("bob", self.clock, LIMITS)]
+        self.nodes = [WatchedNode(name, self.clock, LIMITS) for name in ("ann", "bob")]
         self.submitted: dict[bytes, tuple[Node, Node]] = {}
         self.done: dict[bytes, int] = {}  # attempts that ran to their end and were stored
         self.ended_as: dict[bytes, TaskState] = {}
@@ -49,7 +51,7 @@ class AnySchedule(RuleBasedStateMachine):
         self.link(1)
 
     def other(self, node: Node) -> Node:
-        return self.nodes[1 - self.nodes.index(node)]
+        return next(one for one in self.nodes if one is not node)
 
     def by_key(self, key: bytes) -> Node:
         return next(node for node in self.nodes if node.me == key)
@@ -176,12 +178,26 @@ class AnySchedule(RuleBasedStateMachine):
             state = node.tasks.views.get(task_id, "sent").state
             if self.ended_as.get(task_id) is TaskState.COMPLETED:
                 assert state is TaskState.COMPLETED
-            if state in ENDED:
+            if state in FINAL_STATES:
                 self.ended_as[task_id] = state
                 if state is TaskState.COMPLETED:
                     assert self.done[task_id] == 1, "nobody did it"
             else:
                 assert task_id not in self.ended_as, "it had ended"
+
+    @invariant()
+    def states_follow_the_tables(self) -> None:
+        for node in self.nodes:
+            assert node.transitions <= DECLARED
+
+    @invariant()
+    def sql_derives_the_same_states(self) -> None:
+        for node in self.nodes:
+            for task_id, state in node.db.rows(f"SELECT id, {SENT_STATE} FROM tasks_sent"):
+                assert state == node.tasks.views.get(task_id, "sent").state
+            finished = f"SELECT id, {FINISHED_STATE} FROM tasks_received WHERE finished_ms NOTNULL"
+            for task_id, state in node.db.rows(finished):
+                assert state == node.tasks.views.get(task_id, "received").state
 
     def teardown(self) -> None:
         """Calm weather: whatever is left is done or reported, and nothing keeps moving."""
@@ -200,6 +216,7 @@ class AnySchedule(RuleBasedStateMachine):
                 break
         self.nothing_is_done_twice()
         self.everything_is_counted()
+        self.states_follow_the_tables()
         for task_id, (node, _) in self.submitted.items():
             view = node.tasks.views.get(task_id, "sent")
             assert view.is_ended

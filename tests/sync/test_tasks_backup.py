@@ -1,6 +1,6 @@
 """A node whose store is older than what its peers know: a power cut, or a restored backup."""
 
-from sync.tasks.messages import TaskState
+from sync.tasks.states import TaskState
 from tests.sync.task_nodes import Clock, Node, deliver, linked, ready, unlinked
 
 

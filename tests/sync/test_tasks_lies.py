@@ -14,12 +14,12 @@ from sync.tasks.messages import (
     Completed,
     Disposition,
     TaskBody,
-    TaskState,
     result_task,
     status_update,
     text_parts,
     user_message,
 )
+from sync.tasks.states import TaskState
 from sync.tasks.views import Role
 from tests.sync.task_nodes import (
     NETWORK,

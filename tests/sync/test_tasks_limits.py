@@ -10,12 +10,12 @@ from sync.tasks.events import LinkFull, TaskLimits, TrustLost
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     TaskBody,
-    TaskState,
     split_traceparent,
     text_parts,
     user_message,
 )
 from sync.tasks.sender import NewTask, Origin
+from sync.tasks.states import TaskState
 from sync.tasks.store import Queue, TaskStore
 from tests.sync.task_nodes import (
     START_MS,

@@ -6,9 +6,10 @@ from identity.cbor import dumps
 from identity.envelope import Kind, open_envelope
 from sync import errors
 from sync.tasks.events import AttemptEnded, EnvelopeArrived, TaskLimits
-from sync.tasks.messages import Completed, TaskState, split_traceparent, text_parts
+from sync.tasks.messages import Completed, split_traceparent, text_parts
 from sync.tasks.running import DELETED_AT_ONCE
 from sync.tasks.sender import Origin
+from sync.tasks.states import TaskState
 from tests.sync.task_nodes import (
     NETWORK,
     arrived,

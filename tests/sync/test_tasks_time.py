@@ -9,8 +9,8 @@ from sync import errors
 from sync.clock import EARLIEST_MS, SettledClock
 from sync.messages import LinkUp
 from sync.tasks.events import EnvelopeArrived, TaskLimits
-from sync.tasks.messages import TaskState
 from sync.tasks.sender import Origin
+from sync.tasks.states import TaskState
 from tests.sync.task_nodes import (
     NETWORK,
     START_MS,

@@ -13,7 +13,7 @@ from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as task_operations
 from sync.journal.view import JournalView
 from sync.storage.database import Database
-from sync.tasks.messages import DeliveryStatus
+from sync.tasks.states import DeliveryStatus
 from testnet.processes import agent, mesh_journal
 from tests.testnet.pair import Pair, Site, is_linked, resume_what_waits, wait_until
 

@@ -130,13 +130,15 @@ def failures_keep_effects(patch: pytest.MonkeyPatch) -> None:
 
 def miscounted(patch: pytest.MonkeyPatch) -> None:
     """An end is counted twice."""
-    settle = TaskSender._settle
+    transition = TaskSender._transition
 
-    def twice(self: Any, task: Any, counted: Any) -> None:
-        settle(self, task, counted)
-        self._store.count(task.peer, acknowledged=1)
+    def twice(self: Any, task: Any, event: Any) -> Any:
+        phase = transition(self, task, event)
+        if phase.is_ended:
+            self._store.count(task.peer, acknowledged=1)
+        return phase
 
-    patch.setattr(TaskSender, "_settle", twice)
+    patch.setattr(TaskSender, "_transition", twice)
 
 
 def made_again(patch: pytest.MonkeyPatch) -> None:

@@ -28,7 +28,7 @@ from akshi_mesh.features.agents.rights import (
     spec_of,
 )
 from sandbox.errors import InvalidAgent
-from sync.tasks.messages import TaskState
+from sync.tasks.states import TaskState
 
 TRACE_MS: Final = 1_000  # how long a traceback waits for the end of its task
 LOOK_S: Final = 0.1  # between two looks at a running task and at the files

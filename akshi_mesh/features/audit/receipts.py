@@ -20,7 +20,8 @@ from identity.keys import Did
 from sandbox.audit import AuditEvent, AuditRecord
 from sync.storage.database import Database, Row
 from sync.tasks.events import TaskObserver
-from sync.tasks.messages import Disposition, Receipt, TaskState
+from sync.tasks.messages import Disposition, Receipt
+from sync.tasks.states import TaskState
 from sync.tasks.store import Outgoing, ReceivedTask, SentTask
 
 SCHEMA = (
@@ -64,7 +65,6 @@ _REPLACED = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", 
 _RECORDED = "peer, task_id, asked, agent, state, request, answer, result_id, receipt_id"
 _SIZE = "length(result) + length(receipt) + length(other)"
 _OLDEST = "number IN (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)"
-_STATE_PREFIX = "TASK_STATE_"
 
 
 class HeldReceipts(NamedTuple):
@@ -113,7 +113,7 @@ class ReceiptStore(TaskObserver):
             return
         answer = hashlib.sha256(body).digest()
         held = HeldReceipts(
-            *(task.peer, task.id, False, task.agent, _word(state), task.body_hash, answer),
+            *(task.peer, task.id, False, task.agent, state.word, task.body_hash, answer),
             *(offered.id, offered.data, b"", b"", b""),
             self.wall_ms(),
             OPEN,
@@ -130,7 +130,7 @@ class ReceiptStore(TaskObserver):
             return
         answer = hashlib.sha256(result.body).digest()
         held = HeldReceipts(
-            *(task.peer, task.id, True, task.agent, _word(state), task.body_hash, answer),
+            *(task.peer, task.id, True, task.agent, state.word, task.body_hash, answer),
             *(result.id, result.raw, b"", b"", b""),
             self.wall_ms(),
             OPEN,
@@ -318,10 +318,6 @@ def _record(
             *more,
         ),
     )
-
-
-def _word(state: TaskState) -> str:
-    return state.removeprefix(_STATE_PREFIX).lower()
 
 
 def one(database: Database, peer: bytes, task_id: bytes, *, asked: bool) -> HeldReceipts | None:

@@ -6,7 +6,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import operation_command
 from akshi_mesh.features.schedule import operations
 from akshi_mesh.features.schedule.operations import ScheduleInfo
-from sync.tasks.messages import ENDED, TaskState
+from sync.tasks.states import FINAL_STATES, TaskState
 
 EMPTY = "no agent has a schedule; write [agents.schedule] below its [[agents]]"
 
@@ -19,7 +19,7 @@ def register(app: click.Group) -> None:
 def _tell(schedules: list[ScheduleInfo]) -> None:
     output.table_of(_row, empty=EMPTY)(schedules)
     for schedule in schedules:
-        if schedule.why and schedule.state and schedule.state not in ENDED:
+        if schedule.why and schedule.state and schedule.state not in FINAL_STATES:
             output.hint(f"akshi-node task resume {schedule.task[:8]}")
 
 

@@ -17,11 +17,15 @@ from akshi_mesh.feature import load
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
 from identity.blobs import BLOB_BYTES_MAX, SCHEME, fits_inline, kind_of
-from sync.tasks.messages import TaskState
+from sync.tasks.states import TaskState
 
 STATES = {state.word: state for state in TaskState}
 # Everyday synonyms for the task states of A2A.
-_ALSO = {"queued": "submitted", "cancelled": "canceled", "refused": "rejected"}
+_ALSO = {
+    "queued": TaskState.SUBMITTED,
+    "cancelled": TaskState.CANCELED,
+    "refused": TaskState.REJECTED,
+}
 _PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # no path, no hidden file, no option
 EXPIRES_S_MAX = 7 * 86_400
 LOOK_S = 2.0  # after this time, the command says what the task waits for
@@ -357,10 +361,10 @@ def _save(path: Path, data: bytes, task: TaskInfo) -> None:
 def _a2a(state: str) -> str:
     """Return the A2A name of a state."""
     short = state.lower().replace("_", "-").removeprefix("task-state-")
-    short = _ALSO.get(short, short)
-    if short not in STATES:
+    found = STATES.get(short) or _ALSO.get(short)
+    if found is None:
         raise UsageError(f"state {state[:40]!r}: want one of {', '.join(STATES)}")
-    return STATES[short]
+    return found
 
 
 def _names(session: Session) -> Callable[[str], str]:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, Literal, TypedDict
 
 from akshi_mesh.api.operation import Caller, Operations
+from sync.tasks.states import TaskState as TaskState  # noqa: PLC0414 - gateways take it from here
 
 if TYPE_CHECKING:
     from akshi_mesh.features.task.service import TaskService

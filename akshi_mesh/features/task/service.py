@@ -63,6 +63,7 @@ from sync.storage.database import Database
 from sync.tasks.events import TaskResumed
 from sync.tasks.lists import (
     MS_MAX,
+    OPEN,
     OfClient,
     Place,
     TaskLists,
@@ -70,16 +71,11 @@ from sync.tasks.lists import (
     find_offered,
     find_tasks,
 )
-from sync.tasks.messages import (
-    CLOCK_AHEAD,
-    ENDED,
-    REFUSED_RIGHT,
-    TaskState,
-    words_of,
-)
+from sync.tasks.messages import CLOCK_AHEAD, REFUSED_RIGHT, words_of
 from sync.tasks.receiver import WHY_CHARACTERS_MAX
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
+from sync.tasks.states import FINAL_STATES, TaskState
 from sync.tasks.views import Fact, Role, TaskView
 
 AGENTS = "akshi-node agents list"
@@ -97,7 +93,6 @@ PREFIX_DIGITS_MIN = 8
 ID_DIGITS = 64
 ROWS_A_TURN: Final = 8  # of tasks that are listed; each may have a long result
 SPANS_MAX: Final = 64
-OPEN: Final = "open"
 DAY_MS: Final = 24 * 3_600_000
 PAGE_MAX: Final = 100
 PAGE_CHARS: Final = 1 << 20  # of answers, which end a page: writing them takes 10 ms
@@ -163,7 +158,7 @@ def sent(facts: Facts, peer: str) -> list[str]:
 
 def received(facts: Facts, peer: str) -> list[str]:
     """Explain a task that this node has received."""
-    ended = facts["state"] in ENDED
+    ended = facts["state"] in FINAL_STATES
     delivered = (
         "the sender has its result" if facts["result_delivered"] else "its result is offered"
     )
@@ -409,7 +404,7 @@ class TaskService:
         limit: int,
     ) -> list[TaskInfo]:
         """Return the newest of these tasks; others have turns of the loop meanwhile."""
-        is_stored = state is None or state == OPEN or state in ENDED
+        is_stored = state is None or state == OPEN or state in FINAL_STATES
         wanted = Wanted(
             MS_MAX if before_ms is None else before_ms,
             agent,

@@ -18,7 +18,7 @@ from functools import cache
 from typing import Any, Final, TypeVar
 
 from akshi_mesh.features.client.push import Push
-from akshi_mesh.features.task.operations import TaskInfo, TaskStep
+from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 from akshi_mesh.gateways.a2a.errors import INVALID_PARAMS, A2AError
 
 ValueT = TypeVar("ValueT")
@@ -31,12 +31,9 @@ CONTENT: Final = ("text", "raw", "url", "data")
 ID_CHARACTERS_MAX: Final = 128
 # The values of enums, each at the place of its number in a2a.proto.
 ROLES: Final = ("ROLE_UNSPECIFIED", "ROLE_USER", "ROLE_AGENT")
-STATES: Final = tuple(
-    f"TASK_STATE_{name}"
-    for name in (
-        *("UNSPECIFIED", "SUBMITTED", "WORKING", "COMPLETED", "FAILED", "CANCELED"),
-        *("INPUT_REQUIRED", "REJECTED", "AUTH_REQUIRED"),
-    )
+STATES: Final = (
+    "TASK_STATE_UNSPECIFIED",
+    *(state.value for state in sorted(TaskState, key=lambda state: state.number)),
 )
 _WANTED: Final = {
     dict: "an object",

@@ -26,7 +26,7 @@ from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
 from akshi_mesh.api.server import Api, parse_message
 from akshi_mesh.features.client.push import Push
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.operations import TaskInfo
+from akshi_mesh.features.task.operations import TaskInfo, TaskState
 from akshi_mesh.gateways.a2a import errors
 from akshi_mesh.gateways.a2a.card import EXTENSIONS
 from akshi_mesh.gateways.a2a.errors import A2AError
@@ -255,7 +255,7 @@ class A2AServer:
 
     async def _events(self, call: "_Call", task: TaskInfo) -> "Events":
         after = call.request.headers.get("last-event-id", "")
-        seen = after or ("0" if task["state"] == "TASK_STATE_SUBMITTED" else "")
+        seen = after or ("0" if task["state"] == TaskState.SUBMITTED else "")
         steps: Any = await self._api.call(call.caller, operations.watch, task["id"], after=seen)
 
         async def events() -> Events:

@@ -9,7 +9,7 @@ import pytest
 from identity.envelope import Kind
 from sync.storage.database import MEMORY, Database
 from sync.tasks import store as module
-from sync.tasks.messages import DeliveryStatus
+from sync.tasks.states import DeliveryStatus, SenderPhase
 from sync.tasks.store import SCHEMA, Outgoing, ReceivedTask, SentTask, TaskStore
 
 IDS = [bytes([number]) for number in range(4)]
@@ -44,7 +44,9 @@ def change(store: TaskStore, dice: Random) -> None:
             lambda: sent.set_status(id_, counted),
             lambda: sent.set_progress(id_, "{}", n),
             lambda: sent.set_cancel(id_, n),
-            lambda: sent.end(id_, counted, ended_ms=n, answered=True, reason="", result="{}"),
+            lambda: sent.end(
+                id_, dice.choice(list(SenderPhase)), ended_ms=n, reason="", result="{}"
+            ),
             lambda: sent.release("editor"),
             lambda: sent.purge(100, 0, 9),
             lambda: task or received.add(new),

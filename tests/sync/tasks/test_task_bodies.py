@@ -23,10 +23,10 @@ from sync.tasks.messages import (
     ReceiptBody,
     Rejected,
     TaskBody,
-    TaskState,
     text_parts,
     user_message,
 )
+from sync.tasks.states import TaskState
 from tests.strategies import scopes
 
 KEY = SigningKey.from_seed(bytes(32))

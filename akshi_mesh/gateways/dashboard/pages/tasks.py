@@ -12,7 +12,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.operations import TaskInfo, TaskSpan
+from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState
 from akshi_mesh.gateways.dashboard.host_calls import DOES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
@@ -21,19 +21,10 @@ PAGE: Final = 50
 LANES_MAX: Final = 12
 RECORDS_MAX: Final = 300
 AFTER_MS: Final = 60_000  # the other node signs the result after the task has ended
-STATES: Final = {
-    "open": "not ended",
-    "TASK_STATE_COMPLETED": "done",
-    "TASK_STATE_FAILED": "failed",
-    "TASK_STATE_REJECTED": "refused",
-    "TASK_STATE_CANCELED": "cancelled",
+STATES: Final = {"open": "not ended"} | {
+    state: state.label for state in TaskState if state.is_final
 }
-_KINDS: Final = {
-    "TASK_STATE_COMPLETED": ("fine", "done", ""),
-    "TASK_STATE_FAILED": ("bad", "failed", ""),
-    "TASK_STATE_REJECTED": ("bad", "refused", ""),
-    "TASK_STATE_CANCELED": ("warn", "cancelled", "cross"),
-}
+_KINDS: Final = {"normal": "fine", "warning": "warn", "error": "bad"}  # of badges, by severity
 
 
 def title_of(task: TaskInfo | TaskSpan) -> str:
@@ -58,7 +49,9 @@ def took(ms: int) -> str:
 
 def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, Any]:
     """Return what templates need of a task."""
-    kind, words, icon = _KINDS.get(task["state"], ("fine", "at work", "clock"))
+    state = TaskState(task["state"])
+    kind, words = _KINDS[state.severity], state.label
+    icon = "clock" if not state.is_final else "cross" if kind == "warn" else ""
     is_held = " task resume " in task["hint"]
     if task["id"] in asking or is_held:
         kind, words, icon = "you", "waits for you", ""
@@ -274,7 +267,8 @@ def _steps(spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int) ->
         after = took(max(0, call.at_ms - began))
         steps.append((call.at_ms, LineStep(after, who, does, call.what, call.kind, call.verdict)))
     for span in spans[1:]:
-        kind, words, _ = _KINDS.get(span.state, ("fine", "at work", ""))
+        state = TaskState(span.state)
+        kind, words = _KINDS[state.severity], state.label
         maker = agents.get(span.made_by, "")
         what = f"asked {agents[span.id]}"
         after = took(max(0, span.began_ms - began))

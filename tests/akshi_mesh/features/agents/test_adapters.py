@@ -23,8 +23,8 @@ from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database
-from sync.tasks.messages import DeliveryStatus
 from sync.tasks.running import CALLS_MAX
+from sync.tasks.states import DeliveryStatus
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTable, SentTask, TaskStore
 from tests.sync.journal_mesh import Mesh
 

@@ -16,7 +16,8 @@ from akshi_mesh.features.audit.receipts import (
 )
 from identity.envelope import Kind, open_envelope
 from sync.errors import StoreFull
-from sync.tasks.messages import JsonBody, TaskState
+from sync.tasks.messages import JsonBody
+from sync.tasks.states import TaskState
 from tests.akshi_mesh.features.audit.signing_nodes import SigningNode, done, signing_pair
 from tests.sync.task_nodes import NETWORK, START_MS, arrived, deliver, linked, pass_time, unlinked
 

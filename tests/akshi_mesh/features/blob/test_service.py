@@ -27,7 +27,8 @@ from sandbox.errors import PortRefused
 from sandbox.gate import function_of
 from sandbox.hostcall import Call
 from sync.storage.database import Database
-from sync.tasks.messages import DeliveryStatus, TaskBody
+from sync.tasks.messages import TaskBody
+from sync.tasks.states import DeliveryStatus
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTask, TaskStore
 
 ME, PEER, OTHER = (SigningKey.from_seed(bytes([n]) * 32).public_key for n in range(3))

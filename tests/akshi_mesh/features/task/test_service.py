@@ -17,8 +17,8 @@ from sandbox.spans import Span, Tracer
 from sync.storage.database import Database
 from sync.tasks.events import StartAttempt
 from sync.tasks.lists import Page, Wanted
-from sync.tasks.messages import TaskState
 from sync.tasks.sender import NewTask
+from sync.tasks.states import TaskState
 
 ME = SigningKey.from_seed(bytes(32)).did
 TASKS = 100

@@ -12,7 +12,7 @@ from akshi_mesh.features.task.service import (
 )
 from akshi_mesh.gateways.dashboard.wording import reason
 from identity.keys import SigningKey
-from sync.tasks.messages import ENDED, TaskState
+from sync.tasks.states import FINAL_STATES, TaskState
 from sync.tasks.views import Fact, TaskView
 
 ME = SigningKey.from_seed(bytes(32)).did
@@ -80,5 +80,5 @@ def test_only_a_task_that_has_ended_has_a_result_for_its_sender(state: TaskState
     facts: dict[str, Fact] = {"state": state, "reason": "", "agent": "reader", "agent_ready": True}
     facts |= {"cancel_asked": False, "result_delivered": False, "running": True, "expires_in_s": 60}
     told = received(facts, "bob")
-    assert ("its result is offered" in told) == (state in ENDED)
-    assert any("expires in" in line for line in told) == (state not in ENDED)
+    assert ("its result is offered" in told) == (state in FINAL_STATES)
+    assert any("expires in" in line for line in told) == (state not in FINAL_STATES)
