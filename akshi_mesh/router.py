@@ -36,13 +36,14 @@ import structlog
 import trio
 
 from akshi_mesh.transport.base import Messages
+from akshi_mesh.transport.errors import BUG
 from akshi_mesh.transport.links import Links
 from identity.envelope import Envelope, Kind
 from identity.errors import IdentityError, MalformedCbor
 from identity.keys import Did
 from sandbox.rate import TokenBucket, charge
 from sync.engine import SyncEngine, TakenMessages
-from sync.errors import StorageUnavailable
+from sync.errors import DatabaseDamaged, StorageUnavailable
 from sync.journal.messages import ForkFound
 from sync.messages import ENVELOPE, HELLO, SYNC, unpack_hello
 from sync.tasks.events import StartAttempt
@@ -58,7 +59,7 @@ FORGERIES_MAX = 3  # bad signatures of one peer before it is banned
 BAN_S = 600.0  # the first ban; each further one lasts twice as long
 BAN_S_MAX = 24 * 3600.0
 TROUBLE_PAUSE_S = 1.0  # between two attempts to write to a disk that failed
-LINES_BURST = 60  # log lines about refused envelopes of one peer
+LINES_BURST = 60  # log lines about refused envelopes and bugs of one peer
 LINES_PER_S = 0.5
 REFUSALS_KEPT = 256  # distinct reasons that `status` shows; further ones are only logged
 
@@ -115,7 +116,7 @@ class MessageRouter:
         self._waiting: dict[bytes | str, set[trio.Event]] = {}
         self._forgeries: dict[bytes, int] = {}
         self._bans: dict[bytes, float] = {}  # the length of each peer's last ban
-        self._log_limits: dict[bytes, TokenBucket] = {}
+        self._log_limits: dict[bytes | None, TokenBucket] = {}  # None: all unknown callers
         self.refusals: dict[str, int] = {}
         self.is_linked: set[bytes] = set()
         self.trouble: StorageUnavailable | None = None
@@ -298,6 +299,18 @@ class MessageRouter:
         except IdentityError as refusal:  # it may be of a newer node, so the link stays
             self.refused(peer, str(refusal))
 
+    def link_bug(self, peer: bytes | None, bug: Exception) -> None:
+        """Count and log `bug`; raise it if the state of the node may be wrong now (ADR 0032)."""
+
+        def is_fatal(one: Exception) -> bool:
+            return isinstance(one, DatabaseDamaged) or one is self._engine.effect_failure
+
+        if ExceptionGroup("link", [bug]).subgroup(is_fatal):
+            raise bug
+        self._count(BUG)
+        if self._may_log(peer):
+            log.error("link.bug", did=str(Did(peer)) if peer else "", exc_info=bug)
+
     def note(self, event: str, **facts: str | int | float) -> None:
         log.warning(event, **facts)
 
@@ -359,13 +372,16 @@ class MessageRouter:
     def refused(self, peer: bytes, why: str) -> None:
         """Count the refusal, and log it unless this peer has caused too many lines."""
         self._count(why)
+        if self._may_log(peer):
+            log.warning("envelope.refused", did=str(Did(peer)), why=why)
+
+    def _may_log(self, peer: bytes | None) -> bool:
         now_s = trio.current_time()
         lines = self._log_limits.get(peer)
         if lines is None:  # only trusted peers get here, so the dict stays small
             lines = TokenBucket(burst=LINES_BURST, per_s=LINES_PER_S, now_s=now_s)
             self._log_limits[peer] = lines
-        if lines.take(now_s):
-            log.warning("envelope.refused", did=str(Did(peer)), why=why)
+        return lines.take(now_s)
 
     def fork_found(self, fork: ForkFound) -> None:
         did = str(Did(fork.author))

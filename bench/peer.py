@@ -61,6 +61,9 @@ class CallbackSink:
         for message_type, body in messages:
             self.on_message(peer, message_type, body)
 
+    def link_bug(self, peer: bytes | None, bug: Exception) -> None:  # noqa: ARG002 - as above
+        raise bug
+
     def note(self, event: str, **facts: str | int | float) -> None:
         print(event, facts, file=sys.stderr)
 

@@ -133,6 +133,8 @@ class SyncEngine:
         self.holds_back: Callable[[bytes, envelope.Envelope], bool] = lambda _peer, _opened: False
         # Called in the transaction that starts an attempt, so it may store something with it.
         self.on_start: Callable[[task_events.StartAttempt], None] = lambda _attempt: None
+        # The last exception that came after a commit. No rollback repairs what it has left undone.
+        self.effect_failure: Exception | None = None
         self._network = network
         self._epoch = epoch
         self._database = database
@@ -391,8 +393,12 @@ class SyncEngine:
     def _speak(self) -> None:
         # Perform all effects of a commit; none of them touches the database.
         effects, self._to_say = self._to_say, []
-        for effect in effects:
-            self._perform(effect)
+        try:
+            for effect in effects:
+                self._perform(effect)
+        except Exception as failure:
+            self.effect_failure = failure
+            raise
         if self._full or not self._is_flushing:
             self._output.flush_soon()
 

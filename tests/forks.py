@@ -43,6 +43,12 @@ POLL_S = 0.005
 class ForkedNode(NodeProcess):
     """A node that is forked, if its command begins with this Python."""
 
+    def stop(self) -> None:
+        """Stop the node; fail if it has survived a bug, which no test would notice (ADR 0032)."""
+        super().stop()
+        bugs = [line for line in self.said if "link.bug" in line or "discovery.bug" in line]
+        assert not bugs, bugs[0]
+
     def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":
         is_ours = libc.LINUX and self.command[0] == sys.executable
         if not is_ours:

@@ -187,6 +187,8 @@ async def _answer(
             with suppress(OSError):  # a unix socket
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             await _converse(app, connected, connection(connected), places)
+    except Exception:  # it ends only this connection (ADR 0032)
+        log.exception("api.bug", message="outside of a request")
     finally:
         places.release()
 

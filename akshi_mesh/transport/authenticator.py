@@ -29,6 +29,7 @@ from akshi_mesh.transport.base import (
     TimestampStore,
 )
 from akshi_mesh.transport.errors import (
+    BUG,
     CallerRefused,
     DialFailed,
     HandshakeFailed,
@@ -167,14 +168,19 @@ class Authenticator:
         *,
         above: int,
     ) -> Connection:
-        stream = await connect()
-        connection = None
+        stream = connection = None
         try:
+            stream = await connect()
             connection = await self._introduce(stream, peer, address, above)
         except (HandshakeFailed, MalformedRecord) as failure:
             raise NotReached(f"not {Did(peer)} answers at {address}") from failure
+        except DialFailed:
+            raise
+        except Exception as bug:
+            self._sink.link_bug(peer, bug)
+            raise NotReached(BUG) from bug
         finally:
-            if connection is None:
+            if stream is not None and connection is None:
                 await trio.aclose_forcefully(stream)
         return connection
 
@@ -231,6 +237,8 @@ class Authenticator:
             self._scopes[admitted.ticket] = scope
             try:
                 connection = await self._admit(stream, source, admitted.ticket)
+            except Exception as bug:
+                self._sink.link_bug(None, bug)
             finally:
                 del self._scopes[admitted.ticket]
                 self._half_open.leave(admitted.ticket)

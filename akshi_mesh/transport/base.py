@@ -92,6 +92,13 @@ class LinkSink(Protocol):
             begins with them, after other tasks had their turn.
         """
 
+    def link_bug(self, peer: bytes | None, bug: Exception) -> None:
+        """Report an unexpected exception of a dial, a handshake or a link (ADR 0032).
+
+        The transport then ends only this connection. To end the node instead, raise `bug`. `peer`
+        is None for a caller that has not ended its handshake.
+        """
+
     def note(self, event: str, **facts: str | int | float) -> None:
         """Log an event. The transport limits the number of calls."""
 

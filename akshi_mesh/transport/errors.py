@@ -12,6 +12,11 @@ Each asks for another reaction:
 No message of these errors contains a key, a secret or the body of a message.
 """
 
+from typing import Final
+
+# The reason of a dial or a link that an unexpected exception has ended. The peer reads it, too.
+BUG: Final = "internal error; see `link.bug` in the log"
+
 
 class TransportError(Exception):
     """Base class of these errors, and the class of those that only the operator can mend."""

@@ -9,6 +9,9 @@ transports open the connections.
 
 A peer has at most one current link, and `send` uses only that one. The sink gets `link_up` when a
 link becomes current, and `link_down` when it is retired.
+
+An unexpected exception in a dial, a handshake or a link ends only that connection. One in the
+timers, or in the cleanup after a link, ends the node (ADR 0032).
 """
 
 import secrets
@@ -33,6 +36,7 @@ from akshi_mesh.transport.base import (
 )
 from akshi_mesh.transport.dialer import Dialer, MakeTransport
 from akshi_mesh.transport.errors import (
+    BUG,
     DialFailed,
     MalformedRecord,
     Unanswered,
@@ -444,6 +448,9 @@ class Links:
             is_ours = self._current.get(peer) == number and via is None
             if why == f"{CLOSED_THERE}{REPLACED}" and is_ours:
                 self._note_key_shared(peer)  # this node has opened no newer link
+        except Exception as bug:
+            why = BUG
+            self._sink.link_bug(peer, bug)
         finally:
             self._retire(number, why)
             del self._live[number]
@@ -555,7 +562,11 @@ class Links:
                 self._current[peer] = link
                 self._failures.pop(peer, None)
                 self._down_since.pop(peer, None)
-                self._sink.link_up(peer)
+                try:
+                    self._sink.link_up(peer)
+                except Exception as bug:
+                    self._sink.link_bug(peer, bug)
+                    self._close(link, BUG)
                 self._report_neighbours()
             case CloseLink(link, why):
                 self._close(link, why)

@@ -84,10 +84,11 @@ class TcpTransport:
         async def serve(stream: trio.SocketStream) -> None:
             try:
                 source = stream.socket.getpeername()[0]
+                caller = TcpStream(stream)
             except OSError:  # the caller has gone already
                 await trio.aclose_forcefully(stream)
                 return
-            connection = await self._authenticator.admit(TcpStream(stream), source)
+            connection = await self._authenticator.admit(caller, source)
             if connection is not None:
                 await accept(connection)
 

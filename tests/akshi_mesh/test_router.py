@@ -4,6 +4,7 @@ import math
 import time
 from collections import Counter
 from collections.abc import Callable
+from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
 
@@ -12,11 +13,15 @@ import structlog
 import trio
 
 from akshi_mesh.router import LINES_BURST, TURN_S, MessageRouter, TaskRunner
+from akshi_mesh.transport.errors import BUG
 from akshi_mesh.transport.links import Links
 from akshi_mesh.transport.wire import BLOB, ENVELOPE
 from identity.envelope import NETWORK, Envelope, Kind, open_envelope, seal
 from identity.keys import SigningKey
 from sync.engine import SyncEngine
+from sync.errors import DatabaseDamaged
+from tests.akshi_mesh.test_commit_window import submission
+from tests.faults.test_each_write import ALICE, BOB, Node
 
 ME, PEER = b"m" * 32, b"p" * 32
 
@@ -114,3 +119,25 @@ async def test_envelopes_go_to_the_handler_of_their_kind() -> None:
         router.for_people(PEER, open_envelope(data, network=NETWORK, me=ME, now_ms=1))
     assert taken == [(PEER, Kind.APPROVAL_REQUEST), (PEER, Kind.APPROVAL)]
     assert router.refusals == {"too late": 1}
+
+
+async def test_a_bug_in_a_link_ends_the_node_only_if_its_state_may_be_wrong(
+    tmp_path: Path, autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node, router = Node(tmp_path / "node.db", BOB), MessageRouter(me=ME)
+    router.connect(node.mesh, cast(Links, None), cast(TaskRunner, None))
+    node.mesh.link_up(ALICE.public_key)
+    with pytest.raises(ZeroDivisionError) as rolled_back, node.mesh.transaction():
+        divmod(len(submission(node)()), 0)
+    monkeypatch.setattr(node.heard, "send", lambda *_: 1 / 0)
+    with pytest.raises(ZeroDivisionError) as committed, node.mesh.transaction():
+        submission(node)()
+    node.database.close()
+    with structlog.testing.capture_logs() as lines:
+        for _ in range(1_000):
+            router.link_bug(None, rolled_back.value)
+    assert [line["exc_info"] for line in lines] == LINES_BURST * [rolled_back.value]
+    assert router.refusals == {BUG: 1_000}
+    for fatal in (committed.value, DatabaseDamaged("node.db", "a bit has flipped")):
+        with pytest.raises(ExceptionGroup):
+            router.link_bug(PEER, ExceptionGroup("of a link", [rolled_back.value, fatal]))

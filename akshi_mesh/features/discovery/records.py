@@ -26,6 +26,7 @@ import structlog
 import trio
 from nacl.bindings import crypto_scalarmult
 
+from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.wire import ADDRESS, BODY_BYTES_MAX
 from akshi_mesh.trusted_nodes import TrustedNodes
@@ -174,12 +175,13 @@ class AddressRecords:
     def restore(self) -> None:
         """Suggest the addresses in the stored records."""
         for author, data in self._database.rows("SELECT author, data FROM address_records"):
-            try:
-                self._kept[author] = self._open(data)
-            except IdentityError:  # it has expired, or is of another network
-                self._forget(author)
-            else:
-                self._suggest(author)
+            with contained("discovery.bug", exc_info=True):
+                try:
+                    self._kept[author] = self._open(data)
+                except IdentityError:  # it has expired, or is of another network
+                    self._forget(author)
+                else:
+                    self._suggest(author)
 
     async def run(self) -> None:
         """Keep the peers informed until cancelled. Return at once unless this is on."""
@@ -188,7 +190,8 @@ class AddressRecords:
             for peer in self._peers():
                 self._secret_with(peer)  # 0.1 ms for each new one
                 await trio.lowlevel.checkpoint()
-            self.look()
+            with contained("discovery.bug", exc_info=True):
+                self.look()
             await wait_tick(LOOK_S)
 
     def look(self) -> None:

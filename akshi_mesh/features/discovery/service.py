@@ -24,6 +24,7 @@ from akshi_mesh.features.discovery.config import DiscoveryConfig
 from akshi_mesh.features.discovery.records import TABLE, AddressRecords
 from akshi_mesh.line_splitter import LineSplitter
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import MalformedAddress
@@ -85,11 +86,13 @@ class DiscoveryService:
         if not self._config.lan:
             return
         while True:
-            try:
-                await self._look()
-            except OSError as failure:  # no network yet, or another program keeps the port
-                log.warning("discovery.failed", why=str(failure), again_s=LOOK_S)
-                await wait_tick(LOOK_S)
+            with contained("discovery.bug", exc_info=True):
+                try:
+                    while True:
+                        await self._look()
+                except OSError as failure:  # no network yet, or another program keeps the port
+                    log.warning("discovery.failed", why=str(failure), again_s=LOOK_S)
+            await wait_tick(LOOK_S)
 
     async def _look(self) -> None:
         """Announce the present addresses, and look for peers until the addresses change."""

@@ -122,6 +122,16 @@ async def test_a_bug_ends_one_request(path: Path) -> None:
         assert (await say(path, post("/", b"on"))).endswith(b"/ on")
 
 
+async def test_a_bug_in_the_parser_ends_one_connection(
+    path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serving(path):
+        with monkeypatch.context() as patch:
+            patch.setattr("akshi_mesh.api.http_server._scope", lambda *_: 1 / 0)
+            assert await say(path, post("/", b"")) == b""
+        assert (await say(path, post("/", b"on"))).endswith(b"/ on")
+
+
 async def test_closed_client_disturbs_no_other(path: Path) -> None:
     async with serving(path):
         for sent in (b"", b"POST", post("/", BODY)[:1_000], post("/", b"")):

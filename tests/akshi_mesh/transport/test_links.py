@@ -4,6 +4,7 @@ import errno
 import socket
 import threading
 from functools import partial
+from typing import NoReturn
 
 import pytest
 import trio
@@ -11,7 +12,7 @@ from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.base import Connection
-from akshi_mesh.transport.errors import NoAddressAnswers, TransportError
+from akshi_mesh.transport.errors import BUG, NoAddressAnswers, TransportError
 from akshi_mesh.transport.handshake import TIMESTAMP_AHEAD_MAX, TIMESTAMP_MAX
 from akshi_mesh.transport.reconnect_policy import PAUSE_MAX_S, REPLACED
 from akshi_mesh.transport.tcp import LOOKUPS_MAX, NameLookups, TcpStream, _connect
@@ -159,6 +160,42 @@ async def test_failed_connection_says_whose_turn_it_is(
 async def test_a_host_that_no_resolver_takes_fails_only_its_dial(host: str) -> None:
     with pytest.raises(NoAddressAnswers):
         await _connect(Address(host, 4820))
+
+
+def bug(*_: object, **__: object) -> NoReturn:
+    raise ZeroDivisionError
+
+
+@pytest.mark.parametrize("place", ["dial", "handshake", "link_up", "message"])
+async def test_a_bug_ends_one_connection_and_the_node_dials_again(
+    place: str, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    alice, bob, carol = trusting(1, 2, 3)
+    bugs = alice.sink.bugs = bob.sink.bugs = []
+    bob.trusted.remove(carol.pk)  # no relay
+    bob.sink.on_up = lambda peer: None if bob.links.send(peer, ENVELOPE, b"odd") else bug()
+    owner, name = {
+        "dial": (alice.timestamps, "next_timestamp"),
+        "handshake": (bob.timestamps, "accept"),
+        "link_up": (alice.sink, "on_up"),
+        "message": (alice.sink, "on_message"),
+    }[place]
+    async with trio.open_nursery() as nursery:
+        await start_virtual(nursery, [alice, bob, carol])
+        carol.dial(alice)
+        await alice.sink.wait_up()
+        with monkeypatch.context() as patch:
+            patch.setattr(owner, name, bug)
+            alice.dial(bob)
+            await trio.sleep(60)
+        assert {peer for peer, _ in bugs} == {None if place == "handshake" else bob.pk}
+        times = sorted({at for _, at in bugs})  # a dial also tries a neighbour
+        assert times[-1] - times[-2] > 2 * (times[1] - times[0]), "it backs off"
+        assert (BUG in alice.sink.downs) == (place in {"link_up", "message"})
+        await trio.sleep(2 * PAUSE_MAX_S)
+        assert alice.links.is_neighbour(bob.pk)
+        assert carol.sink.downs == []
+        nursery.cancel_scope.cancel()
 
 
 async def test_reach_says_that_no_neighbour_reaches_the_peer(autojump_clock: MockClock) -> None:

@@ -64,6 +64,7 @@ class RecordingSink:
         self.downs: list[str] = []
         self.notes: list[tuple[str, dict[str, str | int | float]]] = []
         self.received: list[tuple[bytes, int, bytes]] = []
+        self.bugs: list[tuple[bytes | None, float]] | None = None  # None: a bug fails the test
         self.heard = trio.Event()
         self.hold: dict[int, trio.Event] = {}
         self.on_message: Callable[[bytes, int, bytes], None] = lambda *_: None
@@ -87,6 +88,12 @@ class RecordingSink:
             self.received.append((peer, message_type, body))
             self.on_message(peer, message_type, body)
             self._wake()
+
+    def link_bug(self, peer: bytes | None, bug: Exception) -> None:
+        if self.bugs is None:
+            raise bug
+        self.bugs.append((peer, trio.current_time()))
+        self._wake()
 
     def note(self, event: str, **facts: str | int | float) -> None:
         self.notes.append((event, facts))

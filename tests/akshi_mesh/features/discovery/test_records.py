@@ -8,6 +8,8 @@ from functools import partial
 from typing import Any
 
 import pytest
+import structlog
+import trio.testing
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -16,6 +18,7 @@ from akshi_mesh.features.discovery.records import (
     ADDRESSES_MAX,
     DIAL_PAUSE_S,
     GAP_MS,
+    LOOK_S,
     TABLE,
     TAGS_MAX,
     WAITING_MAX,
@@ -528,3 +531,15 @@ class AnyMesh(RuleBasedStateMachine):
 
 
 test_any_mesh = AnyMesh.TestCase
+
+
+async def test_a_bug_that_a_stored_record_or_a_round_meets_ends_nothing_else(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (site,) = World(1).sites
+    site.records.look()  # stores its own record
+    for name in ("_open", "look"):
+        monkeypatch.setattr(site.records, name, lambda *_: 1 / 0)
+    with structlog.testing.capture_logs() as lines, trio.move_on_after(1.5 * LOOK_S):
+        await site.records.run()
+    assert [line["event"] for line in lines] == 3 * ["discovery.bug"]

@@ -113,3 +113,13 @@ async def test_nothing_happens_unless_the_configuration_wants_it() -> None:
     )
     with trio.fail_after(10):
         await quiet.run()
+
+
+async def test_a_bug_ends_one_round(
+    autojump_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rounds = []
+    monkeypatch.setattr(service, "LanProcess", lambda: rounds.append(1) or 1 / 0)  # type: ignore[func-returns-value]
+    with trio.move_on_after(2.5 * service.LOOK_S):
+        await discovery(ME).run()
+    assert len(rounds) == 3
