@@ -28,7 +28,7 @@ from sync.storage.database import WAL_BYTES_KEPT
 log = structlog.get_logger()
 TICK_S = 1.0
 BUSY_TICK_S = 0.5  # while the node writes, so that the log of its database stays short
-COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of log
+COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of log, if they are small
 DAY_MS = 24 * 3600 * 1000
 ATTESTED_MS = 365 * DAY_MS  # peers accept an agent's entries this long after the last attestation
 
@@ -72,10 +72,8 @@ class Maintenance:
         self._is_idle = is_idle = self._written == before
         if not is_idle:
             self._journal_search.wake()
-        # An idle node does this, too: a long reader may have held back the last checkpoint.
-        if database.commits >= self._checkpoint_at or (
-            is_idle and database.log_bytes > WAL_BYTES_KEPT
-        ):
+        # Commits may be large, and a long reader may have held back the last checkpoint.
+        if database.commits >= self._checkpoint_at or database.log_bytes > WAL_BYTES_KEPT:
             is_done = await trio.to_thread.run_sync(partial(database.checkpoint, is_idle=is_idle))
             self._checkpoint_at = database.commits + (COMMITS_A_CHECKPOINT if is_done else 1)
 
