@@ -36,6 +36,7 @@ if has("blob", "operations"):
 WAIT_S_MAX: Final = 600.0
 WAIT_S: Final = 60.0
 ENTRIES: Final = 20
+QUESTIONS: Final = 8  # at a time; each has up to 48 KB, and an answer is written in one turn
 PART_BYTES: Final = 16 << 10  # at a time; assistants cut longer results of tools
 INSTRUCTIONS: Final = (
     "Agents in an Akshi mesh do work on machines that their owners control. Find them with"
@@ -186,10 +187,13 @@ class McpServer:
         )
         return [_entry(entry) for entry in page["entries"]]
 
-    async def _list_approvals(self, caller: Caller, _: Json) -> object:
+    async def _list_approvals(self, caller: Caller, given: Json) -> object:
         fields = ("id", "hash", "summary", "agent", "name", "tier", "price", "request", "is_cut")
         found = await self._api.call(caller, approvals_operations.list_)
-        return [{field: asked[field] for field in fields} for asked in found]  # type: ignore[literal-required]
+        offset = given.get("offset", 0)
+        end = offset + QUESTIONS
+        page = {"questions": [{key: one[key] for key in fields} for one in found[offset:end]]}  # type: ignore[literal-required]
+        return {**page, "next_offset": end} if end < len(found) else page
 
     async def _answer_approval(self, caller: Caller, given: Json) -> object:
         return await self._api.call(
@@ -211,6 +215,12 @@ _SECONDS: Final = {
     "minimum": 0,
     "maximum": WAIT_S_MAX,
     "description": f"How long to wait for the answer; {WAIT_S:g} if left out.",
+}
+_OFFSET: Final = {
+    "type": "integer",
+    "minimum": 0,
+    "maximum": BLOB_BYTES_MAX,
+    "description": "The next_offset of the last answer; 0 if left out.",
 }
 TOOLS: Final = {
     "list_agents": ServedTool(
@@ -247,12 +257,7 @@ TOOLS: Final = {
         {
             "task": _text("The id of the task."),
             "url": _text("The url of the part in the answer."),
-            "offset": {
-                "type": "integer",
-                "minimum": 0,
-                "maximum": BLOB_BYTES_MAX,
-                "description": "The next_offset of the last piece; 0 if left out.",
-            },
+            "offset": _OFFSET,
         },
         ("task", "url"),
         changes=False,
@@ -276,8 +281,8 @@ TOOLS: Final = {
     ),
     "list_approvals": ServedTool(
         "approvals:read",
-        "List what agents want to do and a person must allow first.",
-        {},
+        "List what agents want to do and a person must allow first, a few at a time.",
+        {"offset": _OFFSET},
         (),
         changes=False,
         perform=McpServer._list_approvals,

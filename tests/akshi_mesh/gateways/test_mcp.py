@@ -13,7 +13,11 @@ import pytest
 from mcp import Client, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
+from akshi_mesh.api.operation import OWNER
+from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.mcp.assistant import PROGRAMS, TOKEN_VARIABLE
+from akshi_mesh.gateways.mcp import QUESTIONS, McpServer
+from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -131,3 +135,21 @@ def test_install_keeps_what_else_is_in_the_file(
     refused = served.node.type("mcp", "install", name)
     assert refused.code == 3
     assert path.read_text() == "// not json"
+
+
+async def test_open_questions_are_listed_a_few_at_a_time() -> None:
+    """Peers can make them megabytes long, and an answer is written in one turn of the loop."""
+    ids = list(range(2 * QUESTIONS))
+    asked = [dict.fromkeys(approvals.ApprovalInfo.__annotations__, one) for one in ids]
+    api: Any = FakeApi({approvals.list_: asked})
+
+    async def listed(**arguments: int) -> Any:
+        call = {"name": "list_approvals", "arguments": arguments}
+        result = await McpServer(api, str)._call(OWNER, call)
+        return json.loads(result["content"][0]["text"])
+
+    first = await listed()
+    assert [one["id"] for one in first["questions"]] == ids[:QUESTIONS]
+    last = await listed(offset=first["next_offset"])
+    assert [one["id"] for one in last["questions"]] == ids[QUESTIONS:]
+    assert "next_offset" not in last
