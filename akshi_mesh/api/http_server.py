@@ -47,7 +47,9 @@ IDLE_S: Final = 75.0  # the time until its next one; longer than clients keep a 
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
 QUIET_S: Final = 15.0  # a stream that is silent for longer may be cut by a proxy
 REST_S: Final = 2.0  # the time to refuse a request, and to read its rest
+TAKEN_S: Final = 3.0  # for an answer to a stranger, which is short, to leave the node
 WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
+_WAITING: Final = "akshi.waiting"  # the key of `_Places.waiting` for the connection of a scope
 _STATUS_LINES: Final = {one: f"HTTP/1.1 {one.value} {one.phrase}".encode() for one in HTTPStatus}
 _WITHOUT_BODY: Final = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
 log = structlog.get_logger()
@@ -103,12 +105,19 @@ async def answer_requests(
                 nursery.start_soon(_answer, app, connected, places, connection)
 
 
+async def answer_stranger(response: Response, request: Request, send: Send) -> None:
+    """Send a short answer to a client without rights. If it does not read, it loses its place."""
+    waiting = request.scope.get(_WAITING, trio.move_on_after)  # another ASGI server has no places
+    with waiting(TAKEN_S):
+        await response(request.scope, request.receive, send)
+
+
 class _Places:
     """The places for connections. Clients that are silent cannot keep others out.
 
     A client is silent once everything that it has sent is read. So a flood of connections ends none
     whose request has arrived and waits for its turn. A client that always sends ahead is never
-    silent; it makes room after an answer.
+    silent; it makes room after an answer. A stranger is also silent if it does not read its answer.
     """
 
     def __init__(self, most: int) -> None:
@@ -204,6 +213,7 @@ async def _converse(
                 scope = await connection.request()
             if scope is None:
                 return
+            scope[_WAITING] = partial(places.waiting, connection)
             await _run(app, connection, scope)
             if connection.is_in_body:
                 with places.waiting(connection, REST_S):
@@ -305,7 +315,7 @@ class _Connection:
     def __init__(self, connected: socket.socket) -> None:
         self.is_over = False  # True once the client sends nothing more
         self.is_in_body = False  # True while the end of a request has not been read
-        self.falls_silent: Callable[[], None] = _stay  # called when everything it has sent is read
+        self.falls_silent: Callable[[], None] = _stay  # called when the server must wait for it
         self._socket = connected
         self._reader = MessageReader(requests=True)
         self._writer = _ResponseWriter(None)
@@ -422,6 +432,7 @@ class _Connection:
             try:
                 left = left[self._socket.send(left) :]
             except BlockingIOError:
+                self.falls_silent()
                 await trio.lowlevel.wait_writable(self._socket)
             except OSError:
                 return

@@ -28,7 +28,7 @@ from starlette.types import Receive, Scope, Send
 
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.api.http_server import answer_requests
+from akshi_mesh.api.http_server import answer_requests, answer_stranger
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.feature import has, load
@@ -46,7 +46,6 @@ if has("inference", "operations"):
 
 CONNECTIONS_MAX: Final = 256
 AT_ONCE: Final = 64  # requests of one client; each may wait for a task, and others need a place
-TAKEN_S: Final = 3.0  # for an answer to anybody else, which is short, to leave the node
 ACTIVE_S: Final = 0.25  # a client counts as asking after a request; longer than a short task
 CLIENT_SHARE: Final = 0.15  # of the loop, for requests; their tasks cause more work elsewhere
 WRONG_TOKENS_PER_S: Final = 5.0
@@ -269,9 +268,7 @@ class ClientsApp:
             if await self._serve(caller, protocol, path, request, send):
                 return
             short = Response(status_code=401, headers=REFUSED)
-        # Whoever reads no answers would else keep a place for ever, without a token.
-        with trio.move_on_after(TAKEN_S):
-            await short(scope, receive, send)
+        await answer_stranger(short, request, send)
 
     def _public(
         self, caller: Caller | None, protocol: ClientProtocol | None, path: str, request: Request

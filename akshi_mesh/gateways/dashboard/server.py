@@ -34,7 +34,7 @@ from starlette.routing import Match, Route
 from starlette.types import Receive, Scope, Send
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
-from akshi_mesh.api.http_server import answer_requests
+from akshi_mesh.api.http_server import answer_requests, answer_stranger
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.errors import Refused
@@ -160,22 +160,28 @@ class Dashboard:
         """Answer one request within REQUEST_S."""
         with trio.move_on_after(REQUEST_S):
             request = Request(scope, receive)
-            response = await self._answer(request)
+            is_live = "x-akshi-live" in request.headers
+            session = self._sessions.find(
+                _cookie_of(request), trio.current_time(), is_use=not is_live
+            )
+            response = await self._answer(request, session, is_live=is_live)
             for header, value in HEADERS.items():
                 response.headers.setdefault(header, value)
-            await response(scope, receive, send)
+            if session is None:
+                await answer_stranger(response, request, send)
+            else:
+                await response(scope, receive, send)
 
     def _bucket(self, now_s: float) -> TokenBucket:
         config = self._config
         return TokenBucket(burst=config.rate_limit_burst, per_s=config.rate_limit / 60, now_s=now_s)
 
-    async def _answer(self, request: Request) -> Response:
+    async def _answer(
+        self, request: Request, session: BrowserSession | None, *, is_live: bool
+    ) -> Response:
         if request.method not in {"GET", "POST"}:
             return Response(status_code=405)
         now_s, path = trio.current_time(), request.scope["path"]
-        cookie = _cookie_of(request)
-        is_live = "x-akshi-live" in request.headers
-        session = self._sessions.find(cookie, now_s, is_use=not is_live)
         limit = self._strangers if session is None else session.requests
         # Login links are exempt, so that other users cannot keep the owner out.
         if not path.startswith("/login/") and not limit.take(now_s):
@@ -191,7 +197,7 @@ class Dashboard:
         if path.startswith("/login/"):
             if "sec-purpose" in request.headers:  # a prefetch of the browser
                 return Response(status_code=503)
-            return self._log_in(path.removeprefix("/login/"), cookie, now_s)
+            return self._log_in(path.removeprefix("/login/"), _cookie_of(request), now_s)
         if session is None:
             return self._closed(403)
         return await self._page(request, session, is_live=is_live)

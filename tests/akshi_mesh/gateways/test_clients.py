@@ -15,7 +15,7 @@ from starlette.requests import Request
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.api.http_server import answer_requests
+from akshi_mesh.api.http_server import TAKEN_S, answer_requests
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_S, read_bytes
 from akshi_mesh.errors import UsageError
@@ -32,7 +32,6 @@ from akshi_mesh.gateways.clients import (
     ACTIVE_S,
     AT_ONCE,
     CONNECTIONS_MAX,
-    TAKEN_S,
     ClientsApp,
     ClientShares,
     Metrics,

@@ -3,13 +3,15 @@
 import socket
 import ssl
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from akshi_mesh.api.errors import Unavailable
-from akshi_mesh.api.http_server import HEAD_S, REST_S
+from akshi_mesh.api.http_server import HEAD_S, REST_S, answer_requests
 from akshi_mesh.config.section import WrongValue
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.node import operations as node_operations
@@ -256,3 +258,31 @@ def test_other_machines_need_tls() -> None:
         DashboardConfig(bind="0.0.0.0")
     with pytest.raises(WrongValue, match="both"):
         DashboardConfig(tls_cert="cert.pem")
+
+
+@pytest.mark.parametrize("is_owner", [False, True])
+async def test_only_the_owner_keeps_a_place_without_reading(
+    is_owner: bool, tmp_path: Path, mock_clock: trio.testing.MockClock
+) -> None:
+    """The clock stands still, so no time limit frees the place."""
+    mock_clock.rate = 1
+    async with serving() as browser:
+        await browser.log_in()
+    mock_clock.rate = 0
+    cookie = f"Cookie: akshi={browser.cookie}\r\n" if is_owner else ""
+    asked = f"GET /static/akshi.css HTTP/1.1\r\nHost: {browser.host}\r\n{cookie}\r\n".encode()
+    path = str(tmp_path / "s")
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(path)
+        listener.listen()
+        listener.setblocking(False)
+        answer = partial(answer_requests, browser.dashboard, listener, connections_max=1)
+        async with trio.open_nursery() as nursery, await trio.open_unix_socket(path) as slow:
+            nursery.start_soon(answer)
+            await slow.send_all(300 * asked)
+            await trio.testing.wait_all_tasks_blocked()
+            async with await trio.open_unix_socket(path) as other:
+                await other.send_all(asked)
+                await trio.testing.wait_all_tasks_blocked()
+                assert other.socket.is_readable() != is_owner
+            nursery.cancel_scope.cancel()
