@@ -26,6 +26,7 @@ import sys
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
@@ -74,6 +75,7 @@ WAIT_S: Final = 20.0  # for an answer, in one request
 AGAIN_S: Final = 0.5  # between two attempts to reach a node that has gone
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
 _PROXY_ERRORS: Final = {502, 503, 504}  # of a proxy that does not reach the node
+_MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _ENCODER: Final = json.JSONEncoder(default=plain)
 
 
@@ -307,7 +309,8 @@ class EventStream(Generic[EventT]):
             line = await self._requests.patiently(self._line)
         if line is None:
             raise StopAsyncIteration
-        event: EventT = decode(json.loads(line), self._operation.result)
+        with _expecting_a_node():
+            event: EventT = decode(json.loads(line), self._operation.result)
         self._passed["after"] = event.cursor
         return event
 
@@ -359,7 +362,8 @@ class _Requests:
                 data = await self._read_all(connection)
             finally:
                 self._keep(connection)
-        return decode(json.loads(data), operation.result)
+        with _expecting_a_node():
+            return decode(json.loads(data), operation.result)
 
     async def ask(self, agent: str, text: str, message_id: str | None, wait_s: float) -> str:
         """Send a task again and again until its answer is there; with its id, it is the same."""
@@ -373,12 +377,13 @@ class _Requests:
             left_s = max(0.0, end_s - time.monotonic())
             passed = send.bind(agent, **content, message_id=message_id, wait_s=min(left_s, most_s))
             task = await self.patiently(partial(self.call, send, passed))
-            if task["final"]:
-                if task["state"] != TaskState.COMPLETED:
-                    raise NotCompleted(task)
-                return await self.text_of(task)
-            if not left_s:
-                raise TimeoutError(f"no answer within {wait_s:g} s; task {task['id']} goes on")
+            with _expecting_a_node():
+                if task["final"]:
+                    if task["state"] != TaskState.COMPLETED:
+                        raise NotCompleted(task)
+                    return await self.text_of(task)
+                if not left_s:
+                    raise TimeoutError(f"no answer within {wait_s:g} s; task {task['id']} goes on")
             most_s = BRIEF_WAIT_S if self._waits.is_crowded else WAIT_S
 
     async def upload(self, content: bytes | str) -> dict[str, Any]:
@@ -547,13 +552,23 @@ def _token_of(home: Home) -> str:
         raise NoNode(f"no node runs at {home.path}") from failure
 
 
+@contextmanager
+def _expecting_a_node() -> Iterator[None]:
+    """Raise NoNode if the block fails to read an answer: anything may listen at the address."""
+    try:
+        yield
+    except _MALFORMED as failure:
+        why = "the answer is malformed: the server is no node, or of another release"
+        raise NoNode(why, hint="akshi-node doctor") from failure
+
+
 def _refusal(status: int, body: bytes) -> ControlError:
     """Return the error in the answer of the node; `NodeBug` if the answer has none."""
     kind = BY_STATUS.get(status)
     try:
         answer = json.loads(body)
         message, hint = str(answer["error"]), str(answer["hint"])
-    except (ValueError, KeyError, TypeError):
+    except _MALFORMED:
         if status == HTTPStatus.UNAUTHORIZED:
             return BadToken("the node knows no such token", hint="akshi-node client list")
         return NoNode(f"a proxy says http {status}") if status in _PROXY_ERRORS else NodeBug(status)

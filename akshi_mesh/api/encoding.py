@@ -12,10 +12,20 @@ import json
 import types
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import fields, is_dataclass
+from dataclasses import MISSING, fields, is_dataclass
 from enum import Enum
 from functools import cache
-from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, get_type_hints
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    Union,
+    get_args,
+    get_origin,
+    get_type_hints,
+    is_typeddict,
+)
 
 WHOLE_MAX: Final = 2**53 - 1  # the largest integer that every JSON parser keeps exact
 _WANTED: Final[Mapping[Any, str]] = {
@@ -74,10 +84,21 @@ def decode(data: Any, kind: Any) -> Any:
         return data
     if hasattr(kind, "parse"):
         return kind.parse(_decode_scalar(data, str))
-    if isinstance(kind, type) and is_dataclass(kind):
-        hints = _hints(kind)
-        return kind(**{key: decode(data[key], hints[key]) for key in hints if key in data})
+    if origin is dict or is_typeddict(kind) or is_dataclass(kind):
+        return _decode_object(data, kind)
     return kind(data) if isinstance(kind, type) and issubclass(kind, Enum) else data
+
+
+def _decode_object(data: Any, kind: Any) -> Any:
+    if type(data) is not dict:
+        raise ValueError("wants an object")
+    if not (isinstance(kind, type) and is_dataclass(kind)):
+        return data
+    for field in fields(kind):
+        if field.name not in data and field.default is field.default_factory is MISSING:
+            raise ValueError(f"wants an object with {field.name!r}")
+    hints = _hints(kind)
+    return kind(**{key: decode(data[key], hints[key]) for key in hints if key in data})
 
 
 def _decode_optional(data: Any, arms: tuple[Any, ...]) -> Any:

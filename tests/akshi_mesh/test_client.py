@@ -8,7 +8,8 @@ import os
 import socket
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -134,6 +135,37 @@ def test_a_connection_is_kept_unless_the_node_has_closed_it(tmp_path: Path) -> N
         client.call(node_api.whoami)
         node.join()
     assert told == [2, 2, 1]
+
+
+@pytest.mark.parametrize(
+    "junk",
+    [b"<html>", b"\xff", b"[]", b"{}", b'{"final": true, "state": 1}', b"[" * 20_000],
+    ids=["html", "bytes", "list", "empty", "wrong field", "deep"],
+)
+@pytest.mark.parametrize("use", ["ask", "call", "stream", "refusal"])
+def test_junk_of_a_server_is_an_error_of_the_client(junk: bytes, use: str, tmp_path: Path) -> None:
+    status = 502 if use == "refusal" else 200
+    answer = b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n%b\n" % (status, len(junk) + 1, junk)
+    client = Client(tmp_path / "s", token="secret", patience_s=-1)
+    uses: dict[str, Callable[[], object]] = {
+        "ask": partial(client.ask, "self/echo", "hello"),
+        "stream": lambda: list(client.call(approvals.watch)),
+    }
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(str(tmp_path / "s"))
+        listener.listen()
+
+        def serve() -> None:
+            with listener.accept()[0] as accepted:
+                while not accepted.recv(4_096).endswith(b"}"):
+                    pass
+                accepted.sendall(answer)
+
+        server = threading.Thread(target=serve)
+        server.start()
+        with closing(client), pytest.raises(NoNode, match=r"malformed|a proxy"):
+            uses.get(use, partial(client.call, inference.prompt, {}))()
+        server.join()
 
 
 def test_a_request_belongs_to_the_trace_of_the_program(tmp_path: Path) -> None:

@@ -69,6 +69,10 @@ def test_a_value_comes_back_as_it_was(value: Any, kind: Any, data: Any) -> None:
         ("c", Literal["a", "b"], "wants a or b"),
         (0, bool, "wants true or false"),
         ("5", Money, "want an amount such as"),
+        ("a", dict[str, Any], "wants an object"),
+        ([], Plain, "wants an object"),
+        (5, Row, "wants an object"),
+        ({"id": "00"}, Row, "wants an object with 'cost'"),
         ([{"id": 5}], list[Row], "wants a list"),
     ],
 )
