@@ -14,8 +14,8 @@ Each message is a CBOR map with one valid encoding:
 Each message may be lost, repeated or delayed without harm. Spec: docs/spec/journal.md.
 """
 
-from collections.abc import Collection
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast
 
@@ -53,9 +53,16 @@ class Row:
     log: bytes
     size: int
     tag: bytes
+    # Made once: each comparison needs it for up to 16,384 logs of each node.
+    packed: bytes = field(init=False, repr=False, compare=False)
 
-    def __bytes__(self) -> bytes:
-        return self.log + self.size.to_bytes(SIZE_BYTES) + self.tag
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "packed", self.log + self.size.to_bytes(SIZE_BYTES) + self.tag)
+
+
+def pack_rows(rows: Iterable[Row]) -> bytes:
+    """Return the bytes of `rows`, as they are sent and hashed."""
+    return b"".join([row.packed for row in rows])
 
 
 LogId = Annotated[bytes, Length(LOG_ID_BYTES)]
@@ -87,7 +94,7 @@ class Have(Record):
 
     def to_value(self) -> dict[int, cbor.Value]:
         """Return the map, with all rows in one byte string, since a thousand rows are common."""
-        rows = b"".join(map(bytes, self.rows))
+        rows = pack_rows(self.rows)
         return {1: rows} if self.bounds is None else {1: rows, 2: b"".join(self.bounds)}
 
     @classmethod

@@ -9,7 +9,6 @@ import math
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from functools import cache
 from typing import Final
 
 from sync.journal import messages
@@ -54,10 +53,10 @@ class Sharing:
         self.tree = PushTree(me)
         self.admission = Admission(store, policy, me=me, network=network)
         self.links: dict[bytes, JournalLink] = {}
-        # All logs in order of id, each with journal, author and the author's node. A peer can
-        # create 16,384 logs, and to read so many from the database takes 0.15 s.
+        # All logs in order of id, each with (journal, its author's node) and (journal, author).
+        # A peer can create 16,384 logs, and to read so many from the database takes 0.15 s.
         self._ids: list[bytes] = []
-        self._logs: list[tuple[Row, str, bytes, bytes]] = []
+        self._logs: list[tuple[Row, tuple[str, bytes], tuple[str, bytes]]] = []
         store.watch_states()
         self.refresh()
 
@@ -72,7 +71,7 @@ class Sharing:
             else:
                 row, node = Row(key, state.size, tag(state)), state.vouched_by or state.author
                 self._ids[place] = [key]
-                self._logs[place] = [(row, state.journal, state.author, node)]
+                self._logs[place] = [(row, (state.journal, node), (state.journal, state.author))]
 
     def _between(self, first: bytes, last: bytes) -> slice:
         return slice(bisect_left(self._ids, first), bisect_right(self._ids, last))
@@ -95,12 +94,14 @@ class Sharing:
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
         """Return the rows of `rows` between two log ids, both inclusive."""
         self.refresh()
-        shared, refused, admits = link.shared, link.refused, cache(self.admission.admits_node)
-        return [
-            row
-            for row, journal, author, node in self._logs[self._between(first, last)]
-            if journal in shared and (journal, author) not in refused and admits(journal, node)
-        ]
+        logs, shared = self._logs[self._between(first, last)], link.shared
+        sources = {source for _, source, _ in logs}
+        admitted = {one for one in sources if one[0] in shared and self.admission.admits_node(*one)}
+        if link.refused:
+            logs = [log for log in logs if log[2] not in link.refused]
+        if admitted != sources:
+            logs = [log for log in logs if log[1] in admitted]
+        return [row for row, _, _ in logs]
 
     def is_shared(self, link: "JournalLink", name: LogName) -> bool:
         key = (name.journal, name.author)
@@ -312,7 +313,7 @@ def tag(log: Log | LogState) -> bytes:
 
 def digest(rows: Iterable[Row]) -> bytes:
     """Return the hash of all rows; they must be in order of log id."""
-    return hashlib.sha256(b"".join(map(bytes, rows))).digest()
+    return hashlib.sha256(messages.pack_rows(rows)).digest()
 
 
 def parts(rows: Sequence[Row]) -> Iterator[Have]:

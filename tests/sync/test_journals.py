@@ -1,5 +1,6 @@
 """Two nodes write, part, meet again, and have the same journal."""
 
+import cProfile
 from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import patch
@@ -19,6 +20,7 @@ from sync.journal.messages import (
     Digest,
     Entries,
     EntryNotKept,
+    Have,
     Misbehaved,
     Names,
     OlderPeer,
@@ -713,3 +715,21 @@ def test_what_is_too_large_or_misnamed_is_refused_at_once() -> None:
         ):
             with pytest.raises(error):
                 one.engine.append(journal, one.id, tag="", text=text, originator="", now=mesh.now)
+
+
+def test_a_comparison_calls_no_function_for_each_log() -> None:
+    """A node can create 16,384 logs, and all are compared in one turn of the event loop."""
+    mesh = Mesh(2)
+    one, two = mesh.nodes
+    with one.database.transaction():
+        for number in range(500):
+            one.store.create(LogName("notes", bytes(32), number.to_bytes(16)), None, None)
+    one.start(mesh.now)
+    mesh.connect_all()
+    mesh.settle()
+    assert len(shown(one, two)) == 500
+    with cProfile.Profile() as calls:
+        rows = shown(one, two)
+        digest(rows)
+        encode(Have(tuple(rows), None))
+    assert sum(call.callcount for call in calls.getstats()) < 250
