@@ -425,6 +425,7 @@ class Trusted:
     rights: frozenset[Right] = frozenset()
     until_ms: int | None = None
     scope: Scope = NOTHING  # what its tasks may use of this node's agents
+    given_ms: int | None = None  # the wall clock when `until_ms` was set, if that is known
 
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):
@@ -507,6 +508,7 @@ class TrustStore:
         until_ms: int | None = None,
         caps: Iterable[CapRight] = (),
         spend: DailySpend | None = None,
+        given_ms: int | None = None,
     ) -> "TrustStore":
         """Return a store that trusts this node, or gives it more rights; None changes nothing.
 
@@ -526,6 +528,7 @@ class TrustStore:
             before.rights.union(rights),
             before.until_ms if until_ms is None else until_ms,
             Scope.of(before.scope.caps.union(caps), spend or before.scope.spend),
+            before.given_ms if until_ms is None else given_ms,
         )
         holder = None if petname is None else self.by_petname(petname)
         if holder is not None and holder.public_key != public_key:
@@ -649,6 +652,7 @@ def _to_object(trusted: Trusted) -> dict[str, Any]:
         "address": trusted.address,
         "rights": sorted(map(str, trusted.rights)),
         "until_ms": trusted.until_ms,
+        "given_ms": trusted.given_ms,
         "caps": sorted(map(str, trusted.scope.caps)) or None,
         "spend": str(trusted.scope.spend) if trusted.scope.spend else None,
     }
@@ -661,6 +665,7 @@ _FIELD_TYPES: Final = {
     "petname": str,
     "address": str,
     "until_ms": int,
+    "given_ms": int,
     "caps": list,
     "spend": str,
 }
@@ -690,6 +695,7 @@ def _from_object(entry: object) -> Trusted:
         frozenset(rights),
         entry.get("until_ms"),
         scope,
+        entry.get("given_ms"),
     )
 
 

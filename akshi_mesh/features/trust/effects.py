@@ -18,12 +18,14 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.features.trust.permissions import Grants, PeerPolicy, TrustManager
 from akshi_mesh.features.trust.service import keep
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.links import Links
 from identity.keys import Did, twin
 from identity.trust import TrustStore
 from sandbox.ticks import wait_tick
+from sync.clock import is_correction
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
 from sync.journal.messages import PolicyChanged
@@ -71,6 +73,7 @@ class TrustEffects:
         while True:
             await (wait_tick(TICK_S) if self._may_end() else wait_tick())
             self.settle()
+            self.date_back()
             self.expire()
 
     def _may_end(self) -> bool:
@@ -151,6 +154,17 @@ class TrustEffects:
         if self.trust.lookup(issuer) is not None:
             self.links.forget(issuer, "to show another grant")
             self.keep(issuer, address)
+
+    def date_back(self) -> None:
+        """Let limited trust from a clock that was ahead begin now, so that it does not end late."""
+        now_ms = self.trust.now_ms()
+        sure_ms = max(now_ms, self.settled_ms())  # a clock may be behind for a moment (ADR 0014)
+        for one in self.trust.store:
+            if one.until_ms and one.given_ms and is_correction(sure_ms, one.given_ms):
+                until_ms = max(0, one.until_ms - (one.given_ms - now_ms))
+                store = self.trust.store.add(one.public_key, until_ms=until_ms, given_ms=now_ms)
+                with contained("trust.not_corrected"):
+                    self.trust.replace(store)
 
     def expire(self) -> None:
         """Drop the peers whose trust or grant has expired since the last call.

@@ -104,6 +104,7 @@ class TrustService(TrustManager):
                 until_ms=until_ms,
                 caps=scope.caps,
                 spend=scope.spend,
+                given_ms=self.now_ms(),
             )
         )
         return self.info(public_key)

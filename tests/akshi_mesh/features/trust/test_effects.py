@@ -4,8 +4,10 @@ import errno
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
+import trio.testing
 
 from akshi_mesh.features.trust import permissions
 from akshi_mesh.features.trust.effects import (
@@ -15,10 +17,11 @@ from akshi_mesh.features.trust.effects import (
     TrustEffects,
 )
 from akshi_mesh.features.trust.permissions import TrustManager
-from akshi_mesh.features.trust.service import TABLES, keep
+from akshi_mesh.features.trust.service import TABLES, TrustService, keep
 from identity.errors import UnsafeFile
 from identity.files import create_node_key
-from identity.keys import SigningKey, twin
+from identity.keys import Did, SigningKey, twin
+from sync.clock import EARLIEST_MS
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
 
@@ -216,3 +219,26 @@ def test_a_fork_is_accepted_only_when_the_disk_has_it(
     is_full, syncs = False, database.syncs
     book.replace(book.store.with_accepted_fork(LOST))
     assert (book.store.accepted_forks, database.syncs) == ({LOST}, syncs + 1)
+
+
+async def test_trust_from_a_clock_that_was_ahead_lasts_no_longer_for_it(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    """The node is started again in between. Nothing changes until the clock has settled."""
+    create_node_key(tmp_path)
+    now_ms = settled_ms = 2 * EARLIEST_MS
+    unused: Any = dict.fromkeys(("network", "withdraw", "pass_on", "has_forked"))
+    before = TrustService(tmp_path, now_ms=lambda: now_ms, **unused)
+    before.add(str(Did(LOST)), until_ms=now_ms + 1_000)
+    before.add(str(Did(LOST)), name="bob")
+    now_ms = EARLIEST_MS
+    trust = TrustManager(tmp_path, now_ms=lambda: now_ms)
+    others: Any = {"mesh": Mock(), "links": Mock(), "addresses": Mock()}
+    await nursery.start(
+        TrustEffects(me=PEER, trust=trust, settled_ms=lambda: settled_ms, **others).run
+    )
+    ends = []
+    for settled_ms in (2 * EARLIEST_MS, EARLIEST_MS):  # noqa: B007 - the clock reads it
+        await trio.sleep(2)
+        ends += [one.until_ms for one in trust.store]
+    assert ends == [2 * EARLIEST_MS + 1_000, EARLIEST_MS + 1_000]
