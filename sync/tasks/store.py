@@ -593,6 +593,11 @@ class SentTable:
             *(status, before_ms, limit),
         )
 
+    def clients(self) -> list[str]:
+        """Return the clients that have sent a task, and were not released since."""
+        rows = self._db.rows("SELECT DISTINCT client FROM tasks_sent WHERE client IS NOT NULL")
+        return [row[0] for row in rows]
+
     def release(self, client: str) -> list[bytes]:
         """Forget which tasks a client has sent; return those that have not ended."""
         self._new.clear()

@@ -23,10 +23,12 @@ from akshi_mesh.api.errors import BadToken, Denied, NotKnown
 from akshi_mesh.client import AGAIN_S, Client, NoNode, connect
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
+from identity.keys import SigningKey
 from tests.promises import world
 from tests.promises.world import Node
 from tests.sandbox.http.test_client import server_tls
@@ -367,3 +369,24 @@ def test_a_program_goes_on_after_the_node_has_restarted() -> None:
         ada = world.node(parent, "ada", world.agent("echo", "echo"))
         with world.running(ada):
             anyio.run(main, ada, backend="trio")
+
+
+def test_a_token_is_removed_while_the_node_is_stopped() -> None:
+    """The token never works again, and its task, which waits for a peer, is cancelled."""
+    with world.directory() as parent:
+        ada = world.node(parent, "ada", "[clients]\nport = 0\n")
+        with world.running(ada):
+            ada.must("trust", "add", str(SigningKey.from_seed(bytes(32)).did), "--name", "bob")
+            add = partial(ada.process.client.call, clients.add, allow=["a2a:bob/echo"])
+            made = {name: add(name) for name in ("thief", "editor")}
+            sent = {}
+            for name, one in made.items():
+                with connect(one.mcp_url.removesuffix("/mcp"), token=one.token) as node:
+                    sent[name] = node.call(tasks.send, "bob/echo", name)["id"]
+            ada.process.stop()
+            ada.must("client", "remove", "thief")
+            ada.start()
+            owner = ada.process.client
+            assert [one.name for one in owner.call(clients.list_)] == ["editor"]
+            states = [owner.call(tasks.get, task_id)["state"] for task_id in sent.values()]
+            assert states == ["TASK_STATE_CANCELED", "TASK_STATE_SUBMITTED"]

@@ -19,7 +19,7 @@ class ClientInfo:
         allow: `a2a:` with an agent that it may ask, `inference:` with a model, `journal:` with a
             journal that it may read, `approvals:read`, `approvals:answer` or `metrics:read`.
         caps: what its tasks may use.
-        urls: the A2A addresses of the agents that `allow` names.
+        urls: the A2A addresses of the agents that `allow` names, while the node serves them.
     """
 
     name: str
@@ -57,7 +57,7 @@ async def add(
     return await client.add(name, allow=allow, caps=caps, spend=spend, until_ms=until_ms)
 
 
-@operations.reads()
+@operations.reads(offline=True)
 async def list_(client: "ClientService") -> list[ClientInfo]:
     """List the programs that have a token.
 
@@ -72,7 +72,7 @@ async def agents(client: "ClientService", caller: Caller) -> list[str]:
     return client.agents(caller)
 
 
-@operations.changes()
+@operations.changes(offline=True)
 async def remove(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
     """Take the token of a program back, and cancel its tasks.
 

@@ -3,7 +3,7 @@
 import hashlib
 import json
 import secrets
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -17,12 +17,15 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.cli.init import did_of
+from akshi_mesh.feature import load
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, PushStore
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import settled_ms
+from akshi_mesh.stopped_node import StoppedNode
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
@@ -183,6 +186,12 @@ class ClientService:
             )
         self._clients[client.name] = replace(client, made_ms=now_ms, until_ms=until_ms)
         self._read()
+
+    def release_removed(self, senders: Iterable[str]) -> None:
+        """End the work of those `senders` of tasks that were removed while the node was stopped."""
+        for name in set(senders) - self._clients.keys():
+            with contained("client.not_ended", client=name):
+                self._end_work(name)
 
     def _cut(self, name: str) -> None:
         for scope, client in self._requests.items():
@@ -376,7 +385,7 @@ class ClientService:
             tuple(
                 f"{self._url}/a2a/{self._named(right).removeprefix('a2a:')}"
                 for right in client.rights
-                if right.startswith("a2a:") and "*" not in right
+                if self._url and right.startswith("a2a:") and "*" not in right
             ),
         )
 
@@ -431,8 +440,25 @@ def build(node: NodeContext) -> ClientService:
         serve=serve,
     )
     node.budget_of_client = service.budget
+    node.starts.append(lambda: service.release_removed(node.tasks.sent.clients()))
     node.gateways.append(service.run)
     return service
+
+
+def build_offline(node: StoppedNode) -> ClientService:
+    """Construct the service of a stopped node, which only lists and removes clients."""
+    return ClientService(
+        node.database,
+        load("trust", "service").build_offline(node),
+        node.audit,
+        ClientsConfig(enabled=False),
+        me=str(did_of(node.home)),
+        agents=(),
+        push_key=bytes(32),  # addresses are only deleted
+        release=lambda _client: None,  # the next start does it
+        settled_ms=settled_ms,
+        serve=trio.sleep_forever,
+    )
 
 
 def _hash(token: str) -> bytes:

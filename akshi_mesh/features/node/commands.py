@@ -22,7 +22,7 @@ from akshi_mesh.cli.session import (
     tell_report,
 )
 from akshi_mesh.errors import Refused, Unreachable, UsageError
-from akshi_mesh.feature import load
+from akshi_mesh.feature import has, load
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
@@ -389,6 +389,20 @@ def restore(
         output.note(
             f"{output.plural(made.tasks_held, 'task')} may have gone on since, and will wait"
         )
-    output.note("its trust, tokens, secrets and budgets are as old as the backup, too")
+    output.note("its grants, secrets and budgets are as old as the backup, too")
+    _name_who_may_enter(session)
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")
+
+
+def _name_who_may_enter(session: Session) -> None:
+    """Name each peer and token of a restored node, since the owner may have removed it later."""
+    for peer in session.call(load("trust", "operations").list_):
+        if peer.state == "trusted":
+            output.note(f"the node {peer.name or peer.did} is trusted; if you had removed it:")
+            output.hint(f"akshi-node trust remove {peer.name or peer.did}")
+    if has("client", "operations"):
+        for client in session.call(load("client", "operations").list_):
+            if client.until_ms is None or client.until_ms > 1_000 * time.time():
+                output.note(f"the token of {client.name} works; if you had removed or replaced it:")
+                output.hint(f"akshi-node client remove {client.name}")

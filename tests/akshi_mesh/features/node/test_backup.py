@@ -1,6 +1,8 @@
 """A backup opens whole or not at all, and a restore makes a node or none."""
 
 import io
+import re
+import shlex
 import shutil
 import tarfile
 from collections.abc import Callable
@@ -10,11 +12,13 @@ from typing import Any, cast
 import pytest
 
 from akshi_mesh.cli.main import main
+from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.node import backup
 from akshi_mesh.features.secrets import known
 from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
+from identity.keys import SigningKey
 from sandbox.rules.secrets import SecretBinding
 from sync.storage.database import Database
 from sync.tasks.store import SCHEMA
@@ -101,6 +105,30 @@ def test_an_invitation_does_not_work_again_after_a_restore(tmp_path: Path, run: 
     database = Database.read_only(str(Home(tmp_path / "new").database_path))
     assert database.rows("SELECT id FROM invitations") == [(b"used",)]
     database.close()
+
+
+def test_a_restore_names_who_may_enter_and_how_to_remove_them(
+    tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run("old", "init") == 0
+    bob = str(SigningKey.from_seed(bytes(32)).did)
+    assert run("old", "trust", "add", bob, "--name", "bob") == 0
+    database = Database.open(str(Home(tmp_path / "old").database_path), schemas=clients.TABLES)
+    with database.transaction():
+        for row in (("editor", b"1", None), ("ended", b"2", 1)):
+            database.execute("INSERT INTO clients VALUES (?, ?, '[]', '[]', NULL, ?, 0)", row)
+    database.close()
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    hints = re.findall("hint: akshi-node (.* remove .*)", capsys.readouterr().err)
+    assert [hint.split()[-3:] for hint in hints] == [
+        ["trust", "remove", "bob"],
+        ["client", "remove", "editor"],
+    ]
+    assert [main(shlex.split(hint)) for hint in hints] == [0, 0]
+    capsys.readouterr()
+    assert run("new", "trust", "list") == run("new", "client", "list") == 0
+    assert re.findall("bob|editor|ended", capsys.readouterr().out) == ["ended"]
 
 
 def test_a_native_program_stays_outside_the_restored_home(tmp_path: Path, run: Run) -> None:
