@@ -262,6 +262,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "agents inspect FILE.wasm -c runtime.toml --agent NAME": "tests/cli/agents_new.txt",
     "agents inspect X -c runtime.toml": "tests/cli/agents_new.txt",
     "agents new NAME --lang python": "tests/cli/agents_new.txt",
+    "client remove X": "tests/akshi_mesh/features/node/test_backup.py",
     "grant use X": "tests/cli/grant.txt",
     "init": "tests/cli/first.txt",
     "init --home NEW": "tests/cli/first.txt",
