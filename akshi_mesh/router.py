@@ -43,7 +43,7 @@ from identity.errors import IdentityError, MalformedCbor
 from identity.keys import Did
 from sandbox.rate import TokenBucket, charge
 from sync.engine import SyncEngine, TakenMessages
-from sync.errors import DatabaseDamaged, StorageUnavailable
+from sync.errors import DatabaseDamaged, StorageUnavailable, StoreUnreadable
 from sync.journal.messages import ForkFound
 from sync.messages import ENVELOPE, HELLO, SYNC, unpack_hello
 from sync.tasks.events import StartAttempt
@@ -303,7 +303,8 @@ class MessageRouter:
         """Count and log `bug`; raise it if the state of the node may be wrong now (ADR 0032)."""
 
         def is_fatal(one: Exception) -> bool:
-            return isinstance(one, DatabaseDamaged) or one is self._engine.effect_failure
+            is_of_disk = isinstance(one, DatabaseDamaged | StoreUnreadable)
+            return is_of_disk or one is self._engine.effect_failure
 
         if ExceptionGroup("link", [bug]).subgroup(is_fatal):
             raise bug

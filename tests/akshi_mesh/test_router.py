@@ -19,7 +19,7 @@ from akshi_mesh.transport.wire import BLOB, ENVELOPE
 from identity.envelope import NETWORK, Envelope, Kind, open_envelope, seal
 from identity.keys import SigningKey
 from sync.engine import SyncEngine
-from sync.errors import DatabaseDamaged
+from sync.errors import DatabaseDamaged, StoreUnreadable
 from tests.akshi_mesh.test_commit_window import submission
 from tests.faults.test_each_write import ALICE, BOB, Node
 
@@ -138,6 +138,6 @@ async def test_a_bug_in_a_link_ends_the_node_only_if_its_state_may_be_wrong(
             router.link_bug(None, rolled_back.value)
     assert [line["exc_info"] for line in lines] == LINES_BURST * [rolled_back.value]
     assert router.refusals == {BUG: 1_000}
-    for fatal in (committed.value, DatabaseDamaged("node.db", "a bit has flipped")):
+    for fatal in (committed.value, DatabaseDamaged("db", "a bit"), StoreUnreadable("db", "i/o")):
         with pytest.raises(ExceptionGroup):
             router.link_bug(PEER, ExceptionGroup("of a link", [rolled_back.value, fatal]))
