@@ -6,7 +6,9 @@
       Unreachable       4: the peer or the local node does not answer
       BadNews           5: the command worked and found a problem
 
-Any other exception is a bug; `cli/main.py` turns it into exit code 1.
+Raise one of them in a command. An operation raises a subclass from `api/errors.py`, which also has
+an HTTP status. `cli/main.py` catches them, prints message and hint, and exits with the code. It
+does the same for an `AkshiError` of a lower package; a bug has the exit code 1.
 """
 
 

@@ -39,7 +39,7 @@ from akshi_mesh.transport.base import Messages
 from akshi_mesh.transport.errors import BUG
 from akshi_mesh.transport.links import Links
 from identity.envelope import Envelope, Kind
-from identity.errors import IdentityError, MalformedCbor
+from identity.errors import IdentityError, Malformed
 from identity.keys import Did
 from sandbox.rate import TokenBucket, charge
 from sync.engine import SyncEngine, TakenMessages
@@ -249,7 +249,7 @@ class MessageRouter:
 
     async def messages(self, peer: bytes, messages: Messages) -> Messages:
         if messages[0][0] == HELLO:  # the first message on each link
-            with suppress(MalformedCbor):
+            with suppress(Malformed):
                 self._links.note_epoch(peer, unpack_hello(messages[0][1]).epoch)
         # The engine does not time the handlers of `on_message`, so such a message ends the turn.
         ends = (at for at, (kind, _) in enumerate(messages, 1) if kind in self.on_message)

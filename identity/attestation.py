@@ -23,7 +23,7 @@ from typing import Annotated, ClassVar, Final
 from identity import cbor, envelope
 from identity.cbor import Length, Record, Utf8Length
 from identity.cid import wasm_digest
-from identity.errors import MalformedEnvelope
+from identity.errors import Malformed
 from identity.keys import SIGNATURE_BYTES, SignedFormat, SigningKey, check_public_key, verify
 
 NAME_BYTES_MAX: Final = 255
@@ -36,7 +36,7 @@ _END_OF_TIME_MS: Final = (1 << 64) - 1  # later than every time of issue
 
 @dataclass(frozen=True, slots=True)
 class _AttestationBody(Record):
-    MALFORMED: ClassVar = MalformedEnvelope
+    FORMAT: ClassVar = "envelope"
 
     agent: Annotated[bytes, 1]
     name: Annotated[str, 2, Utf8Length(1, NAME_BYTES_MAX)]
@@ -81,7 +81,7 @@ def attest(
     """Return a signed attestation for an agent, valid until the wall clock `until_ms`.
 
     Raises:
-        MalformedEnvelope: no name, no CID, a capability that is not text; as `envelope.seal`.
+        Malformed: no name, no CID, a capability that is not text; as `envelope.seal`.
     """
     agreed = agent_key.sign_as(SignedFormat.AGENT, _agreement(node_key.public_key, network))
     body = _AttestationBody(
@@ -153,10 +153,10 @@ def open_revocation(data: bytes, *, network: str) -> bytes:
     opened = envelope.open_envelope(data, network=network, me=None, now_ms=_END_OF_TIME_MS)
     _check_kind(opened, envelope.Kind.REVOCATION)
     if opened.body != _REVOCATION:
-        raise MalformedEnvelope("a revocation has the empty map as its body")
+        raise Malformed("envelope", "a revocation has the empty map as its body")
     return opened.author
 
 
 def _check_kind(opened: envelope.Envelope, kind: envelope.Kind) -> None:
     if opened.kind is not kind:
-        raise MalformedEnvelope(f"of kind {opened.kind.value}, where {kind.value} belongs")
+        raise Malformed("envelope", f"of kind {opened.kind.value}, where {kind.value} belongs")

@@ -19,7 +19,7 @@ A record is declared as a dataclass:
     @dataclass(frozen=True, slots=True)
     class Body(Record):                         # a map: a number is the key, and never changes
         BYTES_MAX: ClassVar = 512
-        MALFORMED: ClassVar = MalformedJournal
+        FORMAT: ClassVar = "body"
 
         journal: Annotated[str, 1]
         rights: Annotated[frozenset[Right], 2, Length(0, 64)]
@@ -67,7 +67,7 @@ from typing import (
 
 import cbor2
 
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
 
 Value: TypeAlias = (
     "int | bytes | str | bool | Sequence[Value] | Mapping[int, Value] | Mapping[str, Value] | None"
@@ -86,12 +86,8 @@ AS_BYTES: Final = object()
 _Convert = Callable[[Any], Any]
 
 
-class _TagFound(Exception):
-    """Raised inside the hooks of cbor2, which wraps it in its own error."""
-
-
 def _refuse_tag(*_facts: object) -> NoReturn:
-    raise _TagFound
+    raise Malformed("cbor", "a tag, which is not allowed")
 
 
 # Every tag that cbor2 6 handles: some compile a regular expression, parse an address, or close a
@@ -112,7 +108,7 @@ def dumps(value: Value) -> bytes:
     """Return the only valid encoding of `value`; maps are sorted.
 
     Raises:
-        MalformedCbor: a type that is not allowed (bytearray, float, a subclass of int, …), an
+        Malformed: a type that is not allowed (bytearray, float, a subclass of int, …), an
             integer beyond 64 bits, text with a lone surrogate, deeper than 16.
     """
     try:
@@ -120,7 +116,7 @@ def dumps(value: Value) -> bytes:
         # The canonical mode of cbor2 sorts as RFC 7049 does, but takes twice the time.
         encoded: bytes = cbor2.dumps(value, canonical=not in_order)
     except UnicodeEncodeError as failure:
-        raise MalformedCbor("text that is not unicode") from failure
+        raise Malformed("cbor", "text that is not unicode") from failure
     return encoded
 
 
@@ -133,16 +129,16 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
         values_max: data with more values and keys is refused before it is decoded.
 
     Raises:
-        MalformedCbor: too long, or not exactly what `dumps` would write. No other error.
+        Malformed: too long, or not exactly what `dumps` would write. No other error.
 
     Cost: about 3 µs for a map of six fields. Spec: docs/spec/envelope.md, "Strict CBOR".
     """
     if type(data) is not bytes:
-        raise MalformedCbor(f"want bytes, not {type(data).__name__}")
+        raise Malformed("cbor", f"want bytes, not {type(data).__name__}")
     if len(data) > size_max:
-        raise MalformedCbor(f"{len(data)} bytes, at most {size_max} are allowed")
+        raise Malformed("cbor", f"{len(data)} bytes, at most {size_max} are allowed")
     if len(data) > values_max and _has_more_values(data, values_max):
-        raise MalformedCbor(f"more than {values_max} values")
+        raise Malformed("cbor", f"more than {values_max} values")
     try:
         value: Value = cbor2.loads(
             data,
@@ -153,13 +149,13 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
             tag_hook=_refuse_tag,
         )
     except cbor2.CBORDecodeError as failure:
-        if isinstance(failure.__cause__, _TagFound):
-            raise MalformedCbor("a tag, which is not allowed") from failure
-        raise MalformedCbor(str(failure)[:_WHY_CHARS_MAX].lower()) from failure
+        if isinstance(failure.__cause__, Malformed):  # cbor2 wraps the error of `_refuse_tag`
+            raise Malformed("cbor", failure.__cause__.why) from failure
+        raise Malformed("cbor", str(failure)[:_WHY_CHARS_MAX].lower()) from failure
     if not _check(value, DEPTH_MAX):
-        raise MalformedCbor("map keys out of order")
+        raise Malformed("cbor", "map keys out of order")
     if cbor2.dumps(value) != data:
-        raise MalformedCbor("not the shortest encoding, or bytes after its end")
+        raise Malformed("cbor", "not the shortest encoding, or bytes after its end")
     return value
 
 
@@ -189,17 +185,17 @@ def _check(value: Any, depth_left: int) -> bool:
         return True
     if kind is int:
         if not _INT_MIN <= value <= _UINT_MAX:
-            raise MalformedCbor("an integer beyond 64 bits")
+            raise Malformed("cbor", "an integer beyond 64 bits")
         return True
     if not depth_left:
-        raise MalformedCbor(f"deeper than {DEPTH_MAX} containers")
+        raise Malformed("cbor", f"deeper than {DEPTH_MAX} containers")
     if kind is dict:
         in_order = _check_keys(value)
         value = value.values()
     elif kind in _ARRAYS:
         in_order = True
     else:
-        raise MalformedCbor(f"a {kind.__name__}, which is not allowed")
+        raise Malformed("cbor", f"a {kind.__name__}, which is not allowed")
     for item in value:
         # Most items are bytes, text or numbers. Skipping the call for those saves half the time.
         kind = type(item)
@@ -217,13 +213,13 @@ def _check_keys(value: dict[Any, Any]) -> bool:
         keys = list(value)
         in_order = sorted(keys)
         if in_order[0] < 0 or in_order[-1] > _UINT_MAX:
-            raise MalformedCbor("a map key that is not an unsigned integer of 64 bits")
+            raise Malformed("cbor", "a map key that is not an unsigned integer of 64 bits")
         return keys == in_order
     if kinds == _TEXT_KEYS:
         spelled = list(map(str.encode, value))
         return spelled == sorted(sorted(spelled), key=len)
     if kinds:
-        raise MalformedCbor("map keys must be all unsigned integers or all text")
+        raise Malformed("cbor", "map keys must be all unsigned integers or all text")
     return True
 
 
@@ -263,13 +259,15 @@ class Record:
 
     Attributes:
         BYTES_MAX, VALUES_MAX: larger data is refused before it is decoded.
-        MALFORMED: the error that `decode` raises.
+        FORMAT: the name of the format in the `Malformed` that `decode` raises.
+        MALFORMED: another class for that error, if callers react to it in another way.
     """
 
     __slots__ = ()
     BYTES_MAX: ClassVar[int] = SIZE_MAX
     VALUES_MAX: ClassVar[int] = VALUES_MAX
-    MALFORMED: ClassVar[type[Exception]] = MalformedCbor
+    FORMAT: ClassVar[str] = "cbor"
+    MALFORMED: ClassVar[type[Exception] | None] = None
 
     def encode(self) -> bytes:
         """Return the only valid encoding of this record."""
@@ -280,15 +278,19 @@ class Record:
         """Return the record in `data`, which must be exactly the result of `encode`.
 
         Raises:
-            Exception: `MALFORMED`, and nothing else, whatever `data` is.
+            Malformed: or `MALFORMED` in its place, and nothing else, whatever `data` is.
         """
         try:
             value = loads(data, size_max=cls.BYTES_MAX, values_max=cls.VALUES_MAX)
             return cls.from_value(value)
-        except cls.MALFORMED:
-            raise
         except ValueError as failure:
-            why = failure.why if isinstance(failure, MalformedCbor) else str(failure)
+            why = str(failure)
+            if isinstance(failure, Malformed) and failure.what in {"cbor", cls.FORMAT}:
+                why = failure.why
+            if cls.MALFORMED is None:
+                raise Malformed(cls.FORMAT, why) from failure
+            if isinstance(failure, cls.MALFORMED):
+                raise
             raise cls.MALFORMED(why) from failure
 
     def check(self) -> None:
@@ -317,19 +319,19 @@ class Record:
         found = {}
         if layout[0].key is None:
             if type(value) is not list or len(value) != len(layout):
-                raise MalformedCbor(f"want an array of {len(layout)}")
+                raise Malformed("cbor", f"want an array of {len(layout)}")
             for field, item in zip(layout, value, strict=True):
                 found[field.name] = field.read(item)
         elif type(value) is not dict:
-            raise MalformedCbor("want a map")
+            raise Malformed("cbor", "want a map")
         else:
             for field in layout:
                 if field.key in value:
                     found[field.name] = field.read(value[field.key])
                 elif not field.is_optional:
-                    raise MalformedCbor(f"{field.name} is missing")
+                    raise Malformed("cbor", f"{field.name} is missing")
             if len(found) != len(value):
-                raise MalformedCbor("a field that does not exist")
+                raise Malformed("cbor", "a field that does not exist")
         record = cls(**found)
         record.check()
         return record
@@ -373,7 +375,7 @@ def _field(name: str, hint: Any, default: Any) -> _Field:
     def read_optional(value: Any) -> Any:
         found = read(value)
         if found == default:
-            raise MalformedCbor(f"{name} has its default, which is left out")
+            raise Malformed("cbor", f"{name} has its default, which is left out")
         return found
 
     return _Field(name, key, True, default, read_optional, write)
@@ -405,7 +407,7 @@ def _codec(name: str, hint: Any, outer: list[Any]) -> tuple[_Convert, _Convert]:
 
         def read_member(value: Any) -> Any:
             if type(value) not in {int, str} or (type(value), value) not in members:
-                raise MalformedCbor(f"{name} is not one of {', '.join(map(str, kind))}")
+                raise Malformed("cbor", f"{name} is not one of {', '.join(map(str, kind))}")
             return members[type(value), value]
 
         return read_member, lambda member: member.value
@@ -434,22 +436,22 @@ def _leaf(name: str, kind: type[Any], notes: list[Any]) -> _Convert:
 
     def check_number(value: Any) -> Any:
         if type(value) is not int or not low <= value <= high:
-            raise MalformedCbor(why)
+            raise Malformed("cbor", why)
         return value
 
     def check_length(value: Any) -> Any:
         if type(value) is not kind or not low <= len(value) <= high:
-            raise MalformedCbor(why)
+            raise Malformed("cbor", why)
         return value
 
     def check_utf8(value: Any) -> Any:
         if type(value) is not str or not low <= len(value.encode()) <= high:
-            raise MalformedCbor(f"{why} bytes")
+            raise Malformed("cbor", f"{why} bytes")
         return value
 
     def check_bool(value: Any) -> Any:
         if type(value) is not bool:
-            raise MalformedCbor(why)
+            raise Malformed("cbor", why)
         return value
 
     if any(type(note) is Utf8Length for note in notes):
@@ -475,7 +477,7 @@ def _array(
     def read_set(value: Any) -> Any:
         found = frozenset(map(read_item, check(value)))
         if write_set(found) != value:
-            raise MalformedCbor(f"{name} wants its items in order, each once")
+            raise Malformed("cbor", f"{name} wants its items in order, each once")
         return found
 
     def write_set(items: Any) -> Any:
@@ -491,7 +493,7 @@ def _packed(name: str, size: int, notes: list[Any]) -> tuple[_Convert, _Convert]
     def read(value: Any) -> Any:
         data = as_bytes(value)
         if len(data) % size:
-            raise MalformedCbor(f"{name} wants items of {size} bytes")
+            raise Malformed("cbor", f"{name} wants items of {size} bytes")
         return check(tuple(data[at : at + size] for at in range(0, len(data), size)))
 
     return read, b"".join

@@ -9,7 +9,7 @@ import base64
 import re
 from typing import Final
 
-from identity.errors import MalformedText
+from identity.errors import Malformed
 
 DIGEST_BYTES: Final = 32
 _PREFIX: Final = b"\x01\x55\x12\x20"  # CIDv1, raw, sha2-256, 32 bytes
@@ -20,10 +20,10 @@ def wasm_cid(digest: bytes) -> str:
     """Return the CID of the file whose SHA-256 is `digest`.
 
     Raises:
-        MalformedText: not 32 bytes.
+        Malformed: not 32 bytes.
     """
     if type(digest) is not bytes or len(digest) != DIGEST_BYTES:
-        raise MalformedText("cid", repr(digest), why="a sha2-256 digest is 32 bytes")
+        raise Malformed("cid", "a sha2-256 digest is 32 bytes", text=repr(digest))
     return "b" + base64.b32encode(_PREFIX + digest).decode().rstrip("=").lower()
 
 
@@ -36,13 +36,13 @@ def wasm_digest(text: str) -> bytes:
     """Return the SHA-256 digest in a CID that `wasm_cid` made.
 
     Raises:
-        MalformedText: another base, version, codec or hash, or not the one spelling.
+        Malformed: another base, version, codec or hash, or not the one spelling.
     """
     if type(text) is not str or not _SHAPE.fullmatch(text):
-        raise MalformedText("cid", str(text), why="want bafkrei and 52 more base32 digits")
+        raise Malformed("cid", "want bafkrei and 52 more base32 digits", text=str(text))
     digest = base64.b32decode(f"{text[1:]}======", casefold=True)[len(_PREFIX) :]
     if wasm_cid(digest) != text:  # the unused bits of the last character are not zero
-        raise MalformedText("cid", text, why="not the one spelling of its digest")
+        raise Malformed("cid", "not the one spelling of its digest", text=text)
     return digest
 
 
@@ -50,7 +50,7 @@ def respelled(text: str) -> str:
     """Return a CID in any base, such as base58, as `wasm_cid` spells it. Not for the event loop.
 
     Raises:
-        MalformedText: no CID, or not the SHA-256 of a raw file.
+        Malformed: no CID, or not the SHA-256 of a raw file.
     """
     if is_wasm_cid(text):
         return text
@@ -59,8 +59,8 @@ def respelled(text: str) -> str:
     try:
         cid = CID.decode(text)
     except (ValueError, LookupError, TypeError) as failure:
-        raise MalformedText("cid", text, why="want one such as bafkrei…") from failure
+        raise Malformed("cid", "want one such as bafkrei…", text=text) from failure
     if (cid.codec.name, cid.hashfun.name) != ("raw", "sha2-256"):
         found = f"{cid.codec.name} and {cid.hashfun.name}"
-        raise MalformedText("cid", text, why=f"want raw and sha2-256, not {found}")
+        raise Malformed("cid", f"want raw and sha2-256, not {found}", text=text)
     return wasm_cid(bytes(cid.raw_digest))

@@ -26,14 +26,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple, cast
 
 from identity import cbor
-from identity.errors import (
-    Expired,
-    FromTheFuture,
-    MalformedCbor,
-    MalformedEnvelope,
-    UnknownKind,
-    WrongAudience,
-)
+from identity.errors import Expired, FromTheFuture, Malformed, UnknownKind, WrongAudience
 from identity.keys import PUBLIC_KEY_BYTES, SIGNATURE_BYTES, SignedFormat, SigningKey, verify
 
 _OPENING: Final = b"\xd2\x84"  # tag 18, array of 4
@@ -90,19 +83,19 @@ def split_sign1(data: bytes) -> Sign1:
     """Split a COSE_Sign1 into its parts without verifying it.
 
     Raises:
-        MalformedCbor: not tagged, not these four, an unprotected header, a length not in its
+        Malformed: not tagged, not these four, an unprotected header, a length not in its
             shortest form, too short, or bytes after the end.
     """
     if not data.startswith(_OPENING):
-        raise MalformedCbor("want tag 18 around an array of 4")
+        raise Malformed("cbor", "want tag 18 around an array of 4")
     protected_start, protected_end = _byte_string_at(data, len(_OPENING))
     if data[protected_end : protected_end + 1] != b"\xa0":
-        raise MalformedCbor("the unprotected header must be the empty map")
+        raise Malformed("cbor", "the unprotected header must be the empty map")
     payload_start, payload_end = _byte_string_at(data, protected_end + 1)
     if len(data) != payload_end + _TAIL_BYTES:
-        raise MalformedCbor("truncated, or bytes after the end")
+        raise Malformed("cbor", "truncated, or bytes after the end")
     if data[payload_end : payload_end + 2] != _SIGNATURE_HEAD:
-        raise MalformedCbor(f"the signature must be a byte string of {SIGNATURE_BYTES}")
+        raise Malformed("cbor", f"the signature must be a byte string of {SIGNATURE_BYTES}")
     return Sign1(
         data[protected_start:protected_end],
         data[payload_start:payload_end],
@@ -127,7 +120,7 @@ def byte_string(content: bytes) -> bytes:
 def _byte_string_at(data: bytes, at: int) -> tuple[int, int]:
     """Return the start and the end of the content of the byte string at `at`."""
     if at >= len(data):
-        raise MalformedCbor("truncated")
+        raise Malformed("cbor", "truncated")
     first = data[at]
     if 0x40 <= first < 0x58:
         start = at + 1
@@ -136,12 +129,12 @@ def _byte_string_at(data: bytes, at: int) -> tuple[int, int]:
         start = at + 1 + _LENGTH_BYTES[first]
         size = int.from_bytes(data[at + 1 : start], "big")
         if size < _LENGTH_MIN[first]:
-            raise MalformedCbor("a length not in its shortest form")
+            raise Malformed("cbor", "a length not in its shortest form")
         end = start + size
     else:
-        raise MalformedCbor("want a byte string")
+        raise Malformed("cbor", "want a byte string")
     if end > len(data):
-        raise MalformedCbor("truncated")
+        raise Malformed("cbor", "truncated")
     return start, end
 
 
@@ -273,7 +266,7 @@ def seal(
     allowed. `in_reply_to` is the id of the envelope that this one answers.
 
     Raises:
-        MalformedEnvelope: the fields break the rules of `kind`, or the envelope has more than
+        Malformed: the fields break the rules of `kind`, or the envelope has more than
             ENVELOPE_BYTES_MAX; put a larger body into a blob.
 
     Cost: one Ed25519 signature, about 25 µs.
@@ -342,7 +335,7 @@ def peek(data: bytes) -> Header:
     """Return the kind and the claimed author. The structure is checked, the signature is not.
 
     Raises:
-        MalformedEnvelope, UnknownKind.
+        Malformed, UnknownKind.
 
     Cost: 2 µs.
     """
@@ -366,7 +359,7 @@ def envelope_id(data: bytes, *, network: str) -> bytes:
     """Return the id of an envelope without checking its signature.
 
     Raises:
-        MalformedEnvelope.
+        Malformed.
     """
     parts = _split(data)
     signed = to_be_signed(parts.protected_item, _aad_item(network), parts.payload_item)
@@ -387,10 +380,10 @@ def open_envelope(
             envelopes stay expired.
 
     Raises, in the order of the checks:
-        MalformedEnvelope: size and outer array. Drop the link.
+        Malformed: size and outer array. Drop the link.
         UnknownKind: an unknown content type, perhaps of a newer node.
         BadSignature: the author did not sign these bytes for this network. Drop the link.
-        MalformedEnvelope: a payload that breaks the rules of its kind. Drop the link.
+        Malformed: a payload that breaks the rules of its kind. Drop the link.
         WrongAudience, Expired, FromTheFuture: see there. Keep the link.
 
     Cost: one Ed25519 verification and 12 µs; no I/O.
@@ -411,15 +404,15 @@ def open_envelope(
 def _check_size(data: bytes) -> None:
     if len(data) > ENVELOPE_BYTES_MAX:
         size = f"{len(data)} bytes, at most {ENVELOPE_BYTES_MAX} are allowed"
-        raise MalformedEnvelope(size)
+        raise Malformed("envelope", size)
 
 
 def _split(data: bytes) -> Sign1:
     _check_size(data)
     try:
         return split_sign1(data)
-    except MalformedCbor as failure:
-        raise MalformedEnvelope(failure.why) from failure
+    except Malformed as failure:
+        raise Malformed("envelope", failure.why) from failure
 
 
 def _read_header(protected: bytes) -> Header:
@@ -429,58 +422,58 @@ def _read_header(protected: bytes) -> Header:
     return Header(kind, protected[-PUBLIC_KEY_BYTES:])
 
 
-def _why_not_a_header(protected: bytes) -> MalformedEnvelope | UnknownKind:
+def _why_not_a_header(protected: bytes) -> Malformed | UnknownKind:
     """Return the error for this header: malformed, or of an unknown kind."""
     try:
         header = cbor.loads(protected)
-    except MalformedCbor as failure:
-        return MalformedEnvelope(f"protected header: {failure.why}")
+    except Malformed as failure:
+        return Malformed("envelope", f"protected header: {failure.why}")
     if type(header) is not dict or list(header) != [_ALGORITHM, _CONTENT_TYPE, _KEY_ID]:
-        return MalformedEnvelope("the protected header must be {1, 3, 4}")
+        return Malformed("envelope", "the protected header must be {1, 3, 4}")
     if header[_ALGORITHM] != _EDDSA:
-        return MalformedEnvelope("the algorithm must be -8, eddsa")
+        return Malformed("envelope", "the algorithm must be -8, eddsa")
     key_id, content_type = header[_KEY_ID], header[_CONTENT_TYPE]
     if type(key_id) is not bytes or len(key_id) != PUBLIC_KEY_BYTES:
-        return MalformedEnvelope("the key id must be a public key of 32 bytes")
+        return Malformed("envelope", "the key id must be a public key of 32 bytes")
     if type(content_type) is not str:
-        return MalformedEnvelope("the content type must be text")
+        return Malformed("envelope", "the content type must be text")
     return UnknownKind(content_type)
 
 
 def _read_payload(kind: Kind, data: bytes) -> _Payload:
     try:
         fields = cbor.loads(data, size_max=ENVELOPE_BYTES_MAX)
-    except MalformedCbor as failure:
-        raise MalformedEnvelope(f"payload: {failure.why}") from failure
+    except Malformed as failure:
+        raise Malformed("envelope", f"payload: {failure.why}") from failure
     if type(fields) is not dict:
-        raise MalformedEnvelope("the payload must be a map")
+        raise Malformed("envelope", "the payload must be a map")
     return _check_payload(kind, fields)
 
 
 def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
     """Check the rules for every payload, then the rules of `kind`."""
     if not _FIELDS.issuperset(fields) or None in fields.values():
-        raise MalformedEnvelope("a field that is not one of 1 to 7, or is null")
+        raise Malformed("envelope", "a field that is not one of 1 to 7, or is null")
     get = fields.get
     nonce, body, issued_ms = get(_NONCE), get(_BODY), get(_ISSUED)
     if type(nonce) is not bytes or len(nonce) != NONCE_BYTES:
-        raise MalformedEnvelope("the nonce must be 16 bytes")
+        raise Malformed("envelope", "the nonce must be 16 bytes")
     if type(body) is not bytes:
-        raise MalformedEnvelope("the body must be bytes")
+        raise Malformed("envelope", "the body must be bytes")
     if type(issued_ms) is not int or not 0 <= issued_ms <= _UINT_MAX:
-        raise MalformedEnvelope("the time of issue must be an unsigned integer")
+        raise Malformed("envelope", "the time of issue must be an unsigned integer")
     audience, topic = get(_AUDIENCE), get(_TOPIC)
     if audience is not None and (type(audience) is not bytes or len(audience) != PUBLIC_KEY_BYTES):
-        raise MalformedEnvelope("the audience must be a public key of 32 bytes")
+        raise Malformed("envelope", "the audience must be a public key of 32 bytes")
     if topic is not None and not _is_topic(topic):
-        raise MalformedEnvelope(f"the topic must be 1 to {TOPIC_BYTES_MAX} bytes of text")
+        raise Malformed("envelope", f"the topic must be 1 to {TOPIC_BYTES_MAX} bytes of text")
     expires_ms, in_reply_to = get(_EXPIRES), get(_IN_REPLY_TO)
     if expires_ms is not None and (
         type(expires_ms) is not int or not issued_ms < expires_ms <= _UINT_MAX
     ):
-        raise MalformedEnvelope("it must expire after its time of issue")
+        raise Malformed("envelope", "it must expire after its time of issue")
     if in_reply_to is not None and (type(in_reply_to) is not bytes or len(in_reply_to) != ID_BYTES):
-        raise MalformedEnvelope("what it replies to must be an id of 32 bytes")
+        raise Malformed("envelope", "what it replies to must be an id of 32 bytes")
     payload = _Payload(
         nonce, audience, cast("str | None", topic), issued_ms, expires_ms, in_reply_to, body
     )
@@ -491,18 +484,18 @@ def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
 def _check_rule(kind: Kind, payload: _Payload) -> None:
     rule = _RULES[kind]
     if payload.topic is not None and (rule.direct or payload.audience is not None):
-        raise MalformedEnvelope("an audience or a topic, not both")
+        raise Malformed("envelope", "an audience or a topic, not both")
     if rule.direct and payload.audience is None:
-        raise MalformedEnvelope(f"a {kind.value} must name its audience")
+        raise Malformed("envelope", f"a {kind.value} must name its audience")
     if rule.answers and payload.in_reply_to is None:
-        raise MalformedEnvelope(f"a {kind.value} must say what it replies to")
+        raise Malformed("envelope", f"a {kind.value} must say what it replies to")
     if payload.expires_ms is None:
         if rule.must_expire:
-            raise MalformedEnvelope(f"a {kind.value} must expire")
+            raise Malformed("envelope", f"a {kind.value} must expire")
     elif rule.never_expires:
-        raise MalformedEnvelope(f"a {kind.value} must not expire")
+        raise Malformed("envelope", f"a {kind.value} must not expire")
     elif payload.expires_ms - payload.issued_ms > rule.life_ms_max:
-        raise MalformedEnvelope(f"a {kind.value} lives at most {rule.life_ms_max} ms")
+        raise Malformed("envelope", f"a {kind.value} lives at most {rule.life_ms_max} ms")
 
 
 def _is_topic(topic: object) -> bool:

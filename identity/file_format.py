@@ -17,7 +17,7 @@ every file of a home with its number.
 from typing import Final
 
 from identity import cbor
-from identity.errors import MalformedCbor, NewerFormat
+from identity.errors import Malformed, NewerFormat
 
 HOME_FORMAT: Final = 1  # covers the files that have no number of their own
 
@@ -26,7 +26,7 @@ def format_of(data: bytes) -> int:
     """Return the format number in field 1 of a CBOR map, or 0 if there is none."""
     try:
         fields = cbor.loads(data, size_max=len(data))
-    except MalformedCbor:
+    except Malformed:
         return 0
     found = fields.get(1) if type(fields) is dict else None
     return found if type(found) is int else 0

@@ -21,14 +21,7 @@ from typing import Final
 from identity import keys
 from identity.attestation import seal_revocation
 from identity.envelope import ENVELOPE_BYTES_MAX, NETWORK, NONCE_BYTES
-from identity.errors import (
-    FileExists,
-    FileMissing,
-    MalformedKey,
-    MalformedKeyFile,
-    MalformedTrust,
-    UnsafeFile,
-)
+from identity.errors import FileExists, FileMissing, KeyFileError, Malformed, MalformedKey
 from identity.keys import SEED_BYTES, SigningKey
 from identity.trust import JSON_LENGTH_MAX, TrustStore
 
@@ -46,7 +39,7 @@ def create_node_key(
 
     Raises:
         FileExists: there is a key already. It is the node's identity and is never overwritten.
-        UnsafeFile: the directory is readable by others.
+        KeyFileError: the directory is readable by others.
         MalformedKey: an empty passphrase.
     """
     directory = home / SECURITY
@@ -80,10 +73,9 @@ def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
 
     Raises:
         FileMissing: no `init` here yet.
-        UnsafeFile: readable by others, a link, or somebody else's.
-        MalformedKeyFile: not a key in a form that we read.
+        KeyFileError: readable by others, a link, or somebody else's; or a wrong passphrase.
+        Malformed: not a key in a form that we read.
         PassphraseNeeded: the key is encrypted and `passphrase` is None.
-        KeyFileError: the passphrase does not open it.
 
     Cost: 0.4 s and 256 MiB if the key is encrypted, else nothing.
     """
@@ -92,7 +84,7 @@ def load_node_key(home: Path, passphrase: str | None = None) -> SigningKey:
     try:
         return SigningKey.from_seed(keys.read_pem(data, passphrase, path=str(path)))
     except MalformedKey as failure:
-        raise MalformedKeyFile(str(path), str(failure)) from failure
+        raise Malformed(str(path), str(failure)) from failure
 
 
 def load_revocation(home: Path) -> bytes:
@@ -104,9 +96,9 @@ def load_trust(home: Path) -> TrustStore:
     """Return the trust store; if there is no file, the store is empty.
 
     Raises:
-        UnsafeFile: as `load_node_key`.
+        KeyFileError: as `load_node_key`.
         NewerFormat: a later release wrote it.
-        MalformedTrust: the file is not what `save_trust` writes.
+        Malformed: the file is not what `save_trust` writes.
     """
     path = home / SECURITY / TRUST
     try:
@@ -116,10 +108,10 @@ def load_trust(home: Path) -> TrustStore:
     try:
         # Accept the byte order mark that some editors write.
         return TrustStore.from_json(data.decode("utf-8-sig"))
-    except (UnicodeDecodeError, MalformedTrust) as failure:
-        why = failure.why if isinstance(failure, MalformedTrust) else "not utf-8"
+    except (UnicodeDecodeError, Malformed) as failure:
+        why = failure.why if isinstance(failure, Malformed) else "not utf-8"
         hint = f"correct it, or start with nobody trusted: {move_away(path)}"
-        raise MalformedTrust(f"{path}: {why}", hint=hint) from failure
+        raise Malformed("trust", f"{path}: {why}", hint=hint) from failure
 
 
 def save_trust(home: Path, store: TrustStore) -> None:
@@ -132,7 +124,7 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
 
     Raises:
         FileExists: something is there and `replace` is false.
-        UnsafeFile: the directory is readable by others.
+        KeyFileError: the directory is readable by others.
         FileMissing: there is no such directory.
         OSError: the disk is full, read-only, or broken; what was at `path` is still there.
     """
@@ -159,7 +151,7 @@ def read_private(path: Path, *, bytes_max: int) -> bytes:
     """Return the content of a file that only this user can read.
 
     Raises:
-        FileMissing, UnsafeFile; MalformedKeyFile if longer than `bytes_max`.
+        FileMissing, KeyFileError; Malformed if longer than `bytes_max`.
     """
     _check_directory(path.parent)
     try:
@@ -168,18 +160,18 @@ def read_private(path: Path, *, bytes_max: int) -> bytes:
     except FileNotFoundError as failure:
         raise FileMissing(str(path)) from failure
     except OSError as failure:
-        raise UnsafeFile(str(path), f"cannot be opened: {failure.strerror}".lower()) from failure
+        raise KeyFileError(str(path), f"cannot be opened: {failure.strerror}".lower()) from failure
     try:
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode):
-            raise UnsafeFile(str(path), "not a regular file", hint=move_away(path))
+            raise KeyFileError(str(path), "not a regular file", hint=move_away(path))
         _check_owner_and_mode(path, found, remedy="0600")
         with os.fdopen(descriptor, "rb", closefd=False) as file:
             data = file.read(bytes_max + 1)
     finally:
         os.close(descriptor)
     if len(data) > bytes_max:
-        raise MalformedKeyFile(str(path), f"longer than {bytes_max} bytes")
+        raise Malformed(str(path), f"longer than {bytes_max} bytes")
     return data
 
 
@@ -217,16 +209,16 @@ def _check_directory(directory: Path) -> None:
     except FileNotFoundError as failure:
         raise FileMissing(str(directory)) from failure
     if not stat.S_ISDIR(found.st_mode):
-        raise UnsafeFile(str(directory), "not a directory")
+        raise KeyFileError(str(directory), "not a directory")
     _check_owner_and_mode(directory, found, remedy="0700")
 
 
 def _check_owner_and_mode(path: Path, found: os.stat_result, *, remedy: str) -> None:
     if found.st_uid != os.geteuid():
-        raise UnsafeFile(str(path), f"belongs to user {found.st_uid}, not to us")
+        raise KeyFileError(str(path), f"belongs to user {found.st_uid}, not to us")
     if found.st_mode & _OTHERS:
         why = f"mode {stat.S_IMODE(found.st_mode):04o} lets others in"
-        raise UnsafeFile(str(path), why, hint=f"chmod {remedy} {shlex.quote(str(path))}")
+        raise KeyFileError(str(path), why, hint=f"chmod {remedy} {shlex.quote(str(path))}")
 
 
 def _fsync_directory(directory: Path) -> None:

@@ -20,13 +20,11 @@ from typing import Annotated, ClassVar, Final
 from identity import cbor, envelope
 from identity.cbor import Length, Record
 from identity.errors import (
-    GrantRefused,
-    MalformedCbor,
-    MalformedEnvelope,
-    MalformedGrant,
+    Malformed,
     MalformedKey,
     UnknownKind,
     WrongAudience,
+    grant_refused,
 )
 from identity.keys import Did, SigningKey, check_public_key
 from identity.trust import Right, Scope, matches
@@ -42,7 +40,7 @@ _TEXT_CHARS_MAX: Final = len(TEXT_PREFIX) + CHAIN_BYTES_MAX * 4 // 3 + 4
 @dataclass(frozen=True, slots=True)
 class _GrantBody(Record):
     BYTES_MAX: ClassVar = CHAIN_BYTES_MAX
-    MALFORMED: ClassVar = MalformedGrant
+    FORMAT: ClassVar = "grant"
 
     depth: Annotated[int, 1]
     rights: Annotated[frozenset[Right], 2, Length(0, RIGHTS_MAX)]
@@ -122,13 +120,13 @@ def make_grant(
     """Return a new grant for `holder`, or one that passes on a part of `parent`.
 
     Raises:
-        GrantRefused: wider or longer than its parent, a cycle, too many hops, or not held by
+        TrustRefused: wider or longer than its parent, a cycle, too many hops, or not held by
             this node.
-        MalformedGrant: it ends before it begins or after a day, says too much, or the key is weak.
+        Malformed: it ends before it begins or after a day, says too much, or the key is weak.
     """
     before = parent.links if parent else ()
     if parent and parent.holder != key.public_key:
-        raise GrantRefused("that grant is not this node's to hand on")
+        raise grant_refused("that grant is not this node's to hand on")
     body = _GrantBody(len(before) + 1, frozenset(rights), scope).encode()
     try:
         check_public_key(holder)
@@ -143,8 +141,8 @@ def make_grant(
             audience=holder,
             in_reply_to=parent.id if parent else None,
         )[1]
-    except (MalformedEnvelope, MalformedKey) as failure:
-        raise MalformedGrant(str(failure)) from failure
+    except (Malformed, MalformedKey) as failure:
+        raise Malformed("grant", str(failure)) from failure
     raw = cbor.dumps([*(_split(parent.raw) if parent else ()), data])
     return open_grant(raw, network=network, now_ms=issued_ms, holder=holder)
 
@@ -169,8 +167,8 @@ def open_grant(
         issuer: the required first issuer: this node, if it is to honour the grant; None for any.
 
     Raises:
-        MalformedGrant: not a chain of grants.
-        GrantRefused: another holder or issuer, wider or longer than its parent, a
+        Malformed: not a chain of grants.
+        TrustRefused: another holder or issuer, wider or longer than its parent, a
             cycle, or links that do not follow each other.
         BadSignature: a signature is wrong.
         Expired, FromTheFuture: outside the time of validity.
@@ -180,10 +178,10 @@ def open_grant(
     parts = [_unopened(part) for part in _split(data)]
     authors = [part.header.author for part in parts]
     if issuer is not None and authors[0] != issuer:
-        raise GrantRefused(f"it is from {Did(authors[0])}, who does not speak for this node")
+        raise grant_refused(f"it is from {Did(authors[0])}, who does not speak for this node")
     holders = [*authors[1:], holder]
     if len({authors[0], *holders}) != len(holders) + 1:
-        raise GrantRefused("it comes back to who has held it before")
+        raise grant_refused("it comes back to who has held it before")
     links: list[GrantHop] = []
     for part, its_holder in zip(parts, holders, strict=True):
         link = _open_link(
@@ -203,38 +201,40 @@ def grant_bytes(text: str) -> bytes:
     """Return the bytes of a grant that was printed with `str`; white space is ignored.
 
     Raises:
-        MalformedGrant: not the text of a grant.
+        Malformed: not the text of a grant.
     """
     word = "".join(text.split())
     if len(word) > _TEXT_CHARS_MAX or not word.startswith(TEXT_PREFIX):
-        raise MalformedGrant(f"want {TEXT_PREFIX}… as `grant make` prints it")
+        raise Malformed("grant", f"want {TEXT_PREFIX}… as `grant make` prints it")
     coded = word.removeprefix(TEXT_PREFIX)
     try:
         data = base64.b64decode(coded + "=" * (-len(coded) % 4), altchars=b"-_", validate=True)
     except (binascii.Error, ValueError) as failure:
-        raise MalformedGrant("a sign that does not belong there") from failure
+        raise Malformed("grant", "a sign that does not belong there") from failure
     return data
 
 
 def _split(data: bytes) -> list[bytes]:
     try:
         parts = cbor.loads(data, size_max=CHAIN_BYTES_MAX)
-    except MalformedCbor as failure:
-        raise MalformedGrant(failure.why) from failure
+    except Malformed as failure:
+        raise Malformed("grant", failure.why) from failure
     if type(parts) is not list or not 0 < len(parts) <= LINKS_MAX:
-        raise MalformedGrant(f"want an array of 1 to {LINKS_MAX} links")
+        raise Malformed("grant", f"want an array of 1 to {LINKS_MAX} links")
     if any(type(part) is not bytes for part in parts):
-        raise MalformedGrant("a link is a byte string")
+        raise Malformed("grant", "a link is a byte string")
     return parts
 
 
 def _unopened(part: bytes) -> envelope.Unopened:
     try:
         unopened = envelope.unopened(part)
-    except (MalformedEnvelope, UnknownKind) as failure:
-        raise MalformedGrant(str(failure)) from failure
+    except (Malformed, UnknownKind) as failure:
+        raise Malformed("grant", str(failure)) from failure
     if unopened.header.kind is not envelope.Kind.GRANT:
-        raise MalformedGrant(f"an envelope of kind {unopened.header.kind.value} among its links")
+        raise Malformed(
+            "grant", f"an envelope of kind {unopened.header.kind.value} among its links"
+        )
     return unopened
 
 
@@ -252,17 +252,17 @@ def _open_link(
         opened = envelope.open_envelope(
             part, network=network, me=holder, now_ms=now_ms, clock_high_ms=clock_high_ms
         )
-    except MalformedEnvelope as failure:
-        raise MalformedGrant(failure.why) from failure
+    except Malformed as failure:
+        raise Malformed("grant", failure.why) from failure
     except WrongAudience as failure:
-        raise GrantRefused(f"link {depth} is for {failure.audience.hex()}") from failure
+        raise grant_refused(f"link {depth} is for {failure.audience.hex()}") from failure
     body = _GrantBody.decode(opened.body)
     if body.depth != depth:
-        raise MalformedGrant(f"link {depth} says that it is another")
+        raise Malformed("grant", f"link {depth} says that it is another")
     assert opened.expires_ms is not None, "a grant must expire"
     link = GrantHop(opened.id, opened.author, holder, body.rights, body.scope, opened.expires_ms)
     if opened.in_reply_to != (parent.id if parent else None):
-        raise GrantRefused(f"link {depth} is not the child of the one before")
+        raise grant_refused(f"link {depth} is not the child of the one before")
     if parent is not None:
         _check_narrower(link, parent)
     return link
@@ -271,12 +271,12 @@ def _open_link(
 def _check_narrower(link: GrantHop, parent: GrantHop) -> None:
     """Refuse a hop that allows more than its parent."""
     if link.until_ms > parent.until_ms:
-        raise GrantRefused("a hop outlives its parent")
+        raise grant_refused("a hop outlives its parent")
     for right in sorted(link.rights):
         if not any(_is_within(right, held) for held in parent.rights):
-            raise GrantRefused(f"a hop widens its parent: {right}")
+            raise grant_refused(f"a hop widens its parent: {right}")
     if not parent.scope.covers(link.scope):
-        raise GrantRefused(f"a hop widens its parent: {link.scope}, of {parent.scope}")
+        raise grant_refused(f"a hop widens its parent: {link.scope}, of {parent.scope}")
 
 
 def _is_within(right: Right, held: Right) -> bool:

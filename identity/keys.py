@@ -29,14 +29,7 @@ from nacl.exceptions import BadSignatureError, CryptoError
 
 from identity import cbor
 from identity.cbor import Between, Length, Record
-from identity.errors import (
-    BadSignature,
-    KeyFileError,
-    Malformed,
-    MalformedKey,
-    MalformedText,
-    PassphraseNeeded,
-)
+from identity.errors import BadSignature, KeyFileError, Malformed, MalformedKey, PassphraseNeeded
 from identity.file_format import check_format, format_of
 
 PUBLIC_KEY_BYTES: Final = 32
@@ -62,29 +55,29 @@ class Did:
 
     def __post_init__(self) -> None:
         if type(self.public_key) is not bytes or len(self.public_key) != PUBLIC_KEY_BYTES:
-            raise MalformedText("did", repr(self.public_key), why="a public key is 32 bytes")
+            raise Malformed("did", "a public key is 32 bytes", text=repr(self.public_key))
 
     @classmethod
     def parse(cls, text: str) -> Self:
         """Read a DID. This does not check whether the key is safe; `check_public_key` does.
 
         Raises:
-            MalformedText: another method, another kind of key, a fragment, a digit that base58 does
+            Malformed: another method, another kind of key, a fragment, a digit that base58 does
                 not have, or not the one spelling of these bytes.
         """
         if type(text) is not str or not text.startswith(_PREFIX):
-            raise MalformedText("did", str(text), why=f"want {_PREFIX}…")
+            raise Malformed("did", f"want {_PREFIX}…", text=str(text))
         if len(text) > _LENGTH_MAX:
-            raise MalformedText("did", text, why=f"{len(text)} characters are too many")
+            raise Malformed("did", f"{len(text)} characters are too many", text=text)
         try:
             decoded = _decoded(text[len(_PREFIX) :])
         except ValueError as failure:
-            raise MalformedText("did", text, why="not base58") from failure
+            raise Malformed("did", "not base58", text=text) from failure
         if not decoded.startswith(_ED25519_PUB):
-            raise MalformedText("did", text, why="not an ed25519 public key")
+            raise Malformed("did", "not an ed25519 public key", text=text)
         did = cls(decoded[len(_ED25519_PUB) :])
         if str(did) != text:
-            raise MalformedText("did", text, why="not the one spelling of its key")
+            raise Malformed("did", "not the one spelling of its key", text=text)
         return did
 
     def __str__(self) -> str:
@@ -145,7 +138,9 @@ class SigningKey:
             Malformed: it begins otherwise, so the signature could pass for another format.
         """
         if not message.startswith(signed_format.value):
-            raise Malformed(f"the message does not begin as format {signed_format.name} does")
+            raise Malformed(
+                "data", f"the message does not begin as format {signed_format.name} does"
+            )
         return self.sign(message)
 
     def x25519_secret(self) -> bytes:

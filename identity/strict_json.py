@@ -8,14 +8,14 @@ import json
 import math
 from typing import Any, NoReturn
 
-from identity.errors import MalformedJson
+from identity.errors import Malformed
 
 
 def loads(text: str) -> Any:
     """Return the value of `text`.
 
     Raises:
-        MalformedJson: not strict JSON, or nested too deeply for Python.
+        Malformed: not strict JSON, or nested too deeply for Python.
     """
     try:
         value = _DECODER.decode(text)
@@ -23,37 +23,37 @@ def loads(text: str) -> Any:
         if "\\ud" in text or "\\uD" in text:
             json.dumps(value, ensure_ascii=False).encode()
     except json.JSONDecodeError as failure:
-        raise MalformedJson(f"not JSON at character {failure.pos}") from failure
+        raise Malformed("json", f"not JSON at character {failure.pos}") from failure
     except UnicodeEncodeError as failure:
-        raise MalformedJson("text that is no unicode") from failure
+        raise Malformed("json", "text that is no unicode") from failure
     except RecursionError as failure:
-        raise MalformedJson("nested too deeply") from failure
+        raise Malformed("json", "nested too deeply") from failure
     return value
 
 
 def _pairs(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     table = dict(pairs)
     if len(table) != len(pairs):
-        raise MalformedJson("a key occurs twice")
+        raise Malformed("json", "a key occurs twice")
     return table
 
 
 def _constant(name: str) -> NoReturn:
-    raise MalformedJson(f"{name} is no JSON")
+    raise Malformed("json", f"{name} is no JSON")
 
 
 def _integer(digits: str) -> int:
     # Every 64-bit number has at most twenty characters; int() of a megabyte of digits takes
     # seconds.
     if len(digits) > 20:
-        raise MalformedJson("a number beyond 64 bits")
+        raise Malformed("json", "a number beyond 64 bits")
     return int(digits)
 
 
 def _finite(digits: str) -> float:
     number = float(digits)
     if not math.isfinite(number):
-        raise MalformedJson("a number that is not finite")
+        raise Malformed("json", "a number that is not finite")
     return number
 
 

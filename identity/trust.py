@@ -29,7 +29,7 @@ from typing import Annotated, Any, Final, NamedTuple, Self
 
 from identity import strict_json
 from identity.cbor import Length, Record
-from identity.errors import MalformedJson, MalformedKey, MalformedText, MalformedTrust, TrustRefused
+from identity.errors import Malformed, MalformedKey, TrustRefused
 from identity.file_format import check_format
 from identity.keys import Did, check_public_key, twin
 
@@ -81,14 +81,14 @@ class Right:
 
     def __post_init__(self) -> None:
         if self.act not in ACTS:
-            raise MalformedText(
-                "right", str(self), why=f"want one of {', '.join(ACTS)} before the colon"
+            raise Malformed(
+                "right", f"want one of {', '.join(ACTS)} before the colon", text=str(self)
             )
         if len(self.glob) > TARGET_LENGTH_MAX:
-            raise MalformedText("right", str(self), why=f"at most {TARGET_LENGTH_MAX} characters")
+            raise Malformed("right", f"at most {TARGET_LENGTH_MAX} characters", text=str(self))
         if not _GLOB.fullmatch(self.glob):
-            raise MalformedText(
-                "right", str(self), why="want letters, digits and ._-* after the colon"
+            raise Malformed(
+                "right", "want letters, digits and ._-* after the colon", text=str(self)
             )
 
     @classmethod
@@ -185,19 +185,17 @@ class CapRight:
 
     def __post_init__(self) -> None:
         if self.capability not in list(Capability):
-            raise MalformedText(
-                "capability", str(self), why=f"want one of {', '.join(sorted(Capability))}"
+            raise Malformed(
+                "capability", f"want one of {', '.join(sorted(Capability))}", text=str(self)
             )
         if self.scope is None:
             return
         if len(self.scope) > SCOPE_CHARS_MAX:
-            raise MalformedText(
-                "capability", str(self), why=f"at most {SCOPE_CHARS_MAX} characters"
-            )
+            raise Malformed("capability", f"at most {SCOPE_CHARS_MAX} characters", text=str(self))
         form = _SCOPES.get(self.capability)
         why = form.why_not(self.scope) if form else f"{self.capability} has no narrower form"
         if why:
-            raise MalformedText("capability", str(self), why=why)
+            raise Malformed("capability", why, text=str(self))
 
     @classmethod
     def parse(cls, text: str) -> Self:
@@ -255,7 +253,7 @@ def _why_no_agents(scope: str) -> str | None:
     if node != SELF:
         try:
             Did.parse(node)
-        except MalformedText as malformed:
+        except Malformed as malformed:
             return malformed.why
     return None
 
@@ -310,20 +308,18 @@ class DailySpend(Record):
 
     def __post_init__(self) -> None:
         if type(self.micro) is not int or not 0 < self.micro <= MICRO_MAX:
-            raise MalformedText(
-                "capability", f"spend {self.micro}", why="want an amount above zero"
-            )
+            raise Malformed("capability", "want an amount above zero", text=f"spend {self.micro}")
         if not re.fullmatch(r"[A-Z]{3,8}", self.currency):
-            raise MalformedText(
-                "capability", f"spend {self.currency}", why="want a currency such as EUR"
+            raise Malformed(
+                "capability", "want a currency such as EUR", text=f"spend {self.currency}"
             )
 
     @classmethod
     def parse(cls, text: str) -> Self:
         found = _AMOUNT.fullmatch(text)
         if found is None:
-            raise MalformedText(
-                "capability", f"spend {text}", why="want an amount such as 2.00EUR/day"
+            raise Malformed(
+                "capability", "want an amount such as 2.00EUR/day", text=f"spend {text}"
             )
         whole, part, currency = found.groups()
         return cls(int(whole) * 10**_MICRO_DIGITS + int((part or "").ljust(6, "0")), currency)
@@ -349,10 +345,10 @@ class Scope(Record):
 
     def __post_init__(self) -> None:
         if len(self.caps) > CAPS_MAX:
-            raise MalformedText("capability", "caps", why=f"at most {CAPS_MAX} of them")
+            raise Malformed("capability", f"at most {CAPS_MAX} of them", text="caps")
         if self.spend is not None and SPEND not in self.caps:
-            raise MalformedText(
-                "capability", str(self.spend), why="an amount without the capability spend"
+            raise Malformed(
+                "capability", "an amount without the capability spend", text=str(self.spend)
             )
 
     @classmethod
@@ -396,7 +392,7 @@ class Scope(Record):
 
     def check(self) -> None:
         if not all(cap.is_absolute for cap in self.caps):
-            raise MalformedText("capability", "scope", why="self means another node to each reader")
+            raise Malformed("capability", "self means another node to each reader", text="scope")
 
     def __str__(self) -> str:
         parts = sorted(map(str, self.caps - ({SPEND} if self.spend else frozenset())))
@@ -429,13 +425,15 @@ class Trusted:
 
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):
-            raise MalformedTrust(f"name {self.petname!r}: want letters, digits and ._-, not 'self'")
+            raise Malformed(
+                "trust", f"name {self.petname!r}: want letters, digits and ._-, not 'self'"
+            )
         if self.address is not None and (
             len(self.address) > ADDRESS_LENGTH_MAX or not _ADDRESS.fullmatch(self.address)
         ):
-            raise MalformedTrust(f"address {self.address[:80]!r}: want host:port")
+            raise Malformed("trust", f"address {self.address[:80]!r}: want host:port")
         if self.until_ms is not None and self.until_ms < 0:
-            raise MalformedTrust("an end before 1970")
+            raise Malformed("trust", "an end before 1970")
 
     @property
     def did(self) -> Did:
@@ -516,8 +514,7 @@ class TrustStore:
             MalformedKey: no correct key generation produces this key.
             TrustRefused: the key or its twin is revoked; its twin is trusted
                 (one secret, two names); the name belongs to another node.
-            MalformedTrust: an invalid name or address.
-            MalformedText: more capabilities than one scope holds.
+            Malformed: an invalid name or address, or more capabilities than one scope holds.
         """
         self._check_new(public_key, self._trusted)
         before = self._trusted.get(public_key, Trusted(public_key))
@@ -592,18 +589,18 @@ class TrustStore:
 
         Raises:
             NewerFormat: a later release wrote it.
-            MalformedTrust: an unknown key, a wrong type, a duplicate, or trust
+            Malformed: an unknown key, a wrong type, a duplicate, or trust
                 that `add` would refuse. No other error.
         """
         document = _parse(text)
         if type(document.get("version")) is int:
             check_format("security/trust.json", document["version"], newest=_VERSION)
         if set(document) != {"version", "trusted", "revoked", "accepted_forks"}:
-            raise MalformedTrust("want version, trusted, revoked and accepted_forks")
+            raise Malformed("trust", "want version, trusted, revoked and accepted_forks")
         if type(document["version"]) is not int or document["version"] != _VERSION:
-            raise MalformedTrust(f"want version {_VERSION}")
+            raise Malformed("trust", f"want version {_VERSION}")
         if type(document["trusted"]) is not list:
-            raise MalformedTrust("trusted must be an array")
+            raise Malformed("trust", "trusted must be an array")
         store = cls(
             revoked=_dids(document["revoked"], "revoked"),
             accepted_forks=_dids(document["accepted_forks"], "accepted_forks"),
@@ -613,13 +610,13 @@ class TrustStore:
         for entry in map(_from_object, document["trusted"]):
             did = entry.did
             if entry.public_key in trusted:
-                raise MalformedTrust(f"{did} stands twice")
+                raise Malformed("trust", f"{did} stands twice")
             if entry.petname in petnames:
-                raise MalformedTrust(f"the name {entry.petname!r} stands twice")
+                raise Malformed("trust", f"the name {entry.petname!r} stands twice")
             try:
                 store._check_new(entry.public_key, trusted)
             except (MalformedKey, TrustRefused) as failure:
-                raise MalformedTrust(str(failure)) from failure
+                raise Malformed("trust", str(failure)) from failure
             trusted[entry.public_key] = entry
             if entry.petname is not None:
                 petnames.add(entry.petname)
@@ -674,20 +671,22 @@ _FIELD_TYPES: Final = {
 def _from_object(entry: object) -> Trusted:
     if type(entry) is not dict or not {"did", "rights"} <= entry.keys() <= _FIELD_TYPES.keys():
         others = ", ".join(sorted(_FIELD_TYPES.keys() - {"did", "rights"}))
-        raise MalformedTrust(f"an entry has did and rights, and may have {others}")
+        raise Malformed("trust", f"an entry has did and rights, and may have {others}")
     for name, value in entry.items():
         if type(value) is not _FIELD_TYPES[name]:
-            raise MalformedTrust(f"{name} is of the wrong type")
+            raise Malformed("trust", f"{name} is of the wrong type")
+    right_texts = [_text(right, "a right") for right in entry["rights"]]
+    cap_texts = [_text(cap, "a capability") for cap in entry.get("caps", [])]
     try:
         public_key = Did.parse(entry["did"]).public_key
-        rights = [Right.parse(_text(right, "a right")) for right in entry["rights"]]
-        caps = [CapRight.parse(_text(cap, "a capability")) for cap in entry.get("caps", [])]
+        rights = [Right.parse(text) for text in right_texts]
+        caps = [CapRight.parse(text) for text in cap_texts]
         spend = DailySpend.parse(entry["spend"]) if "spend" in entry else None
         scope = Scope(frozenset(caps), spend)
-    except MalformedText as failure:
-        raise MalformedTrust(str(failure)) from failure
+    except Malformed as failure:
+        raise Malformed("trust", str(failure)) from failure
     if len(set(rights)) != len(rights) or len(set(caps)) != len(caps):
-        raise MalformedTrust("a right or a capability stands twice")
+        raise Malformed("trust", "a right or a capability stands twice")
     return Trusted(
         public_key,
         entry.get("petname"),
@@ -701,30 +700,31 @@ def _from_object(entry: object) -> Trusted:
 
 def _dids(value: object, where: str) -> frozenset[bytes]:
     if type(value) is not list:
-        raise MalformedTrust(f"{where} must be an array")
+        raise Malformed("trust", f"{where} must be an array")
+    texts = [_text(item, where) for item in value]
     try:
-        keys = frozenset(Did.parse(_text(item, where)).public_key for item in value)
-    except MalformedText as failure:
-        raise MalformedTrust(f"{where}: {failure}") from failure
+        keys = frozenset(Did.parse(text).public_key for text in texts)
+    except Malformed as failure:
+        raise Malformed("trust", f"{where}: {failure}") from failure
     if len(keys) != len(value):
-        raise MalformedTrust(f"{where}: a did stands twice")
+        raise Malformed("trust", f"{where}: a did stands twice")
     return keys
 
 
 def _text(value: object, where: str) -> str:
     if type(value) is not str:
-        raise MalformedTrust(f"{where}: want text")
+        raise Malformed("trust", f"{where}: want text")
     return value
 
 
 def _parse(text: str) -> dict[str, Any]:
     """Return the JSON object in `text`."""
     if len(text) > JSON_LENGTH_MAX:
-        raise MalformedTrust(f"longer than {JSON_LENGTH_MAX} characters")
+        raise Malformed("trust", f"longer than {JSON_LENGTH_MAX} characters")
     try:
         document = strict_json.loads(text)
-    except MalformedJson as failure:
-        raise MalformedTrust(str(failure)) from failure
+    except Malformed as failure:
+        raise Malformed("trust", str(failure)) from failure
     if type(document) is not dict:
-        raise MalformedTrust("want an object")
+        raise Malformed("trust", "want an object")
     return document

@@ -3,14 +3,21 @@
 A fault is an answer: the guest can handle it and continue. Its codes are those of `enum code` in
 sandbox/wit/akshi.wit, by name and order.
 
-The classes differ by the reaction that they need, not by the place of the error:
+Choose a class by what the catcher must do, not by the place of the error:
 
-    PortRefused and below    the act did not happen    -> tell the guest, continue
-    AgentFault and below     the guest or its worker   -> end the attempt, keep the node
-    AuditUnavailable         the record was not kept   -> no act; the operator frees disk
-    AgentUnavailable         the agent does not run    -> the task fails or waits
-    ZygoteLost, JailMissing, ...  the system failed -> retry or report
-    Malformed...             invalid data or argument -> fix its source
+    PortRefused and below    the act did not happen             -> tell the guest, go on
+    AgentFault and below     the guest or its worker has failed -> end the attempt, keep the node
+    AuditUnavailable         the audit record was not stored    -> do not act
+    MalformedInput           data or an argument is invalid     -> tell whoever gave it
+    MalformedApproval,
+    ApprovalRefused          an approval is invalid or closed   -> do not count it
+    UnknownAgent, AgentBusy,
+    AgentUnavailable         the agent does not take the task   -> the task fails or waits
+    InvalidAgent,
+    ModuleRefused            the agent's file must not run      -> tell the owner
+    ZygoteLost               the workers' parent has ended      -> try again
+    JailMissing,
+    ProgramNotStarted        this machine cannot run it         -> tell the owner
 
 A bug in this program is an `AssertionError`. It ends the call or the task of the agent that met it,
 since what an agent causes must not end the node; elsewhere, nobody catches it.
@@ -23,6 +30,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from traceback import walk_tb
 from typing import Final
+
+from identity.errors import AkshiError
 
 # A reason is one sentence. Longer ones, with a long path or target, are cut.
 WHY_CHARS_MAX = 500
@@ -98,19 +107,15 @@ def without_password(text: str) -> str:
     return _USER.sub("//…@", text)
 
 
-class SandboxError(Exception):
+class SandboxError(AkshiError):
     """Base class of these errors, and the class of those that no caller treats specially."""
-
-    hint: str | None = None
-
-    def __init__(self, why: str, *, hint: str | None = None) -> None:
-        super().__init__(why)
-        if hint is not None:
-            self.hint = hint
 
 
 class MalformedInput(SandboxError, ValueError):
-    """Data in a wrong form, from a guest, a server, a peer or the owner.
+    """Data from a guest, a server, a peer or the owner has a wrong form.
+
+    The parsers and the constructors of values raise it. The gate turns it into the fault `invalid`,
+    and the reader of the configuration into a problem with its line.
 
     Attributes:
         why: the reason, without the data.
@@ -126,24 +131,12 @@ class MalformedInput(SandboxError, ValueError):
         self.key = key
 
 
-class MalformedFrame(SandboxError, ValueError):
-    """Invalid bytes on a worker's channel. Kill the worker."""
-
-    def __init__(self, *, why: str) -> None:
-        super().__init__(f"frame: {why}")
-        self.why = why
-
-
-class MalformedTrace(SandboxError, ValueError):
-    """Bytes that are not the trace of a task."""
-
-    def __init__(self, why: str) -> None:
-        super().__init__(f"trace: {why}")
-        self.why = why
-
-
 class MalformedApproval(SandboxError, ValueError):
-    """An invalid approval rule, question or vote."""
+    """An approval rule, question or vote is invalid.
+
+    Raised when one is made or decoded. A stored approval that cannot be read allows nothing: deny
+    the call, and leave the row out of lists.
+    """
 
     def __init__(self, why: str) -> None:
         super().__init__(f"approval: {why}")
@@ -151,7 +144,10 @@ class MalformedApproval(SandboxError, ValueError):
 
 
 class ApprovalRefused(SandboxError):
-    """A vote does not count, or an approval cannot be used; the approval is unchanged."""
+    """A vote does not count, or an approval cannot be used; the approval is unchanged.
+
+    Raised by the methods of `Approval`. Tell the operator who voted, or deny the call.
+    """
 
 
 class ApprovalClosed(ApprovalRefused):
@@ -186,7 +182,11 @@ class PortRefused(SandboxError):
 
 
 class ActFailed(PortRefused):
-    """An act of this node failed without changing anything."""
+    """An act of this node has failed.
+
+    Raise it in the code that performs an act. The guest gets it as a fault. Nothing has changed,
+    unless the code is `unknown`.
+    """
 
 
 @contextmanager
@@ -199,14 +199,21 @@ def after_the_act() -> Iterator[None]:
 
 
 class RequestFailed(ActFailed):
-    """A request to a web server got no answer, or one that must not be used."""
+    """A request to a web server got no answer, or one that must not be used.
+
+    Raised by the HTTP client and by the readers of answers. Repeat the request only if it has
+    certainly not left this node.
+    """
 
     def __init__(self, why: str, *, code: FaultCode = FaultCode.UNAVAILABLE) -> None:
         super().__init__(code, why)
 
 
 class ChangesLost(ActFailed):
-    """The changes of a task to its database are lost, so the task must fail."""
+    """The changes of a task to its database are lost.
+
+    Raised by a statement or by the commit. The task must fail, even if its guest goes on.
+    """
 
     def __init__(self, reason: str, *, code: FaultCode = FaultCode.UNAVAILABLE) -> None:
         super().__init__(code, f"what the task had changed is lost: {reason}")
@@ -214,7 +221,11 @@ class ChangesLost(ActFailed):
 
 
 class DatabaseClosed(ActFailed):
-    """The database of an agent cannot be opened: damaged, of a newer format, or on a full disk."""
+    """The database of an agent cannot be opened: damaged, of a newer format, or on a full disk.
+
+    The statement has not run. The guest gets the fault `unavailable`, and the owner gets the
+    reason.
+    """
 
     def __init__(self, why: str) -> None:
         super().__init__(FaultCode.UNAVAILABLE, why)
@@ -234,7 +245,11 @@ class AuditUnavailable(SandboxError):
 
 
 class AgentFault(SandboxError):
-    """The guest or its worker broke a rule, so the attempt ends."""
+    """The guest or its worker broke a rule, so the attempt ends.
+
+    It is never an answer to the guest. `WorkerSession` handles the subclasses; a replay raises and
+    catches this class itself when the guest leaves its trace.
+    """
 
 
 class Nondeterministic(AgentFault):
@@ -251,14 +266,18 @@ class Nondeterministic(AgentFault):
 
 
 class ProtocolBroken(AgentFault):
-    """A worker sent an unexpected frame.
+    """Another process sent invalid bytes, or a message that is not allowed now.
 
-    The frame is well formed, unlike with `MalformedFrame`. The attempt kills the worker in both
-    cases.
+    Raised on the channels to workers, database processes and native programs. Nothing that follows
+    on the channel can be trusted: kill a worker, and fail its task.
+
+    Attributes:
+        what: "frame" for bytes that are no frame, else the sender of the message.
     """
 
-    def __init__(self, *, why: str) -> None:
-        super().__init__(f"worker: {why}")
+    def __init__(self, what: str, *, why: str) -> None:
+        super().__init__(f"{what}: {why}")
+        self.what = what
         self.why = why
 
 
@@ -275,7 +294,10 @@ class WorkerLost(AgentFault):
 
 
 class AgentUnavailable(SandboxError):
-    """The agent accepts no tasks: it is stopped, has failed, or this host lacks a jail."""
+    """The agent accepts no tasks: it is stopped, has failed, or this host lacks a jail.
+
+    Raised when a worker is wanted. Do not try again before the agent runs; show `why`.
+    """
 
     hint = "akshi-node status"
 
@@ -286,7 +308,10 @@ class AgentUnavailable(SandboxError):
 
 
 class UnknownAgent(SandboxError):
-    """No agent of this name is configured here."""
+    """No agent of this name is configured here.
+
+    Raised when an agent is looked up by its name. The API answers 404.
+    """
 
     hint = "akshi-node agents list"
 
@@ -309,7 +334,10 @@ class AgentBusy(SandboxError):
 
 
 class ZygoteLost(SandboxError):
-    """The zygote has ended, and its workers with it; a new one is started."""
+    """The zygote has ended, and its workers with it.
+
+    Raised when a worker is started. A new zygote starts by itself, so try again.
+    """
 
     def __init__(self, *, why: str) -> None:
         super().__init__(f"zygote lost: {why}")
@@ -317,7 +345,11 @@ class ZygoteLost(SandboxError):
 
 
 class InvalidAgent(SandboxError):
-    """The agent's file cannot be run, and its author must change it."""
+    """The agent's file cannot be run, and its author must change it.
+
+    Raised when the file is read, compiled or started. Do not try the same file again; show the
+    owner the reason.
+    """
 
     hint = "akshi-node agents list"
 
@@ -328,7 +360,11 @@ class InvalidAgent(SandboxError):
 
 
 class ModuleRefused(SandboxError):
-    """The file of an agent is not the approved component."""
+    """The file of an agent is not the approved component.
+
+    Raised before the file is run or reloaded. A running agent keeps its old file; tell the owner,
+    who can approve the new one.
+    """
 
     def __init__(self, agent: str, *, why: str, hint: str | None = None) -> None:
         super().__init__(f"agent {agent}: {why}")
@@ -338,7 +374,10 @@ class ModuleRefused(SandboxError):
 
 
 class JailMissing(SandboxError):
-    """This host cannot provide the isolation that `[sandbox] minimum` requires."""
+    """This host cannot provide the isolation that `[sandbox] minimum` requires.
+
+    Raised before a guest runs. Never fall back to less isolation; tell the owner.
+    """
 
     hint = 'set minimum = "process" under [sandbox] to run agents without the jail'
 
@@ -348,7 +387,11 @@ class JailMissing(SandboxError):
 
 
 class ProgramNotStarted(SandboxError):
-    """A native program could not be started in its jail."""
+    """A native program could not be started in its jail.
+
+    None of its code has run. The catcher reports it as a failure of the agent or the server to
+    which the program belongs.
+    """
 
     hint = "akshi-node doctor"
 

@@ -11,7 +11,7 @@ import re
 from typing import Any
 
 from identity import strict_json
-from identity.errors import MalformedJson
+from identity.errors import Malformed
 from sandbox.errors import MalformedInput
 
 DEPTH_MAX = 32  # for guests; A2A messages need 5
@@ -41,7 +41,7 @@ def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
     check_depth(text)
     try:
         return strict_json.loads(text)
-    except MalformedJson as failure:
+    except Malformed as failure:
         raise MalformedInput(failure.why) from failure
 
 

@@ -19,7 +19,7 @@ from enum import IntEnum, StrEnum
 from typing import Final, Self
 
 from sandbox import json_cbor
-from sandbox.errors import Fault, FaultCode, MalformedFrame
+from sandbox.errors import Fault, FaultCode, ProtocolBroken
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call
 # Space for the fixed fields of any frame: type, numbers, and the lengths of up to three texts.
@@ -259,10 +259,10 @@ def decode(payload: bytes) -> Frame:
     """Return the frame in `payload` (type byte and body, without the length).
 
     Raises:
-        MalformedFrame: not the only valid encoding of a frame.
+        ProtocolBroken: not the only valid encoding of a frame.
     """
     if not payload:
-        raise MalformedFrame(why="empty")
+        raise ProtocolBroken("frame", why="empty")
     body = payload[1:]
     try:
         match payload[0]:
@@ -285,25 +285,25 @@ def decode(payload: bytes) -> Frame:
             case FrameKind.CHUNK:
                 frame = Chunk(body)
             case unknown:
-                raise MalformedFrame(why=f"unknown type {unknown}")
+                raise ProtocolBroken("frame", why=f"unknown type {unknown}")
     except (struct.error, IndexError) as malformed:
-        raise MalformedFrame(why="too short, or a number without a meaning") from malformed
+        raise ProtocolBroken("frame", why="too short, or a number without a meaning") from malformed
     return frame
 
 
 def _flag(body: bytes, *, exact: bool = False) -> bool:
     if body[0] > 1 or (exact and len(body) != 1):
-        raise MalformedFrame(why="a flag that is neither 0 nor 1")
+        raise ProtocolBroken("frame", why="a flag that is neither 0 nor 1")
     return bool(body[0])
 
 
 def _text(data: bytes, *, bytes_max: int | None = None) -> str:
     if len(data) > (bytes_max or TEXT_BYTES_MAX):
-        raise MalformedFrame(why="text over its limit")
+        raise ProtocolBroken("frame", why="text over its limit")
     try:
         return data.decode()
     except UnicodeDecodeError as malformed:
-        raise MalformedFrame(why="text that is not UTF-8") from malformed
+        raise ProtocolBroken("frame", why="text that is not UTF-8") from malformed
 
 
 def _decode_call(body: bytes) -> Call:
@@ -319,11 +319,11 @@ def _decode_call(body: bytes) -> Call:
             continue
         data = body[at : at + value]
         if len(data) != value:
-            raise MalformedFrame(why="an argument longer than its frame")
+            raise ProtocolBroken("frame", why="an argument longer than its frame")
         arguments.append(_text(data) if kind == "s" else data)
         at += value
     if at != len(body):
-        raise MalformedFrame(why="bytes after the last argument")
+        raise ProtocolBroken("frame", why="bytes after the last argument")
     return Call(number, function, tuple(arguments))
 
 
@@ -342,7 +342,7 @@ class Parser:
         """Yield the complete frames so far.
 
         Raises:
-            MalformedFrame: the stream is invalid, and later frames cannot be found.
+            ProtocolBroken: the stream is invalid, and later frames cannot be found.
         """
         while (frame := self.next()) is not None:
             yield frame
@@ -354,11 +354,11 @@ class Parser:
             return None
         (length,) = _LENGTH.unpack_from(buffer)
         if not 0 < length <= FRAME_BYTES_MAX:
-            raise MalformedFrame(why=f"length {length}")
+            raise ProtocolBroken("frame", why=f"length {length}")
         # Refuse a frame at its type byte, so that a hostile worker cannot fill the buffer with
         # frames that are not accepted.
         if len(buffer) > _LENGTH.size and buffer[_LENGTH.size] not in self._accepted:
-            raise MalformedFrame(why=f"type {buffer[_LENGTH.size]} from this side")
+            raise ProtocolBroken("frame", why=f"type {buffer[_LENGTH.size]} from this side")
         end = _LENGTH.size + length
         if len(buffer) < end:
             return None

@@ -65,9 +65,9 @@ def loads(data: bytes) -> Any:
     try:
         value = reader.value(guest_json.DEPTH_MAX)
     except (IndexError, struct.error, UnicodeDecodeError) as malformed:
-        raise ProtocolBroken(why="an argument that is cut off, or no text") from malformed
+        raise ProtocolBroken("worker", why="an argument that is cut off, or no text") from malformed
     if reader.at != len(data):
-        raise ProtocolBroken(why="bytes after the end of an argument")
+        raise ProtocolBroken("worker", why="bytes after the end of an argument")
     return value
 
 
@@ -135,7 +135,9 @@ class _Reader:
         if kind == _TEXT:
             return self._text(number)
         if kind not in (_ARRAY, _MAP) or not depth_left:
-            raise ProtocolBroken(why="an argument nested too deep, or of a type that JSON has not")
+            raise ProtocolBroken(
+                "worker", why="an argument nested too deep, or of a type that JSON has not"
+            )
         if kind == _ARRAY:
             return [self.value(depth_left - 1) for _ in range(number)]
         return self._map(number, depth_left - 1)
@@ -149,11 +151,11 @@ class _Reader:
             first = self._data[began]
             self.at += 1
             if first >> 5 != _TEXT:
-                raise ProtocolBroken(why="a key that is no text")
+                raise ProtocolBroken("worker", why="a key that is no text")
             key = self._text(self._number(first & 31))
             spelled = self._data[began : self.at]
             if spelled <= before:
-                raise ProtocolBroken(why="keys out of order")
+                raise ProtocolBroken("worker", why="keys out of order")
             before = spelled
             table[key] = self.value(depth_left)
         return table
@@ -161,17 +163,17 @@ class _Reader:
     def _count(self) -> None:
         self._left -= 1
         if self._left < 0:
-            raise ProtocolBroken(why=f"an argument of more than {VALUES_MAX} values")
+            raise ProtocolBroken("worker", why=f"an argument of more than {VALUES_MAX} values")
 
     def _number(self, info: int) -> int:
         if info < 24:
             return info
         length = _LENGTHS.get(info)
         if length is None:
-            raise ProtocolBroken(why="a number without a length")
+            raise ProtocolBroken("worker", why="a number without a length")
         number = int.from_bytes(self._take(length), "big")
         if number < (24 if length == 1 else 1 << 4 * length):
-            raise ProtocolBroken(why="a number in a longer form than it needs")
+            raise ProtocolBroken("worker", why="a number in a longer form than it needs")
         return number
 
     def _text(self, length: int) -> str:
@@ -180,7 +182,7 @@ class _Reader:
     def _float(self) -> float:
         (number,) = _DOUBLE.unpack(self._take(_DOUBLE.size))
         if not math.isfinite(number):
-            raise ProtocolBroken(why="a number that is not finite")
+            raise ProtocolBroken("worker", why="a number that is not finite")
         return float(number)
 
     def _take(self, length: int) -> bytes:

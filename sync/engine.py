@@ -27,7 +27,7 @@ from identity.errors import (
     Expired,
     FromTheFuture,
     IdentityError,
-    MalformedEnvelope,
+    Malformed,
     UnknownKind,
     WrongAudience,
 )
@@ -366,7 +366,7 @@ class SyncEngine:
             self._output.revoked(open_revocation(data, network=self._network), data)
             return ()
         if kind not in _DIRECT or author != peer:
-            raise MalformedEnvelope(f"a {kind.value} of somebody else")
+            raise Malformed("envelope", f"a {kind.value} of somebody else")
         try:
             opened = envelope.open_envelope(
                 unopened,

@@ -1,12 +1,17 @@
 """The exceptions of `sync`.
 
-The classes differ by the reaction that they need, not by the place of the error:
+Choose a class by what the catcher must do, not by the place of the error:
 
-    StorageUnavailable                 disk full, busy or locked -> fix that; the node goes on
-    DatabaseDamaged                    the disk lost something    -> serve nothing, run fsck
-    MalformedTask, MalformedJournal    a peer broke the protocol  -> drop its link
-                                       or a caller's argument     -> tell the caller
-    SubmitRefused, JournalError        not possible, maybe later  -> tell the caller
+    StorageUnavailable   the disk is full, read-only or locked  -> refuse new work, keep the node
+    StoreUnreadable      the system cannot read the database    -> tell the operator
+    StoreStopped         a query took too long                  -> tell the caller
+    DatabaseDamaged      the disk has lost something            -> serve nothing, run fsck
+    MalformedTask,
+    JournalError         a peer's message is invalid            -> drop its link
+                         or a caller's argument is              -> tell the caller
+    SubmitRefused        the task is not sent                   -> tell the caller
+    UnknownTask          there is no such task                  -> tell the caller
+    TooManyCalls         a task has stored too much             -> fail the task
 
 A bug in this program is an `AssertionError` (or apsw's SQLError); only the edge of the node catches
 it.
@@ -16,23 +21,17 @@ import errno
 from collections.abc import Callable
 from functools import partial
 
-
-class SyncError(Exception):
-    """Base class of these errors; catch it only at the edge of the node."""
-
-    hint: str | None = None
-
-    def __init__(self, why: str, *, hint: str | None = None) -> None:
-        super().__init__(why)
-        if hint is not None:
-            self.hint = hint
-
+from identity.errors import AkshiError
 
 # --- storage --------------------------------------------------------------------------------------
 
 
-class StoreError(SyncError):
-    """A failed database operation. The open transaction is rolled back."""
+class StoreError(AkshiError):
+    """A database operation has failed, and the open transaction is rolled back.
+
+    Only subclasses are raised. A handler of this class also gets `DatabaseDamaged`; to keep working
+    through a full disk, catch `StorageUnavailable`.
+    """
 
     def __init__(self, path: str, why: str, *, hint: str | None = None) -> None:
         super().__init__(f"{path}: {why}", hint=hint)
@@ -43,8 +42,8 @@ class StoreError(SyncError):
 class StorageUnavailable(StoreError):
     """The database cannot be written now: no room, no right, a lock, or too many open files.
 
-    Attributes:
-        hint: the command or the action that solves the problem.
+    Any write may raise it. Nothing was stored, so acknowledge nothing: refuse the request, or try
+    again later. `hint` is always set.
     """
 
     hint: str
@@ -61,19 +60,30 @@ class StoreFull(StorageUnavailable):
 
 
 class StoreReadOnly(StorageUnavailable):
-    """The database, its directory or its file system is read-only."""
+    """The database, its directory or its file system is read-only.
+
+    `Database` catches it to create tables through a second connection. Other callers catch
+    `StorageUnavailable`.
+    """
 
     hint = "make the home directory writable, then: akshi-node doctor"
 
 
 class StoreUnreadable(StoreError):
-    """The database cannot be opened or read, for a reason outside its content."""
+    """The database cannot be opened or read, for a reason outside its content.
+
+    Raised for an I/O error, a missing file or a lack of memory. Refuse the request, and log the
+    reason for the operator.
+    """
 
     hint = "akshi-node doctor"
 
 
 class StoreStopped(StoreError):
-    """A query that exceeded its time limit, or whose caller has gone."""
+    """A query has exceeded its time limit, or its caller has gone.
+
+    The database is intact. Tell the caller to ask for less.
+    """
 
     hint = "ask for rarer words, or for fewer entries"
 
@@ -117,16 +127,24 @@ def store_error(path: str, failure: OSError) -> StoreError:
 # --- tasks ----------------------------------------------------------------------------------------
 
 
-class MalformedTask(SyncError, ValueError):
-    """An invalid body of an envelope about tasks. No correct peer sends it."""
+class MalformedTask(AkshiError, ValueError):
+    """A task, a result or a receipt is invalid.
+
+    Raised when such a body is made or decoded. If a peer sent it, drop the link; else tell the
+    caller.
+    """
 
     def __init__(self, why: str) -> None:
         super().__init__(f"task: {why}")
         self.why = why
 
 
-class UnknownTask(SyncError):
-    """No task with this id is known; it may have been deleted because of its age."""
+class UnknownTask(AkshiError):
+    """No task with this id is known; it may have been deleted because of its age.
+
+    Raised when a task is looked up or cancelled. Code that has kept an id goes on without the task;
+    the API answers 404.
+    """
 
     hint = "akshi-node task list"
 
@@ -135,7 +153,7 @@ class UnknownTask(SyncError):
         self.task_id = task_id
 
 
-class SubmitRefused(SyncError):
+class SubmitRefused(AkshiError):
     """The node refuses to send this task; nothing was stored.
 
     Raised by `TaskEngine.submit`. The same task is refused again, unless the error is `OutboxFull`.
@@ -143,11 +161,18 @@ class SubmitRefused(SyncError):
 
 
 class OutboxFull(SubmitRefused):
-    """Too many tasks wait for the peer; the same task may be accepted later."""
+    """Too many tasks wait for the peer.
+
+    Tell the caller that the same task may be accepted later.
+    """
 
 
-class TooManyCalls(SyncError):
-    """The host calls of a task exceed the limits of their storage; the task fails."""
+class TooManyCalls(AkshiError):
+    """The host calls of a task exceed the limits of their storage.
+
+    Raised when a call or its answer is stored. A call that is not stored cannot be repeated safely,
+    so the task fails.
+    """
 
     def __init__(self, task_id: bytes, why: str) -> None:
         super().__init__(f"task {task_id.hex()}: {why}")
@@ -158,15 +183,21 @@ class TooManyCalls(SyncError):
 # --- journals -------------------------------------------------------------------------------------
 
 
-class JournalError(SyncError):
-    """An entry that cannot be added to a journal, or differs from what its author signed."""
+class JournalError(AkshiError, ValueError):
+    """Something about a journal is invalid: a name, cursor, entry, checkpoint, proof or message.
+
+    Raised when such data is decoded or checked, and when an entry cannot be added. If a peer sent
+    the data, drop the link. If an agent or a person gave it, refuse the call. `fsck` reports it for
+    stored data.
+    """
 
 
-class MalformedJournal(JournalError, ValueError):
-    """An invalid name, cursor, entry, checkpoint, proof or message."""
+class MalformedQuery(JournalError):
+    """A search by words has no word to look for.
 
+    A search that also goes by meaning catches it, and goes on without words.
+    """
 
-class MalformedQuery(JournalError, ValueError):
     def __init__(self, text: str) -> None:
         super().__init__(f"query {text[:80]!r}: no word to look for")
         self.text = text

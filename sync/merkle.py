@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Self
 
-from sync.errors import MalformedJournal
+from sync.errors import JournalError
 
 HASH_BYTES = 32
 EMPTY_ROOT = hashlib.sha256(b"").digest()
@@ -73,14 +73,14 @@ def root_from_path(leaf: bytes, path: Sequence[bytes], *, index: int, size: int)
     """Return the head of the tree of `size` leaves in which `path` leads from leaf `index` up.
 
     Raises:
-        MalformedJournal: a hash is not 32 bytes, the index lies outside, or the path
+        JournalError: a hash is not 32 bytes, the index lies outside, or the path
             has not exactly the length the RFC gives it.
     """
     _check_hashes((leaf, *path))
     if not 0 <= index < size:
-        raise MalformedJournal(f"no index {index} in a tree of {size}")
+        raise JournalError(f"no index {index} in a tree of {size}")
     if len(path) != path_length(index, size):
-        raise MalformedJournal(f"path of {len(path)} hashes for index {index} of {size}")
+        raise JournalError(f"path of {len(path)} hashes for index {index} of {size}")
     at, last, node = index, size - 1, leaf
     hashes = iter(path)
     while last:
@@ -136,15 +136,15 @@ class Frontier:
 
     def __post_init__(self) -> None:
         if self.size < 0 or len(self.peaks) != self.size.bit_count():
-            raise MalformedJournal(f"{len(self.peaks)} peaks for {self.size} leaves")
+            raise JournalError(f"{len(self.peaks)} peaks for {self.size} leaves")
         if not all(len(peak) == HASH_BYTES for peak in self.peaks):
-            raise MalformedJournal("a hash is not 32 bytes")
+            raise JournalError("a hash is not 32 bytes")
 
     @classmethod
     def parse(cls, size: int, data: bytes) -> Self:
         """Return the frontier of which `bytes` gave `data`; its size is stored separately."""
         if len(data) % HASH_BYTES:
-            raise MalformedJournal("a hash is not 32 bytes")
+            raise JournalError("a hash is not 32 bytes")
         return cls(size, tuple(data[i : i + HASH_BYTES] for i in range(0, len(data), HASH_BYTES)))
 
     def __bytes__(self) -> bytes:
@@ -188,7 +188,7 @@ def join_path(before: Frontier, rights: Sequence[bytes], *, size: int) -> list[b
     """Return the audit path of leaf `before.size`, whose left siblings are the peaks of `before`.
 
     Raises:
-        MalformedJournal: more or fewer hashes on the right than a tree of `size` has there.
+        JournalError: more or fewer hashes on the right than a tree of `size` has there.
     """
     lefts = list(before.peaks)
     waiting = list(reversed(rights))
@@ -199,12 +199,12 @@ def join_path(before: Frontier, rights: Sequence[bytes], *, size: int) -> list[b
             path.append(lefts.pop())
         elif at < last:
             if not waiting:
-                raise MalformedJournal("a path is too short")
+                raise JournalError("a path is too short")
             path.append(waiting.pop())
         at >>= 1
         last >>= 1
     if waiting or at or lefts:
-        raise MalformedJournal("a path does not fit its tree")
+        raise JournalError("a path does not fit its tree")
     return path
 
 
@@ -226,6 +226,6 @@ def split_path(path: Sequence[bytes], *, index: int, size: int) -> tuple[Frontie
 
 def _check_hashes(hashes: Sequence[bytes]) -> None:
     if len(hashes) > PATH_HASHES_MAX + 2:
-        raise MalformedJournal(f"{len(hashes)} hashes")
+        raise JournalError(f"{len(hashes)} hashes")
     if not all(type(node) is bytes and len(node) == HASH_BYTES for node in hashes):
-        raise MalformedJournal("a hash is not 32 bytes")
+        raise JournalError("a hash is not 32 bytes")

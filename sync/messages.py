@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from identity import cbor
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
 
 HELLO: Final = 0x10
 ENVELOPE: Final = 0x20
@@ -61,12 +61,12 @@ def unpack_hello(body: bytes) -> Hello:
     """Read a peer's first message; unknown fields are ignored, since newer nodes may send them.
 
     Raises:
-        MalformedCbor: not a map with an epoch of 16 bytes.
+        Malformed: not a map with an epoch of 16 bytes.
     """
     fields = cbor.loads(body)
     epoch = fields.get(_EPOCH) if isinstance(fields, dict) else None
     if type(epoch) is not bytes or len(epoch) != EPOCH_BYTES:
-        raise MalformedCbor("a hello wants an epoch of 16 bytes")
+        raise Malformed("cbor", "a hello wants an epoch of 16 bytes")
     assert isinstance(fields, dict)
     newest = fields.get(_ATTESTATIONS, 1)
     return Hello(epoch, type(newest) is int and newest >= MUTUAL)

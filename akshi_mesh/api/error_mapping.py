@@ -1,32 +1,19 @@
 """Map errors of the packages below to exit codes and HTTP statuses."""
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Damaged, Denied, DeniedForNow, NotKnown
-from akshi_mesh.transport.errors import TransportError
-from identity.errors import IdentityError, TrustRefused
+from identity.errors import AkshiError, TrustRefused
 from sandbox.errors import (
     AgentBusy,
     AgentUnavailable,
     ApprovalRefused,
     JailMissing,
     ModuleRefused,
-    SandboxError,
     UnknownAgent,
 )
-from sync.errors import (
-    DatabaseDamaged,
-    OutboxFull,
-    StoreError,
-    SubmitRefused,
-    SyncError,
-    UnknownTask,
-)
-
-FAMILIES = (IdentityError, SandboxError, SyncError, TransportError)
+from sync.errors import DatabaseDamaged, OutboxFull, StoreError, SubmitRefused, UnknownTask
 
 
-def as_control_error(
-    error: IdentityError | SandboxError | SyncError | TransportError,
-) -> ControlError:
+def as_control_error(error: AkshiError) -> ControlError:
     """Return `error` as the `ControlError` with its exit code and HTTP status."""
     kind: type[ControlError]
     match error:

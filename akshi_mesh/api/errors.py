@@ -1,6 +1,7 @@
 """Errors that a running node returns to its clients.
 
-Each class has one HTTP status and one exit code:
+Raise one in an operation. The server sends its status, message and hint, and the client raises the
+same class again. Each class has one HTTP status and one exit code:
 
     BadRequest     400  exit 2   an argument of the caller is invalid
     NotKnown       404  exit 2   no such task, agent, journal or peer
@@ -39,7 +40,10 @@ class Denied(ControlError, Refused):
 
 
 class DeniedForNow(Denied):
-    """A queue is full, or the disk fails; the same call may succeed later."""
+    """A queue is full, or the disk fails; the same call may succeed later.
+
+    The A2A gateway catches it to tell its client so. Other clients get a plain `Denied`.
+    """
 
 
 class BadToken(ControlError, Refused):

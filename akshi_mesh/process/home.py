@@ -428,7 +428,7 @@ class Home:
 
         The token is created once per home, and again if its file is damaged.
         """
-        from identity.errors import FileExists, FileMissing, MalformedKeyFile
+        from identity.errors import FileExists, FileMissing, Malformed
         from identity.files import read_private, write_private
 
         is_there = True
@@ -438,7 +438,7 @@ class Home:
                 return kept.decode("ascii")
         except FileMissing:
             is_there = False
-        except MalformedKeyFile:  # the file is too long
+        except Malformed:  # the file is too long
             pass
         token = secrets.token_urlsafe(TOKEN_BYTES)
         try:

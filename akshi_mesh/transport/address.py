@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
 from akshi_mesh.transport.errors import MalformedAddress
-from identity.errors import MalformedText
+from identity.errors import Malformed
 from identity.keys import Did
 
 HOST_LENGTH_MAX: Final = 253  # the longest DNS name
@@ -86,7 +86,7 @@ class PeerAddress:
         did, separator, address = text.partition("@")
         try:
             peer = Did.parse(did)
-        except MalformedText as failure:
+        except Malformed as failure:
             raise MalformedAddress(text, why=failure.why) from failure
         return cls(peer, Address.parse(address) if separator else None)
 

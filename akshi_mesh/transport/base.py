@@ -57,7 +57,7 @@ class Transport(Protocol):
         `task_status.started` gets the address at which peers reach this node.
 
         Raises:
-            TransportError: the address is in use, or does not belong to this machine.
+            AkshiError: the address is in use, or does not belong to this machine.
         """
 
     async def dial(self, peer: bytes, address: Address) -> Connection:

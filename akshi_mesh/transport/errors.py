@@ -1,9 +1,9 @@
 """Errors of the package `akshi_mesh.transport`.
 
-Each asks for another reaction:
+Choose a class by what the catcher must do:
 
     MalformedAddress                 an argument is wrong                   -> fix the caller
-    TransportError itself            such as an address in use              -> tell the operator
+    AkshiError itself                such as an address in use              -> tell the operator
     DialFailed and subclasses        an attempt to reach a peer has failed  -> dial again later
     HandshakeFailed and subclasses   the other end is not authenticated     -> close silently
     MalformedRecord                  the peer broke the protocol            -> end the link
@@ -14,19 +14,13 @@ No message of these errors contains a key, a secret or the body of a message.
 
 from typing import Final
 
+from identity.errors import AkshiError
+
 # The reason of a dial or a link that an unexpected exception has ended. The peer reads it, too.
 BUG: Final = "internal error; see `link.bug` in the log"
 
 
-class TransportError(Exception):
-    """Base class of these errors, and the class of those that only the operator can mend."""
-
-    def __init__(self, why: str, *, hint: str | None = None) -> None:
-        super().__init__(why)
-        self.hint = hint
-
-
-class MalformedAddress(TransportError, ValueError):
+class MalformedAddress(AkshiError, ValueError):
     """The text is no address of a node.
 
     Raised when an address is parsed, before any connection is tried.
@@ -37,7 +31,7 @@ class MalformedAddress(TransportError, ValueError):
         self.text = text
 
 
-class DialFailed(TransportError):
+class DialFailed(AkshiError):
     """An attempt to reach a peer has failed.
 
     Attributes:
@@ -54,15 +48,24 @@ class DialFailed(TransportError):
 
 
 class NotReached(DialFailed):
-    """Nobody has proven to be the peer: anything else may listen at its address."""
+    """Nobody has proven to be the peer: anything else may listen at its address.
+
+    The dialer catches it, and tries to reach the peer through a relay.
+    """
 
 
 class NoAddressAnswers(NotReached):
-    """No address of the peer accepted the connection, or no answer came in time."""
+    """No address of the peer accepted the connection, or no answer came in time.
+
+    The dialer tries the next address, and reports this error only if it has no other.
+    """
 
 
 class Unanswered(NotReached):
-    """The peer closed the connection without an answer, as it does to nodes it does not trust."""
+    """The peer closed the connection without an answer, as it does to nodes it does not trust.
+
+    `join` catches it, and tells the person that the invitation was not accepted.
+    """
 
 
 class StaleTimestamp(DialFailed):
@@ -73,12 +76,19 @@ class StaleTimestamp(DialFailed):
         self.highest = highest
 
 
-class HandshakeFailed(TransportError):
-    """A handshake message is malformed, not authentic or late."""
+class HandshakeFailed(AkshiError):
+    """A handshake message is malformed, not authentic or late.
+
+    The listener logs it and closes the connection without an answer. For the dialer, it becomes
+    `NotReached`.
+    """
 
 
 class Stranger(HandshakeFailed):
-    """The caller's static key belongs to no trusted node. The caller gets no answer."""
+    """The caller's static key belongs to no trusted node.
+
+    The caller gets no answer. The listener notes the key that it `claimed`, for the operator.
+    """
 
     def __init__(self, claimed: bytes | None) -> None:
         super().__init__("not trusted")
@@ -86,22 +96,31 @@ class Stranger(HandshakeFailed):
 
 
 class CallerRefused(HandshakeFailed):
-    """A trusted caller was refused and has received the reason."""
+    """A trusted caller was refused and has received the reason.
+
+    The listener logs the reason with the DID of `peer`.
+    """
 
     def __init__(self, peer: bytes, *, why: str) -> None:
         super().__init__(f"refused: {why}")
         self.peer = peer
 
 
-class MalformedRecord(TransportError):
-    """The peer sent bytes that break the protocol, or more bytes than it had credit for."""
+class MalformedRecord(AkshiError):
+    """The peer sent bytes that break the protocol, or more bytes than it had credit for.
+
+    Raised while records and relay messages are read. End the link, and tell the peer why.
+    """
 
     def __init__(self, why: str) -> None:
         super().__init__(f"malformed record: {why}")
 
 
-class LinkLost(TransportError):
-    """The link has ended; the message has the reason."""
+class LinkLost(AkshiError):
+    """The peer has closed the link; the message has the reason.
+
+    Raised while the link reads. The link catches it, and ends without a last message.
+    """
 
 
 def no_address(me: str) -> NoAddressAnswers:

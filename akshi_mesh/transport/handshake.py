@@ -53,7 +53,7 @@ from akshi_mesh.transport.errors import (
 from akshi_mesh.transport.wire import KEY_BYTES, TAG_BYTES, Cipher
 from identity import cbor
 from identity.cbor import OPTIONAL, Between, Length, Record
-from identity.errors import BadSignature, MalformedCbor, MalformedKey
+from identity.errors import BadSignature, Malformed, MalformedKey
 from identity.grants import CHAIN_BYTES_MAX
 from identity.keys import (
     SIGNATURE_BYTES,
@@ -539,7 +539,7 @@ def known_static(key: bytes) -> bytes:
 def _fields(data: bytes, *allowed: set[int]) -> dict[int, cbor.Value]:
     try:
         value = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
-    except MalformedCbor as failure:
+    except Malformed as failure:
         raise HandshakeFailed(str(failure)) from failure
     if type(value) is not dict or set(value) not in allowed:
         raise HandshakeFailed("other fields than the specification's")

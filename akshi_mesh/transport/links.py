@@ -196,7 +196,7 @@ class Links:
         """Keep links until cancelled; `task_status.started` gets the address that it listens on.
 
         Raises:
-            TransportError: the address is in use, or does not belong to this machine.
+            AkshiError: the address is in use, or does not belong to this machine.
         """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -215,7 +215,7 @@ class Links:
         """Keep a link to `peer` until `forget`. If no address is known, wait for `peer` to dial.
 
         Raises:
-            TransportError: `peer` is this node.
+            AkshiError: `peer` is this node.
         """
         self._inform_policy(PeerWanted(peer))
         if peer not in self._current:
@@ -250,7 +250,7 @@ class Links:
 
         Raises:
             DialFailed: the reason why the first attempt has failed.
-            TransportError: `peer` is this node.
+            AkshiError: `peer` is this node.
         """
         if self._link_to(peer) is None:
             # A dial that has begun may wait for an address that is not the newest any more.

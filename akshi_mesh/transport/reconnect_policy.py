@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias, assert_never
 
 from akshi_mesh.transport.address import Address, AddressBook
-from akshi_mesh.transport.errors import TransportError
+from identity.errors import AkshiError
 
 PAUSE_FIRST_S: Final = 0.1  # a node that restarts listens again within a second
 PAUSE_MAX_S: Final = 2.0  # the longest wait after `trust add` on the other machine
@@ -182,7 +182,7 @@ class ReconnectPolicy:
         """Process `event`, and return the effects.
 
         Raises:
-            TransportError: the event asks for a link of the node to itself.
+            AkshiError: the event asks for a link of the node to itself.
         """
         match event:
             case PeerWanted(peer):
@@ -221,7 +221,7 @@ class ReconnectPolicy:
     def _keep(self, key: bytes, now: float) -> None:
         if key == self._me:
             hint = "name the DID of another node; this node has its own from: akshi-node whoami"
-            raise TransportError("a node cannot connect to itself", hint=hint)
+            raise AkshiError("a node cannot connect to itself", hint=hint)
         self._peers.setdefault(key, _Peer()).is_kept = True
         self._dial_soon(key, now)
 

@@ -18,7 +18,8 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import NoAddressAnswers, TransportError
+from akshi_mesh.transport.errors import NoAddressAnswers
+from identity.errors import AkshiError
 from sandbox.prompt_stream import PromptStream
 
 CONNECT_S: Final = 5.0
@@ -78,7 +79,7 @@ class TcpTransport:
         """Accept connections at `address`; if its port is 0, the system chooses one.
 
         Raises:
-            TransportError: the address cannot be used.
+            AkshiError: the address cannot be used.
         """
 
         async def serve(stream: trio.SocketStream) -> None:
@@ -96,9 +97,7 @@ class TcpTransport:
             listeners = await trio.open_tcp_listeners(address.port, host=address.host)
         except OSError as failure:
             hint = "choose another address: akshi-node run --listen HOST:PORT"
-            raise TransportError(
-                f"cannot listen on {address}: {_why(failure)}", hint=hint
-            ) from failure
+            raise AkshiError(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
         task_status.started(Address(*listeners[0].socket.getsockname()[:2]))
         await trio.serve_listeners(serve, listeners)
 

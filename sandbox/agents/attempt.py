@@ -39,7 +39,6 @@ from sandbox.errors import (
     AuditUnavailable,
     Fault,
     FaultCode,
-    MalformedFrame,
     MalformedInput,
     Nondeterministic,
     PortRefused,
@@ -167,7 +166,7 @@ class Attempt:
             Nondeterministic: an earlier attempt made another call here.
         """
         if call.number != self._next:
-            raise ProtocolBroken(why=f"call {call.number} instead of {self._next}")
+            raise ProtocolBroken("worker", why=f"call {call.number} instead of {self._next}")
         self._next += 1
         await self.agent_context.share.settle()
         with self.agent_context.share:
@@ -571,7 +570,7 @@ class WorkerSession(Generic[CallerT]):
         except Nondeterministic as broken:
             self.worker.kill()
             return AttemptFailed("nondeterministic", str(broken))
-        except (MalformedFrame, ProtocolBroken) as broken:
+        except ProtocolBroken as broken:
             self.worker.kill()
             return WorkerBroken(str(broken))
         except WorkerLost as lost:
@@ -603,7 +602,9 @@ class WorkerSession(Generic[CallerT]):
                 case Faulted(kind, why):
                     return AttemptFailed(_CODES[kind], why[:WHY_CHARS_MAX])
                 case _:
-                    raise ProtocolBroken(why=f"{type(frame).__name__} in the middle of a task")
+                    raise ProtocolBroken(
+                        "worker", why=f"{type(frame).__name__} in the middle of a task"
+                    )
 
     async def _answer(self, call: Call) -> Answer:
         listening = on_text.set(call.on_text)

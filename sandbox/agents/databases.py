@@ -47,13 +47,13 @@ import structlog
 import trio
 
 from identity import cbor
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
 from sandbox.errors import (
     ActFailed,
     ChangesLost,
     DatabaseClosed,
     FaultCode,
-    MalformedFrame,
+    ProtocolBroken,
     SandboxError,
     WorkerLost,
     ZygoteLost,
@@ -176,7 +176,7 @@ class DatabaseProcess:
             raise
         except WorkerLost:
             why = ""
-        except MalformedFrame as malformed:
+        except ProtocolBroken as malformed:
             why = str(malformed)
         is_wanted = self._worker.is_killed
         self.kill()
@@ -212,13 +212,13 @@ class DatabaseProcess:
             raise WorkerLost(why="it does not read")
 
     async def _receive(self) -> bytes:
-        """Return the next message. Raises MalformedFrame, WorkerLost."""
+        """Return the next message. Raises ProtocolBroken, WorkerLost."""
         buffer = self._buffer
         while True:
             if len(buffer) >= LENGTH.size:
                 (length,) = LENGTH.unpack_from(buffer)
                 if length > REPLY_BYTES_MAX:
-                    raise MalformedFrame(why=f"length {length}")
+                    raise ProtocolBroken("frame", why=f"length {length}")
                 end = LENGTH.size + length
                 if len(buffer) >= end:
                     data = bytes(buffer[LENGTH.size : end])
@@ -231,7 +231,7 @@ class DatabaseProcess:
         with trio.CancelScope(shield=True, deadline=trio.current_time() + GRACE_S):
             try:
                 await self._receive()
-            except (WorkerLost, MalformedFrame):
+            except (WorkerLost, ProtocolBroken):
                 self.kill()
             return
         self.kill()
@@ -247,13 +247,13 @@ def read_reply(data: bytes) -> object:
 
     Raises:
         ActFailed, DatabaseClosed, ChangesLost: the error that the answer reports.
-        MalformedFrame: no correct process sends this.
+        ProtocolBroken: no correct process sends this.
     """
     try:
         # A list of ended tasks has pairs of at least 32 bytes, as many as an answer can hold.
         reply = cbor.loads(data, size_max=REPLY_BYTES_MAX, values_max=REPLY_BYTES_MAX // 8)
-    except MalformedCbor as malformed:
-        raise MalformedFrame(why=str(malformed)) from malformed
+    except Malformed as malformed:
+        raise ProtocolBroken("frame", why=str(malformed)) from malformed
     match reply:
         case [SqlOutcome.DONE, "", value]:
             return value
@@ -264,7 +264,7 @@ def read_reply(data: bytes) -> object:
         case [SqlOutcome.LOST, str(code), str(why)] if code in _CODES:
             raise ChangesLost(why, code=FaultCode(code))
         case _:
-            raise MalformedFrame(why="neither a value nor a failure")
+            raise ProtocolBroken("frame", why="neither a value nor a failure")
 
 
 _CODES: Final = frozenset(str(code) for code in FaultCode)
@@ -396,7 +396,7 @@ class Databases:
                 session.is_committing = True
                 try:
                     await self._ask(session, Verb.COMMIT, result)
-                except _InDoubt:
+                except ProcessLost:  # only the file knows whether the commit succeeded
                     continue
                 except ActFailed:
                     session.is_committing = False
@@ -503,7 +503,7 @@ class Databases:
         raise ActFailed(FaultCode.UNAVAILABLE, "another task of this agent is writing")
 
     async def _ask(self, session: _Session, verb: Verb, *arguments: object) -> object:
-        """Send a request for a task. Raises ActFailed; for a commit, also `_InDoubt`."""
+        """Send a request for a task. Raises ActFailed; for a commit, also ProcessLost."""
         database = session.database
         await database.take_turn()
         had_written = session.has_written
@@ -523,7 +523,7 @@ class Databases:
             raise
         except ProcessLost as lost:
             if verb is Verb.COMMIT:
-                raise _InDoubt from lost
+                raise
             if session.has_written:
                 session.lost = str(lost)
                 raise ChangesLost(session.lost) from lost
@@ -637,10 +637,6 @@ class Databases:
                 os.close(descriptor)
             raise _closed(str(failure.strerror).lower()) from failure
         return descriptors
-
-
-class _InDoubt(Exception):
-    """The process ended during a commit: only the file knows whether it succeeded."""
 
 
 def _check_known(session: _Session, verb: Verb) -> None:

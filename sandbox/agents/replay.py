@@ -32,10 +32,6 @@ class Replayed:
     calls: int
 
 
-class Diverged(AgentFault):
-    """The guest made another call than in the trace; never leaves this module."""
-
-
 class Rerun:
     """Answers a guest's calls from a trace; takes the place of an `Attempt`."""
 
@@ -59,17 +55,17 @@ class Rerun:
         """Return the answer in the trace.
 
         Raises:
-            Diverged: the trace has another call here.
+            AgentFault: the trace has another call here.
         """
         await trio.lowlevel.checkpoint()
         if call.number >= len(self._trace.calls):
-            raise Diverged(f"call {call.number} is {call.function}, and then there was none")
+            raise AgentFault(f"call {call.number} is {call.function}, and then there was none")
         then = self._trace.calls[call.number]
         request = read_request(call, is_held=False)
         if request.function.name != then.function:
-            raise Diverged(f"call {call.number} is {call.function}, then it was {then.function}")
+            raise AgentFault(f"call {call.number} is {call.function}, then it was {then.function}")
         if request.hash != then.request_hash:
-            raise Diverged(f"call {call.number} of {call.function} has other arguments")
+            raise AgentFault(f"call {call.number} of {call.function} has other arguments")
         self.answered += 1
         return then.answer
 
@@ -89,7 +85,7 @@ async def rerun(
         stack.callback(worker.kill)
         try:
             outcome = await session.outcome(limits)
-        except Diverged as diverged:
+        except AgentFault as diverged:  # from `Rerun`: the session handles all subclasses itself
             differs = str(diverged)
     if not differs:
         differs = _difference(outcome, again.answered, trace)

@@ -10,6 +10,7 @@ import h11
 import trio
 
 from sandbox import guest_json
+from sandbox.errors import ProtocolBroken
 from sandbox.hostcall import GuestReturned
 from sandbox.loopback.server import HEAD_BYTES_MAX, LOOPBACK
 from sandbox.rate import LoopShare, settle
@@ -23,11 +24,8 @@ _READ_BYTES: Final = 16 << 10
 _BUSY: Final = frozenset({"TASK_STATE_SUBMITTED", "TASK_STATE_WORKING"})
 _DONE: Final = "TASK_STATE_COMPLETED"
 _HEADERS: Final = (("content-type", "application/json"), ("a2a-version", "1.0"))
+_SERVER: Final = "its A2A server"
 Json = dict[str, Any]
-
-
-class NoA2AServer(Exception):
-    """The program answers, but not as A2A 1.0 wants it."""
 
 
 class A2AClient:
@@ -61,8 +59,8 @@ class A2AClient:
             return _outcome(result)
         except (LookupError, TypeError, AttributeError, ValueError) as malformed:
             why = f"its A2A server sent no valid answer ({type(malformed).__name__})"
-        except NoA2AServer as failure:
-            why = f"its A2A server: {failure}"
+        except ProtocolBroken as failure:
+            why = str(failure)
         except (h11.ProtocolError, OSError):
             await trio.sleep(END_S)
             why = "its A2A server closed the connection, or did not answer in HTTP"
@@ -72,7 +70,7 @@ class A2AClient:
         body = guest_json.write({"jsonrpc": "2.0", "id": 1, "method": method, "params": params})
         answer = await self._fetch("POST", self._path, body.encode())
         if "error" in answer:
-            raise NoA2AServer(str(answer["error"]["message"]))
+            raise ProtocolBroken(_SERVER, why=str(answer["error"]["message"]))
         result: Json = answer["result"]
         return result
 
@@ -91,7 +89,9 @@ class A2AClient:
         finally:
             libc.disconnect(self._way.fileno())
         if guest_json.is_costly(data):
-            raise NoA2AServer(f"an answer with more than {guest_json.VALUES_MAX} values")
+            raise ProtocolBroken(
+                _SERVER, why=f"an answer with more than {guest_json.VALUES_MAX} values"
+            )
         answer: Json = guest_json.read(data.decode(), chars_max=ANSWER_BYTES_MAX)
         return answer
 
@@ -113,11 +113,13 @@ class A2AClient:
                 case h11.NEED_DATA:
                     http.receive_data(await self._way.recv(_READ_BYTES))
                 case h11.Response(status_code=status) if status != 200:
-                    raise NoA2AServer(f"status {status}")
+                    raise ProtocolBroken(_SERVER, why=f"status {status}")
                 case h11.Data(data=data):
                     body += data
                     if len(body) > ANSWER_BYTES_MAX:
-                        raise NoA2AServer(f"an answer over {ANSWER_BYTES_MAX} bytes")
+                        raise ProtocolBroken(
+                            _SERVER, why=f"an answer over {ANSWER_BYTES_MAX} bytes"
+                        )
                 case h11.EndOfMessage():
                     return bytes(body)
 
@@ -127,7 +129,7 @@ def _path_in(card: Json) -> str:
     for interface in card["supportedInterfaces"]:
         if interface["protocolBinding"] == "JSONRPC":
             return urlsplit(interface["url"]).path or "/"
-    raise NoA2AServer("it has no JSON-RPC binding")
+    raise ProtocolBroken(_SERVER, why="it has no JSON-RPC binding")
 
 
 def _outcome(result: Json) -> GuestReturned:

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 
-from identity.errors import MalformedText
+from identity.errors import Malformed
 from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import FaultCode, MalformedInput
@@ -160,10 +160,10 @@ def read_scope(caps: Sequence[str], spend: str | None, store: TrustStore) -> Sco
     """Return the scope that the options describe, with petnames replaced by DIDs.
 
     Raises:
-        MalformedText: a value is no capability or no amount.
+        Malformed: a value is no capability or no amount.
     """
     if len(caps) > CAPS_MAX:  # before they are read: a program can name thousands
-        raise MalformedText("capability", "caps", why=f"at most {CAPS_MAX} of them")
+        raise Malformed("capability", f"at most {CAPS_MAX} of them", text="caps")
     amount = None if spend is None else DailySpend.parse(spend)
     return Scope.of([_cap(text, store) for text in caps], amount)
 
@@ -175,5 +175,5 @@ def _cap(text: str, store: TrustStore) -> CapRight:
     cap = CapRight.parse(f"{name}:{trusted.did}/{agents}" if trusted else text)
     why = why_no_cap(cap)
     if why is not None:
-        raise MalformedText("capability", text, why=why)
+        raise Malformed("capability", why, text=text)
     return cap

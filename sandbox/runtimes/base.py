@@ -71,7 +71,7 @@ class Worker(Protocol):
 
         Raises:
             WorkerLost: it has ended; `wait` returns the reason.
-            MalformedFrame: the frame is invalid; kill the worker.
+            ProtocolBroken: the frame is invalid; kill the worker.
         """
 
     def kill(self) -> None:

@@ -27,7 +27,7 @@ import trio
 from identity.cid import wasm_cid
 from sandbox.agent_spec import AgentSpec
 from sandbox.component import form_problem
-from sandbox.errors import InvalidAgent, JailMissing, MalformedFrame, WorkerLost, ZygoteLost
+from sandbox.errors import InvalidAgent, JailMissing, ProtocolBroken, WorkerLost, ZygoteLost
 from sandbox.hostcall import (
     FROM_COMPILER,
     FROM_WORKER,
@@ -398,7 +398,7 @@ class Compiler:
                         most = f"{settings.COMPILE_CPU_S_MAX} s of processor time"
                         raise InvalidAgent(str(path), why=f"not compiled in {most}") from lost
                     raise InvalidAgent(str(path), why=f"the compiler ended: {how}") from lost
-                except MalformedFrame as malformed:
+                except ProtocolBroken as malformed:
                     raise InvalidAgent(str(path), why=str(malformed)) from malformed
         raise InvalidAgent(str(path), why=f"not compiled in {COMPILE_S_MAX:.0f} s")
 

@@ -99,7 +99,7 @@ class WorkerProcess:
 
         Raises:
             WorkerLost: it has ended; `wait` returns the reason.
-            MalformedFrame: the frame is invalid; kill the worker.
+            ProtocolBroken: the frame is invalid; kill the worker.
         """
         while (frame := self._parser.next()) is None:
             self._parser.feed(await self.channel.receive_some(_READ_BYTES))

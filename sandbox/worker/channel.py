@@ -25,7 +25,7 @@ class Channel:
                 raise NodeGone from gone
 
     def receive(self) -> Frame:
-        """Return the next frame. Raises NodeGone, MalformedFrame."""
+        """Return the next frame. Raises NodeGone, ProtocolBroken."""
         while (frame := self._parser.next()) is None:
             try:
                 data = os.read(self._descriptor, _READ_BYTES)

@@ -15,7 +15,7 @@ from wasmtime import WasmtimeError, component
 from wasmtime.component import _enter
 
 from sandbox.component import CORE_MAGIC
-from sandbox.errors import Fault, FaultCode
+from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.hostcall import (
     FUNCTIONS,
     TEXT_BYTES_MAX,
@@ -39,10 +39,6 @@ _MEMORY: Final = re.compile(r"memory minimum size of (\d+) pages exceeds")
 # A line of a wasm backtrace.
 _FRAME: Final = re.compile(r"^ +\d+: +0x[0-9a-f]+ - (?:<unknown>!)?(.{1,200})", re.M)
 _NOT_ASCII: Final = re.compile(r"[^\x00-\x7f]+")
-
-
-class OutOfTurn(Exception):
-    """The node answered another call than the current one."""
 
 
 class WasmEngine:
@@ -156,7 +152,9 @@ class _GuestRun:
             self._channel.send(call)
             answer = self._channel.receive()
             if not isinstance(answer, Answer) or answer.number != number:
-                raise OutOfTurn(f"{type(answer).__name__} instead of answer {number}")
+                raise ProtocolBroken(
+                    "node", why=f"{type(answer).__name__} instead of answer {number}"
+                )
             result = answer.result
             return result if isinstance(result, str) else _record(result)
         except BaseException as failure:  # raised by Guest.run
@@ -197,7 +195,7 @@ class Guest:
             The guest's answer or its failure. No state remains for the next task.
 
         Raises:
-            NodeGone, MalformedFrame, OutOfTurn, ...: a failure in a host call; the worker must end.
+            NodeGone, ProtocolBroken, ...: a failure in a host call; the worker must end.
         """
         attempt = _GuestRun(self._engine, self._channel, order.limits)
         try:

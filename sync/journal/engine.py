@@ -121,8 +121,7 @@ class Writer:
             The entry's id.
 
         Raises:
-            MalformedJournal: the name or the entry is invalid.
-            JournalError: this author cannot write any more entries.
+            JournalError: the name or the entry is invalid, or the log of this author is full.
         """
         nonce = self._random.randbytes(NONCE_BYTES)
         return self._append(Staged(journal, author, nonce, originator, tag, text), None, now)

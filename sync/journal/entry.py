@@ -22,9 +22,9 @@ from typing import Annotated, ClassVar, Final, Self
 from identity import cbor, envelope
 from identity.cbor import Between, Length, Packed, Record
 from identity.envelope import Author
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
 from sync.clock import Moment
-from sync.errors import MalformedJournal
+from sync.errors import JournalError
 from sync.merkle import HASH_BYTES, PATH_HASHES_MAX, Frontier, join_path, leaf_hash, root_from_path
 
 COUNTER_BITS: Final = 16
@@ -61,11 +61,11 @@ def check_name(name: str) -> str:
     """Return `name` if it is a valid journal name.
 
     Raises:
-        MalformedJournal: empty, too long, or with a character that a right's glob,
+        JournalError: empty, too long, or with a character that a right's glob,
             a path or a shell would read as something else.
     """
     if _NAME.fullmatch(name) is None:
-        raise MalformedJournal(f"journal name {name[:80]!r}: want 1 to 64 of a-z A-Z 0-9 . _ -")
+        raise JournalError(f"journal name {name[:80]!r}: want 1 to 64 of a-z A-Z 0-9 . _ -")
     return name
 
 
@@ -106,38 +106,38 @@ class Entry:
 
     def __post_init__(self) -> None:
         if not 0 <= self.time <= TIME_MAX:
-            raise MalformedJournal("time out of range")
+            raise JournalError("time out of range")
         if len(self.nonce) != NONCE_BYTES:
-            raise MalformedJournal("the nonce is not 16 bytes")
+            raise JournalError("the nonce is not 16 bytes")
         if len(self.originator) > ORIGINATOR_CHARS_MAX:
-            raise MalformedJournal("the originator is too long")
+            raise JournalError("the originator is too long")
         if len(self.tag) > TAG_CHARS_MAX:
-            raise MalformedJournal(f"the tag is longer than {TAG_CHARS_MAX} characters")
+            raise JournalError(f"the tag is longer than {TAG_CHARS_MAX} characters")
         if self.task_id is not None and len(self.task_id) != TASK_ID_BYTES:
-            raise MalformedJournal("the task id is not 32 bytes")
+            raise JournalError("the task id is not 32 bytes")
 
     @classmethod
     def parse(cls, data: bytes) -> Self:
         """Return the entry in `data`.
 
         Raises:
-            MalformedJournal: not exactly the result of `encode`.
+            JournalError: not exactly the result of `encode`.
         """
         try:
             fields = cbor.loads(data, size_max=ENTRY_BYTES_MAX)
-        except MalformedCbor as failure:
-            raise MalformedJournal(failure.why) from failure
+        except Malformed as failure:
+            raise JournalError(failure.why) from failure
         if type(fields) is not dict or not _FIELDS.issuperset(fields):
-            raise MalformedJournal("not a map of the six fields")
+            raise JournalError("not a map of the six fields")
         time, nonce = fields.get(1), fields.get(2)
         originator, tag, text = fields.get(3), fields.get(4), fields.get(5)
         task_id = fields.get(6)
         if type(time) is not int or type(nonce) is not bytes or type(text) is not str:
-            raise MalformedJournal("a field is missing or of the wrong type")
+            raise JournalError("a field is missing or of the wrong type")
         if type(originator) is not str or type(tag) is not str:
-            raise MalformedJournal("a field is missing or of the wrong type")
+            raise JournalError("a field is missing or of the wrong type")
         if len(fields) == 6 and type(task_id) is not bytes:
-            raise MalformedJournal("the task id is not bytes")
+            raise JournalError("the task id is not bytes")
         assert task_id is None or type(task_id) is bytes
         return cls(time, nonce, originator, tag, text, task_id)
 
@@ -148,7 +148,7 @@ class Entry:
         This reads the usual form by hand, in a sixth of the time; `parse` reads the others.
 
         Raises:
-            MalformedJournal: not exactly the result of `encode`.
+            JournalError: not exactly the result of `encode`.
         """
         try:
             time = _usual_time(data)
@@ -160,7 +160,7 @@ class Entry:
         """Return the bytes of the entry, which are hashed into the log's tree.
 
         Raises:
-            MalformedJournal: longer than `ENTRY_BYTES_MAX`, or text that is not Unicode.
+            JournalError: longer than `ENTRY_BYTES_MAX`, or text that is not Unicode.
         """
         fields: dict[int, cbor.Value] = {
             1: self.time,
@@ -173,11 +173,11 @@ class Entry:
             fields[6] = self.task_id
         try:
             data = cbor.dumps(fields)
-        except MalformedCbor as failure:
-            raise MalformedJournal(failure.why) from failure
+        except Malformed as failure:
+            raise JournalError(failure.why) from failure
         if len(data) > ENTRY_BYTES_MAX:
             size = f"{len(data)} bytes, at most {ENTRY_BYTES_MAX} are allowed"
-            raise MalformedJournal(f"entry: {size}")
+            raise JournalError(f"entry: {size}")
         return data
 
     @property
@@ -235,11 +235,11 @@ class Cursor:
         """Return the cursor whose `str` is `text`.
 
         Raises:
-            MalformedJournal: not a cursor.
+            JournalError: not a cursor.
         """
         found = _CURSOR.fullmatch(text)
         if found is None or int(found[1], 16) > TIME_MAX:
-            raise MalformedJournal(f"cursor {text[:80]!r}: not one that a read returned")
+            raise JournalError(f"cursor {text[:80]!r}: not one that a read returned")
         return cls(int(found[1], 16), bytes.fromhex(found[2]), int(found[3]))
 
     def __str__(self) -> str:
@@ -297,7 +297,7 @@ class Previous(Record):
 @dataclass(frozen=True, slots=True)
 class _EntryBody(Record):
     BYTES_MAX: ClassVar = BODY_BYTES_MAX
-    MALFORMED: ClassVar = MalformedJournal
+    MALFORMED: ClassVar = JournalError
 
     journal: Annotated[str, 1]
     epoch: Annotated[Epoch, 2]
@@ -308,7 +308,7 @@ class _EntryBody(Record):
     def check(self) -> None:
         check_name(self.journal)
         if self.previous is not None and self.previous.epoch == self.epoch:
-            raise MalformedJournal("a log cannot come before itself")
+            raise JournalError("a log cannot come before itself")
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,16 +338,16 @@ class Checkpoint:
         """Verify `data` and return the checkpoint.
 
         Raises:
-            MalformedJournal: not a checkpoint, or not its only valid encoding.
+            JournalError: not a checkpoint, or not its only valid encoding.
             IdentityError: whatever `open_envelope` raises.
 
         Cost: one Ed25519 verification.
         """
         opened = envelope.open_envelope(data, network=network, me=None, now_ms=_ANY_TIME_MS)
         if opened.kind is not envelope.Kind.CHECKPOINT:
-            raise MalformedJournal(f"an envelope of kind {opened.kind.value}")
+            raise JournalError(f"an envelope of kind {opened.kind.value}")
         if opened.topic is not None or opened.in_reply_to is not None:
-            raise MalformedJournal("a checkpoint has no topic and answers nothing")
+            raise JournalError("a checkpoint has no topic and answers nothing")
         body = _EntryBody.decode(opened.body)
         log = LogName(body.journal, opened.author, body.epoch)
         return cls(log, body.size, body.root, body.previous, data)
@@ -423,7 +423,7 @@ class ForkProof:
         """Return a proof from two contradictory checkpoints.
 
         Raises:
-            MalformedJournal: the checkpoints do not contradict each other.
+            JournalError: the checkpoints do not contradict each other.
         """
         pair = sorted((one.raw, two.raw))
         return cls.parse(_Heads(_TWO_HEADS, *pair).encode(), network=network)
@@ -433,7 +433,7 @@ class ForkProof:
         """Return a proof of two histories that diverge after `before`.
 
         Raises:
-            MalformedJournal: the paths do not lead to the signed roots, or do not differ.
+            JournalError: the paths do not lead to the signed roots, or do not differ.
         """
         first, second = sorted((one, two), key=lambda branch: branch.checkpoint)
         proof = _Leaves(
@@ -454,8 +454,8 @@ class ForkProof:
         """Verify `data` and return the proof.
 
         Raises:
-            MalformedJournal: not a valid proof of one of the two forms.
-            MalformedJournal, IdentityError: as `Checkpoint.open`.
+            JournalError: not a valid proof of one of the two forms.
+            IdentityError: as `Checkpoint.open`.
 
         Cost: two Ed25519 verifications and at most 128 hashes.
         """
@@ -463,14 +463,14 @@ class ForkProof:
             fields = cbor.loads(data, size_max=PROOF_BYTES_MAX)
             has_leaves = type(fields) is dict and fields.get(1) == _TWO_LEAVES
             proof = (_Leaves if has_leaves else _Heads).from_value(fields)
-        except MalformedCbor as failure:
-            raise MalformedJournal(failure.why) from failure
+        except Malformed as failure:
+            raise JournalError(failure.why) from failure
         if proof.one >= proof.two:
-            raise MalformedJournal("not two checkpoints in order")
+            raise JournalError("not two checkpoints in order")
         one = Checkpoint.open(proof.one, network=network)
         two = Checkpoint.open(proof.two, network=network)
         if one.log != two.log:
-            raise MalformedJournal("two checkpoints of different logs")
+            raise JournalError("two checkpoints of different logs")
         if isinstance(proof, _Leaves):
             return cls._of_leaves(one, two, proof, data)
         return cls._of_heads(one, two, data)
@@ -480,7 +480,7 @@ class ForkProof:
         if one.previous != two.previous:
             return cls(one, 0, Frontier(), True, None, raw)
         if one.size != two.size or one.root == two.root:
-            raise MalformedJournal("both checkpoints can be true")
+            raise JournalError("both checkpoints can be true")
         index = one.size - 1
         return cls(one, index, None if index else Frontier(), False, one.previous, raw)
 
@@ -488,7 +488,7 @@ class ForkProof:
     def _of_leaves(cls, one: Checkpoint, two: Checkpoint, proof: _Leaves, raw: bytes) -> Self:
         index, before = proof.index, Frontier(proof.index, proof.before)
         if proof.leaf_one == proof.leaf_two:
-            raise MalformedJournal("not two different leaves")
+            raise JournalError("not two different leaves")
         for checkpoint, leaf, rights in (
             (one, proof.leaf_one, proof.rights_one),
             (two, proof.leaf_two, proof.rights_two),
@@ -496,7 +496,7 @@ class ForkProof:
             path = join_path(before, rights, size=checkpoint.size)
             root = root_from_path(leaf, path, index=index, size=checkpoint.size)
             if root != checkpoint.root:
-                raise MalformedJournal("a path does not lead to the signed root")
+                raise JournalError("a path does not lead to the signed root")
         if one.previous != two.previous:
-            raise MalformedJournal("the previous logs differ, which the first form says")
+            raise JournalError("the previous logs differ, which the first form says")
         return cls(one, index, before, False, one.previous, raw)

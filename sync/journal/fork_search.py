@@ -81,7 +81,7 @@ class ForkSearch:
         """Return the outcome of a peer's answer; None if there was no request.
 
         Raises:
-            MalformedJournal, IdentityError: the answer is invalid.
+            JournalError, IdentityError: the answer is invalid.
         """
         theirs = Checkpoint.open(leaf.checkpoint, network=self._network)
         key = (peer, theirs.log.id)

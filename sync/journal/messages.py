@@ -21,8 +21,8 @@ from typing import Annotated, Any, Final, Protocol, Self, TypeAlias, cast
 
 from identity import cbor
 from identity.cbor import OPTIONAL, Between, Length, Packed, Record
-from identity.errors import MalformedCbor
-from sync.errors import MalformedJournal
+from identity.errors import Malformed
+from sync.errors import JournalError
 from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
@@ -100,16 +100,16 @@ class Have(Record):
     @classmethod
     def from_value(cls, value: Any) -> Self:
         if not {1} <= value.keys() <= {1, 2}:
-            raise MalformedJournal("rows want the fields 1 and perhaps 2")
+            raise JournalError("rows want the fields 1 and perhaps 2")
         rows = _rows(value[1])
         if 2 not in value:
             return cls(rows, None)
         bounds = value[2]
         if type(bounds) is not bytes or len(bounds) != 2 * LOG_ID_BYTES:
-            raise MalformedJournal("bounds are two ids of logs")
+            raise JournalError("bounds are two ids of logs")
         first, last = bounds[:LOG_ID_BYTES], bounds[LOG_ID_BYTES:]
         if first > last or (rows and not first <= rows[0].log <= rows[-1].log <= last):
-            raise MalformedJournal("rows lie outside their bounds")
+            raise JournalError("rows lie outside their bounds")
         return cls(rows, (first, last))
 
 
@@ -143,13 +143,13 @@ class Entries(Record):
     def check(self) -> None:
         total = sum(map(len, self.entries))
         if total > BATCH_BYTES_MAX:
-            raise MalformedJournal(f"{total} bytes of entries under one signature")
+            raise JournalError(f"{total} bytes of entries under one signature")
         if (self.checkpoint is None) == (self.proof is None):
-            raise MalformedJournal("entries want one checkpoint or one proof")
+            raise JournalError("entries want one checkpoint or one proof")
         if self.checkpoint is not None and not self.entries:
-            raise MalformedJournal("a checkpoint without entries")
+            raise JournalError("a checkpoint without entries")
         if self.end > SIZE_MAX:
-            raise MalformedJournal("a size is out of range")
+            raise JournalError("a size is out of range")
 
 
 @dataclass(frozen=True, slots=True)
@@ -192,31 +192,31 @@ def parse(data: bytes) -> Message:
     """Return the message in `data`; nothing in it is verified.
 
     Raises:
-        MalformedJournal: no correct node sends this.
+        JournalError: no correct node sends this.
     """
     try:
         fields: Any = cbor.loads(data, size_max=MESSAGE_BYTES_MAX)
         number = fields.pop(0, None) if type(fields) is dict else None
         if type(number) is not int or not 0 <= number < len(_KINDS):
-            raise MalformedJournal("not a map with a known kind")
+            raise JournalError("not a map with a known kind")
         return _KINDS[number].from_value(fields)
-    except MalformedCbor as failure:
-        raise MalformedJournal(failure.why) from failure
+    except Malformed as failure:
+        raise JournalError(failure.why) from failure
 
 
 def _rows(data: object) -> tuple[Row, ...]:
     if type(data) is not bytes or len(data) % ROW_BYTES or len(data) > ROWS_MAX * ROW_BYTES:
-        raise MalformedJournal("rows are not whole rows")
+        raise JournalError("rows are not whole rows")
     cut = (LOG_ID_BYTES, LOG_ID_BYTES + SIZE_BYTES, ROW_BYTES)
     rows = []
     for at in range(0, len(data), ROW_BYTES):
         row = data[at : at + ROW_BYTES]
         size = int.from_bytes(row[cut[0] : cut[1]])
         if size > SIZE_MAX:
-            raise MalformedJournal("a size is out of range")
+            raise JournalError("a size is out of range")
         rows.append(Row(row[: cut[0]], size, row[cut[1] :]))
     if any(a.log >= b.log for a, b in pairwise(rows)):
-        raise MalformedJournal("rows are not in order")
+        raise JournalError("rows are not in order")
     return tuple(rows)
 
 

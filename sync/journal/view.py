@@ -61,7 +61,7 @@ class JournalView:
         returned earlier.
 
         Raises:
-            MalformedJournal: `after` is neither empty nor the text of a cursor.
+            JournalError: `after` is neither empty nor the text of a cursor.
         """
         due = due_until(now_ms)
         limit = max(0, min(limit, READ_MAX))
@@ -117,7 +117,7 @@ class JournalView:
             now_ms: the current time.
 
         Raises:
-            MalformedJournal: `before` is neither empty nor the text of a cursor.
+            JournalError: `before` is neither empty nor the text of a cursor.
         """
         end: tuple[int, int, int] = (due_until(now_ms) + 1, -1, -1)
         if before:

@@ -29,7 +29,7 @@ from typing import Annotated, Any, ClassVar
 from identity import strict_json
 from identity.cbor import Length, Record
 from identity.envelope import ENVELOPE_BYTES_MAX, ID_BYTES
-from identity.errors import MalformedJson, MalformedText
+from identity.errors import Malformed
 from identity.keys import Did
 from identity.trust import Scope
 from sync.errors import MalformedTask
@@ -195,7 +195,7 @@ def is_begun_by_node(chain: Sequence[str]) -> bool:
 def _node(did: str) -> bytes:
     try:
         return Did.parse(did).public_key
-    except MalformedText as failure:
+    except Malformed as failure:
         raise MalformedTask(f"a hop holds no did: {failure.why}") from failure
 
 
@@ -305,7 +305,7 @@ def words_of(text: str) -> str:
 def _load(text: str) -> Any:
     try:
         return strict_json.loads(text)
-    except MalformedJson as failure:
+    except Malformed as failure:
         raise MalformedTask(str(failure)) from failure
 
 

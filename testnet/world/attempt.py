@@ -37,8 +37,8 @@ from sandbox.gate import (
 from sandbox.hostcall import Call
 from sandbox.ports import EndedTask
 from sync.tasks.events import StartAttempt
-from sync.tasks.messages import Completed, Failed, Outcome, check_message
-from testnet.world.guest import GuestFailed, guest
+from sync.tasks.messages import Outcome, check_message
+from testnet.world.guest import guest
 
 if TYPE_CHECKING:
     from testnet.world.process import Process
@@ -95,9 +95,7 @@ class SimulatedAttempt:
                 next(self._guest) if self._answer is None else self._guest.send(self._answer)
             )
         except StopIteration as end:
-            self.outcome = Completed(end.value)
-        except GuestFailed as failure:
-            self.outcome = Failed("guest-error", str(failure))
+            self.outcome = end.value
         else:
             self._request = read_request(Call.of_guest(self._next, name, arguments))
             self._next += 1

@@ -11,17 +11,13 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from sandbox.errors import Fault
-from sync.tasks.messages import text_parts
+from sync.tasks.messages import Completed, Failed, Outcome, text_parts
 
 WAIT_MS = 120_000
 STUB = "https://stub.example"  # an external server that counts its requests
 
 Call = tuple[str, tuple[str | int, ...]]
-Guest = Generator[Call, str | Fault, str]
-
-
-class GuestFailed(Exception):
-    """The agent fails; none of its changes may remain."""
+Guest = Generator[Call, str | Fault, Outcome]
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +60,7 @@ class GuestStep:
 
 
 def guest(text: str) -> Guest:
-    """Run the script in `text`, and return the parts of the answer.
-
-    Raises:
-        GuestFailed: the script says so.
-    """
+    """Run the script in `text`, and return its outcome."""
     order = json.loads(text)
     label, drawn, sent, written, fetched = order["label"], "", list[str](), 0, 0
     for verb, target, job in order["steps"]:
@@ -102,10 +94,10 @@ def guest(text: str) -> Guest:
             case "progress":
                 yield "task.progress", (f"{label} goes on",)
             case "fail":
-                raise GuestFailed(f"{label} was to fail")
+                return Failed("guest-error", f"{label} was to fail")
             case _:
                 raise AssertionError(f"no such step: {verb}")
-    return text_parts(f"{label} is done")
+    return Completed(text_parts(f"{label} is done"))
 
 
 def _wait(sent: list[str]) -> Generator[Call, str | Fault, None]:

@@ -10,8 +10,9 @@ from identity import cbor
 from identity.attestation import Attestation, attest, open_attestation
 from identity.cid import wasm_cid
 from identity.envelope import Kind, seal
-from identity.errors import BadSignature, Expired, IdentityError, MalformedEnvelope
+from identity.errors import BadSignature, Expired, IdentityError
 from identity.keys import SigningKey
+from tests.raising import raises_malformed
 from tests.strategies import key_of
 from tests.vectors.load import vectors
 
@@ -76,7 +77,7 @@ def test_attestation_without_the_agents_signature_is_forged(agreed: bytes) -> No
 
 
 def test_attestation_refuses_other_kinds_of_envelopes() -> None:
-    with pytest.raises(MalformedEnvelope, match="of kind checkpoint"):
+    with raises_malformed("envelope", match="of kind checkpoint"):
         open_attestation(sealed(cbor.dumps(BODY), Kind.CHECKPOINT), network="akshi", now_ms=9)
 
 
@@ -105,18 +106,18 @@ WRONG: list[tuple[int, Any]] = [
 
 @pytest.mark.parametrize(("field", "value"), WRONG)
 def test_attestation_refuses_wrong_fields(field: int, value: Any) -> None:
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         open_attestation(sealed(cbor.dumps({**BODY, field: value})), network="akshi", now_ms=9)
 
 
 @pytest.mark.parametrize("body", [b"", b"\x80", b"\xa0", cbor.dumps(BODY) + b"\x00"])
 def test_attestation_refuses_a_body_without_four_fields(body: bytes) -> None:
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         open_attestation(sealed(body), network="akshi", now_ms=9)
 
 
 def test_attest_refuses_what_could_not_be_read() -> None:
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         attest(
             NODE,
             AGENT_KEY,

@@ -5,8 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from identity import cbor
-from identity.errors import MalformedCbor, MalformedText
+from identity.errors import Malformed
 from identity.trust import CAPS_MAX, NOTHING, SPEND, Capability, CapRight, DailySpend, Scope
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import cap_rights, cbor_values, daily_spends, dids, key_of, scopes
 
 DID = str(key_of(1).did)
@@ -33,7 +34,8 @@ def test_daily_amount_parse_and_str_are_inverse(amount: DailySpend) -> None:
 def test_cap_parse_takes_any_text(text: str) -> None:
     try:
         cap = CapRight.parse(text)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "capability")
         return
     assert str(cap) == text
     assert cap.covers(cap)
@@ -43,7 +45,8 @@ def test_cap_parse_takes_any_text(text: str) -> None:
 def test_daily_amount_parse_takes_any_text(text: str) -> None:
     try:
         amount = DailySpend.parse(text)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "capability")
         return
     assert DailySpend.parse(str(amount)) == amount
     assert amount.micro > 0
@@ -80,13 +83,13 @@ def test_daily_amount_parse_takes_any_text(text: str) -> None:
     ],
 )
 def test_cap_parse_refuses_ambiguous_text(text: str) -> None:
-    with pytest.raises(MalformedText, match=r"^capability "):
+    with raises_malformed("capability", match=r"^capability "):
         CapRight.parse(text)
 
 
 @pytest.mark.parametrize("text", ["0EUR", "-1EUR", "1e3EUR", "NaNEUR", "1.0000001EUR", "1", "1eur"])
 def test_daily_amount_parse_refuses_invalid_text(text: str) -> None:
-    with pytest.raises(MalformedText, match=r"^capability "):
+    with raises_malformed("capability", match=r"^capability "):
         DailySpend.parse(text)
 
 
@@ -165,7 +168,7 @@ def test_scope_fields_refuse_relative_addresses(scope: Scope, did: object) -> No
     absolute = scope.resolve_self(str(did))
     assert Scope.from_value(cbor.loads(cbor.dumps(absolute.to_value()))) == absolute
     if absolute != scope:
-        with pytest.raises(MalformedText, match=r"^capability "):
+        with raises_malformed("capability", match=r"^capability "):
             Scope.from_value(scope.to_value())
 
 
@@ -181,13 +184,14 @@ def test_scope_fields_refuse_relative_addresses(scope: Scope, did: object) -> No
 def test_scope_from_fields_takes_any_value(value: object) -> None:
     try:
         scope = Scope.from_value(value)
-    except (MalformedText, MalformedCbor):
+    except Malformed as malformed:
+        expect_format(malformed, "cbor", "capability")
         return
     assert scope.to_value() == value
 
 
 def test_scope_amount_needs_the_capability_spend() -> None:
-    with pytest.raises(MalformedText, match=r"^capability "):
+    with raises_malformed("capability", match=r"^capability "):
         Scope(frozenset(), DailySpend.parse("1EUR"))
     assert SPEND in Scope.of([], DailySpend.parse("1EUR")).caps
 
@@ -201,7 +205,7 @@ def test_scope_with_another_currency_is_not_within() -> None:
 def test_scope_has_a_maximum_number_of_caps() -> None:
     caps = [CapRight("filesystem", f"shelf-{number}") for number in range(CAPS_MAX + 1)]
     assert len(Scope.of(caps[:CAPS_MAX]).caps) == CAPS_MAX
-    with pytest.raises(MalformedText, match=r"^capability "):
+    with raises_malformed("capability", match=r"^capability "):
         Scope.of(caps)
 
 
@@ -209,7 +213,7 @@ def test_more_capabilities_than_a_scope_holds_are_malformed() -> None:
     caps = sorted(f"inference:m{n}" for n in range(CAPS_MAX + 1))
     Scope.from_value({1: caps[:-1]})
     for wrong in (caps, "journal", [1], ["spend", "journal"], ["spend", "spend"]):
-        with pytest.raises(MalformedCbor):
+        with raises_malformed("cbor"):
             Scope.from_value({1: wrong})
 
 
@@ -245,10 +249,10 @@ def test_scope_union_has_all_caps_and_the_larger_amount() -> None:
     ],
 )
 def test_an_amount_a_day_is_above_nothing_and_has_a_currency(micro: int, currency: str) -> None:
-    with pytest.raises(MalformedText, match=r"^capability "):
+    with raises_malformed("capability", match=r"^capability "):
         DailySpend(micro, currency)
 
 
 def test_cap_error_names_words_that_only_agents_have() -> None:
-    with pytest.raises(MalformedText, match="leave them out here"):
+    with raises_malformed("capability", match="leave them out here"):
         CapRight.parse("http_fetch:private http://127.0.0.1:8080")

@@ -8,7 +8,8 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from identity import cbor
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import cbor_values
 
 NESTED_16, NESTED_17 = b"\x81" * 16 + b"\x00", b"\x81" * 17 + b"\x00"
@@ -133,7 +134,8 @@ def test_dumps_sorts_the_keys(value: dict[int, None], random: Random) -> None:
 def test_loads_takes_any_bytes(data: bytes) -> None:
     try:
         value = cbor.loads(data)
-    except MalformedCbor:
+    except Malformed as malformed:
+        expect_format(malformed, "cbor")
         return
     assert cbor.dumps(value) == data
 
@@ -145,7 +147,8 @@ def test_loads_notices_one_changed_byte(value: cbor.Value, data: st.DataObject) 
     encoded[at] ^= data.draw(st.integers(1, 255))
     try:
         changed = cbor.loads(bytes(encoded))
-    except MalformedCbor:
+    except Malformed as malformed:
+        expect_format(malformed, "cbor")
         return
     assert cbor.dumps(changed) == bytes(encoded) != cbor.dumps(value)
 
@@ -157,7 +160,7 @@ def test_loads_agrees_with_cbor2(value: cbor.Value) -> None:
 
 @pytest.mark.parametrize(("data", "why"), REFUSED.items(), ids=lambda text: str(text)[:24])
 def test_loads_refuses_encodings_that_are_not_canonical(data: str, why: str) -> None:
-    with pytest.raises(MalformedCbor, match=why):
+    with raises_malformed("cbor", match=why):
         cbor.loads(bytes.fromhex(data))
 
 
@@ -225,26 +228,26 @@ class SubInt(int):
     ],
 )
 def test_dumps_refuses_other_types(value: cbor.Value, why: str) -> None:
-    with pytest.raises(MalformedCbor, match=why):
+    with raises_malformed("cbor", match=why):
         cbor.dumps(value)
 
 
 def test_nesting_is_limited_to_sixteen_containers() -> None:
     value = cbor.loads(NESTED_16)
     assert cbor.dumps(value) == NESTED_16
-    with pytest.raises(MalformedCbor, match="deeper than 16"):
+    with raises_malformed("cbor", match="deeper than 16"):
         cbor.dumps([value])
     circle: list[cbor.Value] = []
     circle.append(circle)
-    with pytest.raises(MalformedCbor, match="deeper than 16"):
+    with raises_malformed("cbor", match="deeper than 16"):
         cbor.dumps(circle)
 
 
 def test_loads_checks_the_size_first() -> None:
     assert cbor.loads(b"\x42ab", size_max=3) == b"ab"
-    with pytest.raises(MalformedCbor, match="3 bytes, at most 2"):
+    with raises_malformed("cbor", match="3 bytes, at most 2"):
         cbor.loads(b"\xff\xff\xff", size_max=2)
-    with pytest.raises(MalformedCbor, match="at most 1048576"):
+    with raises_malformed("cbor", match="at most 1048576"):
         cbor.loads(bytes(cbor.SIZE_MAX + 1))
 
 
@@ -257,7 +260,7 @@ def test_loads_checks_the_number_of_values_first(
     fits, over = (b"\x99" + n.to_bytes(2, "big") + item * n for n in (count - 1, count + 1))
     assert cbor.dumps(cbor.loads(fits)) == fits
     monkeypatch.setattr(cbor2, "loads", None)
-    with pytest.raises(MalformedCbor, match=f"more than {cbor.VALUES_MAX} values"):
+    with raises_malformed("cbor", match=f"more than {cbor.VALUES_MAX} values"):
         cbor.loads(over)
 
 
@@ -266,7 +269,7 @@ def test_loads_counts_values_like_a_decoder(value: cbor.Value) -> None:
     data, count = cbor.dumps(value), _values_in(value)
     assert cbor.loads(data, values_max=count) == cbor.loads(data)
     if len(data) > count > 1:
-        with pytest.raises(MalformedCbor, match="more than"):
+        with raises_malformed("cbor", match="more than"):
             cbor.loads(data, values_max=count - 1)
 
 
@@ -278,12 +281,12 @@ def _values_in(value: object) -> int:
 
 def test_loads_error_is_short() -> None:
     key = b"\x79\x70\x00" + b"k" * 0x7000
-    with pytest.raises(MalformedCbor, match="duplicate map key") as refused:
+    with raises_malformed("cbor", match="duplicate map key") as refused:
         cbor.loads(b"\xa2" + 2 * (key + b"\x00"))
     assert len(str(refused.value)) < 300
 
 
 @pytest.mark.parametrize("data", [bytearray(b"\x00"), memoryview(b"\x00"), "00", None])
 def test_loads_refuses_other_types_than_bytes(data: object) -> None:
-    with pytest.raises(MalformedCbor, match="want bytes"):
+    with raises_malformed("cbor", match="want bytes"):
         cbor.loads(data)  # type: ignore[arg-type]

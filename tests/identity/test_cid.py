@@ -1,7 +1,6 @@
 """CIDs of WebAssembly files: the same text as everybody's tools, and one spelling."""
 
 import hashlib
-from contextlib import suppress
 
 import pytest
 from hypothesis import given
@@ -9,7 +8,8 @@ from hypothesis import strategies as st
 from multiformats import CID
 
 from identity.cid import is_wasm_cid, respelled, wasm_cid, wasm_digest
-from identity.errors import MalformedText
+from identity.errors import Malformed
+from tests.raising import expect_format, raises_malformed, suppress_malformed
 
 EMPTY = wasm_cid(hashlib.sha256(b"").digest())
 
@@ -24,7 +24,8 @@ def test_cid_of_a_known_digest(digest: bytes) -> None:
 def test_cid_digest_takes_any_text(text: str) -> None:
     try:
         digest = wasm_digest(text)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "cid")
         return
     assert wasm_cid(digest) == text
 
@@ -44,13 +45,13 @@ def test_cid_digest_takes_any_text(text: str) -> None:
     ],
 )
 def test_cid_refuses_other_spellings(text: str) -> None:
-    with pytest.raises(MalformedText, match=r"^cid "):
+    with raises_malformed("cid", match=r"^cid "):
         wasm_digest(text)
 
 
 @pytest.mark.parametrize("digest", [b"", bytes(31), bytes(33), bytearray(32)])
 def test_a_digest_is_32_bytes(digest: bytes) -> None:
-    with pytest.raises(MalformedText, match=r"^cid "):
+    with raises_malformed("cid", match=r"^cid "):
         wasm_cid(digest)
 
 
@@ -60,11 +61,11 @@ def test_respelled_reads_the_bases_of_other_tools(base: str) -> None:
 
 
 def test_respelled_names_another_codec() -> None:
-    with pytest.raises(MalformedText, match="not dag-pb and sha2-256"):
+    with raises_malformed("cid", match="not dag-pb and sha2-256"):
         respelled("QmdfTbBqBPQ7VNxZEYEj14VmRuZBkqFbiwReogJgS1zR1n")
 
 
 @given(st.text() | st.binary(max_size=40).map(lambda data: f"f01{data.hex()}"))
 def test_respelled_takes_any_text(text: str) -> None:
-    with suppress(MalformedText):
+    with suppress_malformed("cid"):
         assert is_wasm_cid(respelled(text))

@@ -6,9 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from identity import envelope
-from identity.errors import MalformedCbor
+from identity.errors import Malformed
 from identity.keys import SigningKey, verify
 from tests.identity.signing import sign1
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import key_of
 from tests.vectors.load import vectors
 
@@ -35,7 +36,7 @@ def test_signed_bytes_match_the_published_examples() -> None:
     ids=lambda case: case["title"],
 )
 def test_published_messages_with_other_headers_are_refused(case: dict[str, str]) -> None:
-    with pytest.raises(MalformedCbor, match=r"tag 18|unprotected"):
+    with raises_malformed("cbor", match=r"tag 18|unprotected"):
         envelope.split_sign1(bytes.fromhex(case["message"]))
 
 
@@ -89,7 +90,7 @@ TAIL = GOOD[-66:]
     ],
 )
 def test_split_refuses_other_encodings(data: bytes, why: str) -> None:
-    with pytest.raises(MalformedCbor, match=why):
+    with raises_malformed("cbor", match=why):
         envelope.split_sign1(data)
 
 
@@ -97,7 +98,8 @@ def test_split_refuses_other_encodings(data: bytes, why: str) -> None:
 def test_split_takes_any_bytes(data: bytes) -> None:
     try:
         parts = envelope.split_sign1(data)
-    except MalformedCbor:
+    except Malformed as malformed:
+        expect_format(malformed, "cbor")
         return
     assert data == b"\xd2\x84" + parts.protected_item + b"\xa0" + parts.payload_item + (
         b"\x58\x40" + parts.signature
@@ -107,5 +109,5 @@ def test_split_takes_any_bytes(data: bytes) -> None:
 @given(st.integers(0, len(GOOD)))
 def test_every_prefix_is_malformed(size: int) -> None:
     if size < len(GOOD):
-        with pytest.raises(MalformedCbor):
+        with raises_malformed("cbor"):
             envelope.split_sign1(GOOD[:size])

@@ -5,8 +5,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import IdentityError, MalformedText
+from identity.errors import IdentityError, Malformed
 from identity.keys import Did
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import dids
 from tests.vectors.load import vectors
 
@@ -31,7 +32,8 @@ def test_every_32_bytes_have_a_did_of_one_length(key: bytes) -> None:
 def test_did_parse_takes_any_text(text: str) -> None:
     try:
         did = Did.parse(text)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "did")
         return
     assert str(did) == text
 
@@ -41,7 +43,8 @@ def test_did_parse_notices_one_changed_character(at: int, character: str) -> Non
     changed = GOOD[:at] + character + GOOD[at + 1 :]
     try:
         assert (Did.parse(changed) == Did.parse(GOOD)) == (changed == GOOD)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "did")
         assert changed != GOOD
 
 
@@ -52,7 +55,7 @@ def test_published_dids_are_read(did: str) -> None:
 
 @pytest.mark.parametrize("case", vectors("did_key")["invalid"], ids=lambda case: case["why"])
 def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
-    with pytest.raises(MalformedText, match=r"^did "):
+    with raises_malformed("did", match=r"^did "):
         Did.parse(case["did"])
 
 
@@ -80,19 +83,19 @@ def test_published_invalid_dids_are_refused(case: dict[str, str]) -> None:
     ],
 )
 def test_did_parse_refuses_other_spellings(text: str, why: str) -> None:
-    with pytest.raises(MalformedText, match=why):
+    with raises_malformed("did", match=why):
         Did.parse(text)
 
 
 @pytest.mark.parametrize("text", [None, 7, GOOD.encode()])
 def test_did_parse_refuses_other_types_than_text(text: object) -> None:
-    with pytest.raises(MalformedText, match=r"^did "):
+    with raises_malformed("did", match=r"^did "):
         Did.parse(text)  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("key", [b"", bytes(31), bytes(33), bytearray(32)])
 def test_a_did_of_another_length_cannot_exist(key: bytes) -> None:
-    with pytest.raises(MalformedText, match="32 bytes"):
+    with raises_malformed("did", match="32 bytes"):
         Did(key)
 
 

@@ -23,13 +23,14 @@ from identity.errors import (
     Expired,
     FromTheFuture,
     IdentityError,
-    MalformedEnvelope,
+    Malformed,
     UnknownKind,
     WrongAudience,
 )
 from identity.keys import SigningKey
 from tests.forging import one_bit_off
 from tests.identity.signing import sign1
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import (
     ANSWERS,
     DIRECT,
@@ -124,10 +125,10 @@ def expected(data: bytes, at: int) -> set[type[IdentityError]]:
     text_at = header_at + 3 + 1 + 2  # {1: -8, 3: and the two bytes before a text of 24 to 255
     if header_at <= at < key_at:
         in_text = text_at <= at < key_at - 3
-        return {MalformedEnvelope, UnknownKind} if in_text else {MalformedEnvelope}
+        return {Malformed, UnknownKind} if in_text else {Malformed}
     if key_at <= at < key_at + 32 or payload_at <= at < payload_at + len(parts.payload):
         return {BadSignature}
-    return {BadSignature} if at >= len(data) - 64 else {MalformedEnvelope}
+    return {BadSignature} if at >= len(data) - 64 else {Malformed}
 
 
 @pytest.mark.parametrize("kind", Kind)
@@ -140,6 +141,7 @@ def test_open_refuses_every_changed_byte_with_the_right_error(kind: Kind) -> Non
             with pytest.raises(IdentityError) as refused:
                 opened(changed)
             assert type(refused.value) in expected(data, at), f"byte {at} ^ {flip:#x}"
+            expect_format(refused.value, "envelope")
 
 
 @pytest.mark.parametrize("kind", Kind)
@@ -148,8 +150,9 @@ def test_open_refuses_every_dropped_or_doubled_byte(kind: Kind) -> None:
     for at in range(len(data)):
         for changed in (data[:at] + data[at + 1 :], data[: at + 1] + data[at:], data[:at]):
             if changed != data:
-                with pytest.raises((MalformedEnvelope, BadSignature)):
+                with pytest.raises((Malformed, BadSignature)) as refused:
                     opened(changed)
+                expect_format(refused.value, "envelope")
 
 
 @pytest.mark.parametrize("kind", Kind)
@@ -180,7 +183,7 @@ WRONG_VALUES: dict[int, list[Any]] = {
 @pytest.mark.parametrize("field", WRONG_VALUES)
 def test_open_refuses_fields_of_another_type_or_size(kind: Kind, field: int) -> None:
     for wrong in WRONG_VALUES[field]:
-        with pytest.raises(MalformedEnvelope):
+        with raises_malformed("envelope"):
             opened(signed(header_of(kind), {**fields_of(kind), field: wrong}))
 
 
@@ -199,7 +202,7 @@ def test_open_refuses_a_missing_field(kind: Kind) -> None:
         less = {name: value for name, value in fields_of(kind).items() if name != field}
         data = signed(header_of(kind), less)
         if field in REQUIRED[kind]:
-            with pytest.raises(MalformedEnvelope):
+            with raises_malformed("envelope"):
                 opened(data)
         else:
             opened(data)
@@ -208,49 +211,49 @@ def test_open_refuses_a_missing_field(kind: Kind) -> None:
 @pytest.mark.parametrize("kind", Kind)
 def test_open_refuses_additional_fields(kind: Kind) -> None:
     for field in (0, 8, 1 << 63):
-        with pytest.raises(MalformedEnvelope, match="a field that is not one of"):
+        with raises_malformed("envelope", match="a field that is not one of"):
             opened(signed(header_of(kind), {**fields_of(kind), field: 0}))
     both = {**fields_of(kind), 2: ME.public_key, 3: "topic"}
-    with pytest.raises(MalformedEnvelope, match="not both"):
+    with raises_malformed("envelope", match="not both"):
         opened(signed(header_of(kind), both))
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         opened(signed(header_of(kind), {str(name): 0 for name in fields_of(kind)}))
 
 
 def test_a_direct_kind_has_no_topic_and_a_revocation_no_end() -> None:
     for kind in DIRECT:
         topical = {name: value for name, value in fields_of(kind).items() if name != 2}
-        with pytest.raises(MalformedEnvelope, match="not both"):
+        with raises_malformed("envelope", match="not both"):
             opened(signed(header_of(kind), {**topical, 3: "topic"}))
     for kind in (Kind.CHECKPOINT, Kind.ATTESTATION, Kind.REVOCATION):
         direct = {name: value for name, value in fields_of(kind).items() if name != 3}
         assert opened(signed(header_of(kind), {**direct, 2: ME.public_key})).topic is None
-    with pytest.raises(MalformedEnvelope, match="must not expire"):
+    with raises_malformed("envelope", match="must not expire"):
         opened(signed(header_of(Kind.REVOCATION), {**fields_of(Kind.REVOCATION), 5: NOW_MS + 1}))
 
 
 @pytest.mark.parametrize(
     ("header", "error"),
     [
-        ({**header_of(Kind.TASK), 1: -7}, MalformedEnvelope),
-        ({**header_of(Kind.TASK), 1: 8}, MalformedEnvelope),
-        ({**header_of(Kind.TASK), 4: bytes(31)}, MalformedEnvelope),
-        ({**header_of(Kind.TASK), 4: "k" * 32}, MalformedEnvelope),
-        ({**header_of(Kind.TASK), 3: 0}, MalformedEnvelope),
-        ({**header_of(Kind.TASK), 3: b"x"}, MalformedEnvelope),
+        ({**header_of(Kind.TASK), 1: -7}, Malformed),
+        ({**header_of(Kind.TASK), 1: 8}, Malformed),
+        ({**header_of(Kind.TASK), 4: bytes(31)}, Malformed),
+        ({**header_of(Kind.TASK), 4: "k" * 32}, Malformed),
+        ({**header_of(Kind.TASK), 3: 0}, Malformed),
+        ({**header_of(Kind.TASK), 3: b"x"}, Malformed),
         ({**header_of(Kind.TASK), 3: "application/akshi-gift+cbor"}, UnknownKind),
         ({**header_of(Kind.TASK), 3: "Application/akshi-task+cbor"}, UnknownKind),
         ({**header_of(Kind.TASK), 3: ""}, UnknownKind),
-        ({**header_of(Kind.TASK), 2: [1]}, MalformedEnvelope),
-        ({1: -8, 3: Kind.TASK.content_type}, MalformedEnvelope),
-        ({}, MalformedEnvelope),
-        (b"", MalformedEnvelope),
-        (b"\x80", MalformedEnvelope),
-        (b"\x05", MalformedEnvelope),
+        ({**header_of(Kind.TASK), 2: [1]}, Malformed),
+        ({1: -8, 3: Kind.TASK.content_type}, Malformed),
+        ({}, Malformed),
+        (b"", Malformed),
+        (b"\x80", Malformed),
+        (b"\x05", Malformed),
         # The same header with its keys in another order: valid CBOR, not the one spelling.
         (
             b"\xa3\x03\x78\x1bapplication/akshi-task+cbor\x01\x27\x04\x58\x20" + bytes(32),
-            MalformedEnvelope,
+            Malformed,
         ),
     ],
 )
@@ -259,8 +262,9 @@ def test_open_refuses_another_header_before_the_signature(
 ) -> None:
     data = signed(header, fields_of(Kind.TASK))
     for read in (opened, envelope.peek):
-        with pytest.raises(error):
+        with pytest.raises(error) as refused:
             read(data)
+        expect_format(refused.value, "envelope")
 
 
 def test_a_topic_is_one_to_255_bytes() -> None:
@@ -268,13 +272,13 @@ def test_a_topic_is_one_to_255_bytes() -> None:
     for topic in ("t", "t" * TOPIC_BYTES_MAX):
         assert opened(signed(header_of(Kind.CHECKPOINT), {**fields, 3: topic})).topic == topic
     for topic in ("", "t" * (TOPIC_BYTES_MAX + 1), "t" * (TOPIC_BYTES_MAX - 1) + "é"):
-        with pytest.raises(MalformedEnvelope, match="topic"):
+        with raises_malformed("envelope", match="topic"):
             opened(signed(header_of(Kind.CHECKPOINT), {**fields, 3: topic}))
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x00", b"\x80", b"\xf6", b"\xa0", b"\xa1\x01", b"\xff"])
 def test_open_refuses_a_payload_that_is_no_map(payload: bytes) -> None:
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         opened(signed(header_of(Kind.TASK), payload))
 
 
@@ -282,7 +286,7 @@ def test_open_refuses_a_payload_that_is_not_canonical() -> None:
     content = cbor.dumps(fields_of(Kind.CHECKPOINT))
     indefinite = b"\xbf" + content[1:] + b"\xff"
     for payload in (indefinite, content + b"\x00", b"\xb8\x05" + content[1:]):
-        with pytest.raises(MalformedEnvelope):
+        with raises_malformed("envelope"):
             opened(signed(header_of(Kind.CHECKPOINT), payload))
 
 
@@ -320,7 +324,7 @@ def test_a_task_lives_at_most_seven_days_and_an_attestation_may_live_longer() ->
     longest = {**fields_of(Kind.TASK), 5: NOW_MS + TASK_LIFE_MS_MAX}
     opened(signed(header_of(Kind.TASK), longest))
     longer = {**longest, 5: NOW_MS + TASK_LIFE_MS_MAX + 1}
-    with pytest.raises(MalformedEnvelope, match="lives at most"):
+    with raises_malformed("envelope", match="lives at most"):
         opened(signed(header_of(Kind.TASK), longer))
     opened(signed(header_of(Kind.ATTESTATION), {**longer, 2: ME.public_key}))
 
@@ -335,18 +339,19 @@ def test_open_checks_in_a_fixed_order() -> None:
     data = signed(header_of(Kind.TASK), {**late, 8: 0})
     forged = one_bit_off(data)
     steps: list[tuple[bytes, int, type[IdentityError]]] = [
-        (bytes(ENVELOPE_BYTES_MAX + 1), NOW_MS, MalformedEnvelope),
-        (b"\xd3" + forged[1:], NOW_MS, MalformedEnvelope),
+        (bytes(ENVELOPE_BYTES_MAX + 1), NOW_MS, Malformed),
+        (b"\xd3" + forged[1:], NOW_MS, Malformed),
         (forged.replace(b"akshi-task", b"akshi-mask"), NOW_MS, UnknownKind),
         (forged, NOW_MS, BadSignature),
-        (data, NOW_MS, MalformedEnvelope),
+        (data, NOW_MS, Malformed),
         (signed(header_of(Kind.TASK), late), late[5], WrongAudience),
         (signed(header_of(Kind.TASK), {**late, 2: ME.public_key}), late[5], Expired),
         (signed(header_of(Kind.TASK), {**late, 2: ME.public_key}), NOW_MS, FromTheFuture),
     ]
     for step, now_ms, error in steps:
-        with pytest.raises(error):
+        with pytest.raises(error) as refused:
             opened(step, now_ms=now_ms)
+        expect_format(refused.value, "envelope")
 
 
 def test_the_largest_envelope_is_60_kib() -> None:
@@ -364,10 +369,10 @@ def test_the_largest_envelope_is_60_kib() -> None:
     largest = sealed(ENVELOPE_BYTES_MAX - overhead)
     assert len(largest) == ENVELOPE_BYTES_MAX
     assert len(opened(largest).body) == ENVELOPE_BYTES_MAX - overhead
-    with pytest.raises(MalformedEnvelope, match=f"{ENVELOPE_BYTES_MAX + 1} bytes"):
+    with raises_malformed("envelope", match=f"{ENVELOPE_BYTES_MAX + 1} bytes"):
         sealed(ENVELOPE_BYTES_MAX - overhead + 1)
     for read in (opened, envelope.peek, lambda data: envelope.envelope_id(data, network=NETWORK)):
-        with pytest.raises(MalformedEnvelope, match=f"{ENVELOPE_BYTES_MAX + 1} bytes"):
+        with raises_malformed("envelope", match=f"{ENVELOPE_BYTES_MAX + 1} bytes"):
             read(largest + b"\x00")
 
 
@@ -381,7 +386,7 @@ def test_seal_refuses_what_open_would_refuse(
     wrong = data.draw(st.sampled_from([v for v in WRONG_VALUES[field] if v is not None]))
     if name == "expires_ms" and type(wrong) is int and wrong > fields["issued_ms"]:
         wrong = fields["issued_ms"]
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         seal(AUTHOR, network=NETWORK, **{**fields, name: wrong})[1]
 
 
@@ -393,8 +398,8 @@ def test_open_takes_any_bytes_and_any_signed_bytes(
     for read in (opened, envelope.peek, lambda data: envelope.envelope_id(data, network=NETWORK)):
         try:
             read(data)
-        except (MalformedEnvelope, WrongAudience, Expired, FromTheFuture):
-            continue
+        except (Malformed, WrongAudience, Expired, FromTheFuture) as refusal:
+            expect_format(refusal, "envelope")
 
 
 def test_envelope_times_have_64_bits() -> None:
@@ -414,5 +419,5 @@ def test_envelope_times_have_64_bits() -> None:
     assert opened(sealed(last - 1, last), now_ms=last - 1).expires_ms == last
     assert opened(sealed(last, None), now_ms=last).issued_ms == last
     for issued_ms, expires_ms in ((last + 1, None), (last, last + 1)):
-        with pytest.raises(MalformedEnvelope):
+        with raises_malformed("envelope"):
             sealed(issued_ms, expires_ms)

@@ -14,13 +14,12 @@ from identity.errors import (
     FileExists,
     FileMissing,
     KeyFileError,
+    Malformed,
     MalformedKey,
-    MalformedKeyFile,
-    MalformedTrust,
     PassphraseNeeded,
-    UnsafeFile,
 )
 from identity.trust import Right, TrustStore
+from tests.raising import raises_exactly, raises_malformed
 from tests.strategies import key_of
 
 
@@ -126,17 +125,17 @@ def test_load_without_a_key_hints_at_init(tmp_path: Path) -> None:
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620, 0o601, 0o666])
 def test_load_refuses_a_file_that_others_may_write(home: Path, mode: int) -> None:
     key_path(home).chmod(mode)
-    with pytest.raises(UnsafeFile, match=f"{mode:04o}") as refused:
+    with raises_exactly(KeyFileError, match=f"{mode:04o}") as refused:
         files.load_node_key(home)
     assert refused.value.hint == f"chmod 0600 {key_path(home)}"
 
 
 def test_load_refuses_a_directory_that_others_may_enter(home: Path) -> None:
     (home / files.SECURITY).chmod(0o750)
-    with pytest.raises(UnsafeFile) as refused:
+    with raises_exactly(KeyFileError) as refused:
         files.load_node_key(home)
     assert refused.value.hint == f"chmod 0700 {home / files.SECURITY}"
-    with pytest.raises(UnsafeFile):
+    with raises_exactly(KeyFileError):
         files.save_trust(home, TrustStore())
 
 
@@ -144,37 +143,37 @@ def test_load_refuses_links_and_special_files(home: Path) -> None:
     path = key_path(home)
     path.rename(home / "elsewhere.pem")
     path.symlink_to(home / "elsewhere.pem")
-    with pytest.raises(UnsafeFile, match="cannot be opened"):
+    with raises_exactly(KeyFileError, match="cannot be opened"):
         files.load_node_key(home)
     path.unlink()
     path.mkdir(mode=0o700)
-    with pytest.raises(UnsafeFile, match="not a regular file"):
+    with raises_exactly(KeyFileError, match="not a regular file"):
         files.load_node_key(home)
     path.rmdir()
     os.mkfifo(path, 0o600)
-    with pytest.raises(UnsafeFile, match="not a regular file"):
+    with raises_exactly(KeyFileError, match="not a regular file"):
         files.load_node_key(home)
 
 
 def test_load_refuses_a_linked_directory(home: Path) -> None:
     (home / files.SECURITY).rename(home / "moved")
     (home / files.SECURITY).symlink_to(home / "moved")
-    with pytest.raises(UnsafeFile, match="not a directory"):
+    with raises_exactly(KeyFileError, match="not a directory"):
         files.load_node_key(home)
 
 
 def test_load_refuses_files_of_another_user(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: home.stat().st_uid + 1)
-    with pytest.raises(UnsafeFile, match="belongs to user"):
+    with raises_exactly(KeyFileError, match="belongs to user"):
         files.load_node_key(home)
 
 
 @pytest.mark.parametrize("content", [b"", b"nonsense", b"x" * 5000])
 def test_load_error_names_the_invalid_key_file(home: Path, content: bytes) -> None:
     key_path(home).write_bytes(content)
-    with pytest.raises(MalformedKeyFile) as refused:
+    with pytest.raises(Malformed) as refused:
         files.load_node_key(home)
-    assert refused.value.path == str(key_path(home))
+    assert refused.value.what == str(key_path(home))
 
 
 def test_trust_is_saved_and_loaded(home: Path) -> None:
@@ -190,7 +189,7 @@ def test_trust_is_saved_and_loaded(home: Path) -> None:
 def test_damaged_trust_is_malformed_and_trusts_nobody(home: Path, content: bytes) -> None:
     path = home / files.SECURITY / files.TRUST
     files.write_private(path, content)
-    with pytest.raises(MalformedTrust) as refused:
+    with raises_malformed("trust") as refused:
         files.load_trust(home)
     assert str(path) in str(refused.value)
     assert f"mv {path} " in (refused.value.hint or "")

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from identity import cbor, envelope, errors
-from identity.errors import BadSignature, Expired, FromTheFuture, GrantRefused, MalformedGrant
+from identity.errors import BadSignature, Expired, FromTheFuture, Malformed, TrustRefused
 from identity.grants import (
     CHAIN_BYTES_MAX,
     LIFE_MS_MAX,
@@ -21,6 +21,7 @@ from identity.grants import (
 from identity.keys import SigningKey
 from identity.trust import CapRight, DailySpend, Right, Scope
 from tests.identity.signing import sign1
+from tests.raising import expect_format, raises_malformed, reason_of
 from tests.strategies import key_of, rights, scopes
 from tests.vectors.load import vectors
 
@@ -76,7 +77,7 @@ def test_invalid_vectors_are_refused_for_their_reason(case: dict[str, Any]) -> N
     chain, holder = bytes.fromhex(case["chain"]), bytes.fromhex(case["holder"])
     with pytest.raises(errors.IdentityError) as refused:
         opened(chain, holder, issuer=bytes.fromhex(case["issuer"]))
-    assert type(refused.value).__name__ == case["error"]
+    assert reason_of(refused.value) == case["error"]
 
 
 def test_a_grant_says_who_what_and_until_when() -> None:
@@ -103,7 +104,7 @@ def test_grant_cannot_be_wider_than_its_parent(
     ) and scope.covers(narrower)
     try:
         child = grant(D, E, rights=given_on, scope=narrower, parent=parent)
-    except GrantRefused:
+    except TrustRefused:
         assert not may
     else:
         assert may
@@ -126,7 +127,7 @@ def test_intersection_of_two_grants_can_be_passed_on(one: Scope, other: Scope) -
 def test_grant_cannot_outlive_its_parent(after_ms: int) -> None:
     parent = grant()
     if after_ms > 0:
-        with pytest.raises(GrantRefused, match="outlives"):
+        with pytest.raises(TrustRefused, match="outlives"):
             grant(D, E, parent=parent, until_ms=parent.until_ms + after_ms)
     else:
         grant(D, E, parent=parent, until_ms=parent.until_ms + after_ms)
@@ -135,7 +136,7 @@ def test_grant_cannot_outlive_its_parent(after_ms: int) -> None:
 def test_a_grant_lives_a_day_at_most() -> None:
     grant(until_ms=NOW_MS + LIFE_MS_MAX)
     for until_ms in (NOW_MS + LIFE_MS_MAX + 1, NOW_MS, NOW_MS - 1):
-        with pytest.raises(MalformedGrant):
+        with raises_malformed("grant"):
             grant(until_ms=until_ms)
 
 
@@ -165,30 +166,30 @@ def test_grant_chain_has_at_most_four_links() -> None:
         made = grant(giver, holder, parent=made)
     assert len(made.links) == LINKS_MAX
     assert len(made.raw) <= CHAIN_BYTES_MAX
-    with pytest.raises(MalformedGrant):
+    with raises_malformed("grant"):
         grant(G, key_of(45), parent=made)
 
 
 def test_a_chain_is_four_kib_at_most() -> None:
     long = Scope.of(CapRight("filesystem", f"{n:02}" + "x" * 200) for n in range(40))
-    with pytest.raises(MalformedGrant, match="at most"):
+    with raises_malformed("grant", match="at most"):
         grant(scope=long)
 
 
 @pytest.mark.parametrize("back_to", [C, D])
 def test_grant_cannot_return_to_an_earlier_holder(back_to: SigningKey) -> None:
     parent = grant(D, E, parent=grant())
-    with pytest.raises(GrantRefused, match="comes back"):
+    with pytest.raises(TrustRefused, match="comes back"):
         grant(E, back_to, parent=parent)
 
 
 def test_only_the_holder_can_pass_on_a_grant() -> None:
-    with pytest.raises(GrantRefused, match="not this node's"):
+    with pytest.raises(TrustRefused, match="not this node's"):
         grant(E, F, parent=grant())
 
 
 def test_grant_is_useless_to_another_key() -> None:
-    with pytest.raises(GrantRefused):
+    with pytest.raises(TrustRefused):
         opened(grant().raw, E.public_key)
 
 
@@ -196,8 +197,9 @@ def test_a_link_left_out_or_put_in_another_order_is_refused() -> None:
     chain = grant(E, F, parent=grant(D, E, parent=grant())).raw
     links: Any = cbor.loads(chain)
     for other in ([links[0], links[2]], links[1:], links[::-1], [*links, links[2]], links[:2]):
-        with pytest.raises((GrantRefused, MalformedGrant)):
+        with pytest.raises((TrustRefused, Malformed)) as refused:
             opened(cbor.dumps(other), F.public_key)
+        expect_format(refused.value, "grant")
 
 
 def test_grant_of_another_network_is_refused() -> None:
@@ -206,7 +208,7 @@ def test_grant_of_another_network_is_refused() -> None:
 
 
 CHAIN = grant(D, E, parent=grant()).raw
-REFUSALS = (MalformedGrant, GrantRefused, BadSignature, Expired, FromTheFuture)
+REFUSALS = (Malformed, TrustRefused, BadSignature, Expired, FromTheFuture)
 
 
 @given(
@@ -221,7 +223,8 @@ REFUSALS = (MalformedGrant, GrantRefused, BadSignature, Expired, FromTheFuture)
 def test_grant_read_takes_any_bytes(data: bytes) -> None:
     try:
         found = opened(data, E.public_key)
-    except REFUSALS:
+    except REFUSALS as refusal:
+        expect_format(refusal, "grant")
         return
     assert data == CHAIN == found.raw
 
@@ -230,7 +233,8 @@ def test_grant_read_takes_any_bytes(data: bytes) -> None:
 def test_grant_text_takes_any_text(text: str) -> None:
     try:
         data = grant_bytes(text)
-    except MalformedGrant:
+    except Malformed as malformed:
+        expect_format(malformed, "grant")
         return
     assert len(data) <= CHAIN_BYTES_MAX + 2
 
@@ -241,7 +245,7 @@ def test_grant_text_may_have_line_breaks() -> None:
 
 
 def test_grant_to_a_weak_key_is_refused() -> None:
-    with pytest.raises(MalformedGrant):
+    with raises_malformed("grant"):
         make_grant(
             C,
             bytes(32),
@@ -264,7 +268,7 @@ def test_grant_chain_refuses_other_kinds_of_envelopes() -> None:
         issued_ms=NOW_MS,
         audience=D.public_key,
     )[1]
-    with pytest.raises(MalformedGrant, match="kind receipt"):
+    with raises_malformed("grant", match="kind receipt"):
         opened(cbor.dumps([other]))
 
 
@@ -315,7 +319,7 @@ def test_valid_signed_link_is_read() -> None:
     ids=repr,
 )
 def test_signed_link_with_wrong_fields_is_malformed(body: object) -> None:
-    with pytest.raises(MalformedGrant):
+    with raises_malformed("grant"):
         opened(saying(body))
 
 
@@ -323,11 +327,11 @@ def test_signed_link_with_wrong_fields_is_malformed(body: object) -> None:
     "chain", [[1], ["text"], [b"", 1], {}, [b"x"] * (LINKS_MAX + 1), []], ids=repr
 )
 def test_a_chain_that_is_no_array_of_links_is_malformed(chain: object) -> None:
-    with pytest.raises(MalformedGrant):
+    with raises_malformed("grant"):
         opened(cbor.dumps(chain))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("payload", [b"", b"\xff", cbor.dumps([]), cbor.dumps({1: bytes(16)})])
 def test_a_signed_link_that_is_no_envelope_is_malformed(payload: bytes) -> None:
-    with pytest.raises(MalformedGrant):
+    with raises_malformed("grant"):
         opened(cheating(payload))

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import BadSignature, Malformed, MalformedKey
+from identity.errors import BadSignature, MalformedKey
 from identity.keys import (
     Did,
     SignedFormat,
@@ -18,6 +18,7 @@ from identity.keys import (
     verify,
     x25519_public,
 )
+from tests.raising import raises_malformed
 from tests.strategies import key_of, signing_keys
 from tests.vectors.load import vectors
 
@@ -189,5 +190,5 @@ def test_sign_refuses_a_message_of_another_format(form: SignedFormat) -> None:
     verify(key.public_key, message, key.sign_as(form, message))
     for other in SignedFormat:
         if other is not form:
-            with pytest.raises(Malformed, match=other.name):
+            with raises_malformed("data", match=other.name):
                 key.sign_as(other, message)

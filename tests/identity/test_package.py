@@ -20,6 +20,6 @@ def test_identity_imports_neither_multiformats_nor_trio() -> None:
 
 
 def test_every_error_is_an_identity_error() -> None:
-    own = [found for found in vars(errors).values() if isinstance(found, type)]
-    assert len(own) > 20
-    assert all(issubclass(found, errors.IdentityError) for found in own)
+    own = {found for found in vars(errors).values() if isinstance(found, type)}
+    others = {found for found in own if not issubclass(found, errors.IdentityError)}
+    assert others == {errors.AkshiError}

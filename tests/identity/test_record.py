@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from identity import cbor
 from identity.cbor import AS_BYTES, OPTIONAL, Between, Length, Packed, Record, Utf8Length
-from identity.errors import MalformedCbor, MalformedEnvelope
+from identity.errors import Malformed
 from identity.trust import Right
 from tests.forging import one_bit_off
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import cbor_values, rights, texts, uints
 
 
@@ -30,7 +31,7 @@ class Item(Record):
 @dataclass(frozen=True, slots=True)
 class Order(Record):
     BYTES_MAX: ClassVar = 4_096
-    MALFORMED: ClassVar = MalformedEnvelope
+    FORMAT: ClassVar = "envelope"
 
     name: Annotated[str, 1, Length(1, 30)]
     number: Annotated[int, 2]
@@ -45,7 +46,7 @@ class Order(Record):
 
     def check(self) -> None:
         if self.number == 13:
-            raise MalformedEnvelope("13 is no number")
+            raise Malformed("envelope", "13 is no number")
 
 
 items = st.builds(Item, st.binary(min_size=2, max_size=2), st.integers(-1, 9))
@@ -84,7 +85,8 @@ def test_decode_notices_one_changed_bit(order: Order, data: st.DataObject) -> No
     changed = one_bit_off(order.encode(), data.draw(st.integers(0, len(order.encode()) - 1)))
     try:
         assert Order.decode(changed) != order
-    except MalformedEnvelope:
+    except Malformed as malformed:
+        expect_format(malformed, "envelope")
         return
 
 
@@ -98,7 +100,8 @@ def test_decode_notices_one_changed_bit(order: Order, data: st.DataObject) -> No
 def test_decode_returns_a_record_or_raises_its_error(data: bytes) -> None:
     try:
         assert Order.decode(data).encode() == data
-    except MalformedEnvelope:
+    except Malformed as malformed:
+        expect_format(malformed, "envelope")
         return
 
 
@@ -133,16 +136,16 @@ def test_decode_returns_a_record_or_raises_its_error(data: bytes) -> None:
     ],
 )
 def test_decode_refuses_a_wrong_field(changes: dict[int, Any], why: str) -> None:
-    with pytest.raises(MalformedEnvelope) as refused:
+    with raises_malformed("envelope") as refused:
         Order.decode(cbor.dumps({**VALUE, **changes}))
     assert refused.value.why == why
 
 
 def test_decode_refuses_a_missing_field_and_long_data() -> None:
     without = {key: value for key, value in VALUE.items() if key != 2}
-    with pytest.raises(MalformedEnvelope, match="number is missing"):
+    with raises_malformed("envelope", match="number is missing"):
         Order.decode(cbor.dumps(without))
-    with pytest.raises(MalformedEnvelope, match="at most 4096 are allowed"):
+    with raises_malformed("envelope", match="at most 4096 are allowed"):
         Order.decode(bytes(4_097))
-    with pytest.raises(MalformedCbor, match="want an array"):
+    with raises_malformed("cbor", match="want an array"):
         Item.decode(ORDER.encode())

@@ -8,8 +8,9 @@ from hypothesis import strategies as st
 
 from identity.attestation import open_revocation, seal_revocation
 from identity.envelope import Kind, seal
-from identity.errors import IdentityError, MalformedEnvelope, WrongAudience
+from identity.errors import IdentityError, WrongAudience
 from identity.trust import TrustStore
+from tests.raising import raises_malformed
 from tests.strategies import UINT_MAX, key_of, networks, nonces, sealed_fields
 
 KEY = key_of(1)
@@ -32,10 +33,10 @@ def sealed(**fields: Any) -> bytes:
 
 def test_revocation_must_be_public_with_an_empty_body() -> None:
     assert open_revocation(sealed(), network="akshi") == KEY.public_key
-    with pytest.raises(MalformedEnvelope, match="of kind checkpoint, where revocation belongs"):
+    with raises_malformed("envelope", match="of kind checkpoint, where revocation belongs"):
         open_revocation(sealed(kind=Kind.CHECKPOINT), network="akshi")
     for body in (b"", b"\x80", b"\xa1\x01\x02"):
-        with pytest.raises(MalformedEnvelope):
+        with raises_malformed("envelope"):
             open_revocation(sealed(body=body), network="akshi")
     with pytest.raises(WrongAudience):
         open_revocation(sealed(audience=key_of(2).public_key), network="akshi")

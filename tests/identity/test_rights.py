@@ -6,8 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import MalformedText
+from identity.errors import Malformed
 from identity.trust import TARGET_LENGTH_MAX, Right, matches
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import rights
 
 
@@ -20,7 +21,8 @@ def test_right_parse_and_str_are_inverse(right: Right) -> None:
 def test_right_parse_takes_any_text(text: str) -> None:
     try:
         right = Right.parse(text)
-    except MalformedText:
+    except Malformed as malformed:
+        expect_format(malformed, "right")
         return
     assert str(right) == text
 
@@ -77,7 +79,7 @@ def test_right_covers_takes_linear_time() -> None:
     ],
 )
 def test_right_parse_error_shows_the_valid_form(text: str) -> None:
-    with pytest.raises(MalformedText, match=r"^right ") as refused:
+    with raises_malformed("right", match=r"^right ") as refused:
         Right.parse(text)
     assert refused.value.hint is not None
     assert "--allow" in refused.value.hint
@@ -85,5 +87,5 @@ def test_right_parse_error_shows_the_valid_form(text: str) -> None:
 
 def test_right_has_a_maximum_length() -> None:
     Right.parse("a2a:" + "x" * TARGET_LENGTH_MAX)
-    with pytest.raises(MalformedText, match="at most 255"):
+    with raises_malformed("right", match="at most 255"):
         Right.parse("a2a:" + "x" * (TARGET_LENGTH_MAX + 1))

@@ -10,6 +10,7 @@ import pytest
 from identity import envelope, errors
 from identity.envelope import Kind, open_envelope, seal
 from identity.keys import Did, SignedFormat, SigningKey, verify
+from tests.raising import reason_of
 from tests.vectors.load import vectors
 
 PAGE = (Path(__file__).parents[2] / "docs" / "spec" / "envelope.md").read_text()
@@ -90,4 +91,4 @@ def test_vectors_are_refused_for_their_reason(case: dict[str, str]) -> None:
         open_envelope(
             bytes.fromhex(case["envelope"]), network=NETWORK, me=AUDIENCE.public_key, now_ms=NOW_MS
         )
-    assert type(refused.value).__name__ == case["error"]
+    assert reason_of(refused.value) == case["error"]

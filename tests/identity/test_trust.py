@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from identity.errors import MalformedKey, MalformedTrust, NewerFormat, TrustRefused
+from identity.errors import Malformed, MalformedKey, NewerFormat, TrustRefused
 from identity.keys import Did, twin
 from identity.trust import (
     JSON_LENGTH_MAX,
@@ -21,6 +21,7 @@ from identity.trust import (
     TrustStore,
     is_petname,
 )
+from tests.raising import expect_format, raises_malformed
 from tests.strategies import key_of, public_keys, rights, trust_stores
 
 ALICE, BOB = key_of(1).public_key, key_of(2).public_key
@@ -108,13 +109,13 @@ def test_what_is_not_trusted_cannot_be_removed_and_the_hint_says_how_to_add() ->
 )
 def test_ambiguous_names_are_refused(name: str) -> None:
     assert not is_petname(name)
-    with pytest.raises(MalformedTrust, match="name"):
+    with raises_malformed("trust", match="name"):
         TrustStore().add(ALICE, petname=name)
 
 
 @pytest.mark.parametrize("address", ["", "a b", "a/b", "a" * 301, "x\n"])
 def test_invalid_addresses_are_refused(address: str) -> None:
-    with pytest.raises(MalformedTrust, match="address"):
+    with raises_malformed("trust", match="address"):
         TrustStore().add(ALICE, address=address)
 
 
@@ -129,7 +130,7 @@ def test_the_longest_address_fits() -> None:
 
 
 def test_an_end_before_the_beginning_is_refused() -> None:
-    with pytest.raises(MalformedTrust, match="1970"):
+    with raises_malformed("trust", match="1970"):
         TrustStore().add(ALICE, until_ms=-1)
 
 
@@ -214,7 +215,7 @@ SPOILT = {
 @pytest.mark.parametrize("text", SPOILT.values(), ids=SPOILT.keys())
 def test_from_json_refuses_what_to_json_never_writes(text: str) -> None:
     assert TrustStore.from_json(json.dumps(full())).get(ALICE) is not None
-    with pytest.raises(MalformedTrust) as refused:
+    with raises_malformed("trust") as refused:
         TrustStore.from_json(text)
     assert "\n" not in str(refused.value)
 
@@ -234,14 +235,15 @@ def test_from_json_takes_any_value_in_any_field(where: str, field: str, value: o
     ):
         try:
             store = TrustStore.from_json(text)
-        except (MalformedTrust, NewerFormat):
+        except (Malformed, NewerFormat) as refusal:
+            expect_format(refusal, "trust")
             continue
         assert TrustStore.from_json(store.to_json()) == store
 
 
 @given(st.text())
 def test_from_json_takes_any_text(text: str) -> None:
-    with pytest.raises(MalformedTrust):
+    with raises_malformed("trust"):
         TrustStore.from_json(text)
 
 

@@ -1,14 +1,13 @@
 """A trace says what a task was told; what is none is refused."""
 
-import contextlib
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from identity import cbor
-from sandbox.errors import Fault, FaultCode, MalformedTrace
+from sandbox.errors import Fault, FaultCode
 from sandbox.gate import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
+from tests.raising import raises_malformed, suppress_malformed
 
 ANSWERS = st.text(max_size=50) | st.builds(Fault, st.sampled_from(FaultCode), st.text(max_size=50))
 TOLD = st.builds(AnsweredCall.of, st.just("task.now"), st.binary(min_size=32, max_size=32), ANSWERS)
@@ -37,7 +36,7 @@ def test_answered_call_has_its_answer(answer: str | Fault) -> None:
 
 @given(st.binary(max_size=200))
 def test_trace_read_takes_any_bytes(data: bytes) -> None:
-    with contextlib.suppress(MalformedTrace):
+    with suppress_malformed("trace"):
         assert Trace.decode(data).encode() == data
 
 
@@ -47,14 +46,14 @@ def test_trace_read_notices_one_changed_byte(trace: Trace, data: st.DataObject) 
     at = data.draw(st.integers(0, len(written) - 1))
     changed = bytearray(written)
     changed[at] ^= data.draw(st.integers(1, 255))
-    with contextlib.suppress(MalformedTrace):
+    with suppress_malformed("trace"):
         assert Trace.decode(bytes(changed)) != trace
 
 
 def test_trace_over_the_limit_is_malformed() -> None:
     told = AnsweredCall.of("journal.read", bytes(32), "x" * TRACE_BYTES_MAX)
     trace = Trace(bytes(32), "a", "b", "{}", "c", (told,), ("ok", "[]"))
-    with pytest.raises(MalformedTrace):
+    with raises_malformed("trace"):
         Trace.decode(trace.encode())
 
 
@@ -62,7 +61,7 @@ def test_trace_over_the_limit_is_malformed() -> None:
 def test_answer_with_an_unknown_code_is_malformed(code: str) -> None:
     trace = Trace(bytes(32), "a", "b", "{}", "c", (AnsweredCall.of("f", b"", "x"),), ("ok", "[]"))
     data = trace.encode()
-    with pytest.raises(MalformedTrace):
+    with raises_malformed("trace"):
         Trace.decode(
             data.replace(b"\x62ok\x61x", bytes([0x60 + len(code)]) + code.encode() + b"\x61x")
         )
@@ -91,5 +90,5 @@ def test_trace_with_an_invalid_field_is_malformed(key: int, value: object) -> No
     data = trace.encode()
     fields = cbor.loads(data)
     assert isinstance(fields, dict)
-    with pytest.raises(MalformedTrace):
+    with raises_malformed("trace"):
         Trace.decode(cbor.dumps(fields | {key: value}))

@@ -1,4 +1,4 @@
-"""Any bytes on a channel: frames, or MalformedFrame; nothing else, and bounded memory."""
+"""Any bytes on a channel: frames, or ProtocolBroken; nothing else, and bounded memory."""
 
 import contextlib
 
@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sandbox.errors import Fault, FaultCode, MalformedFrame
+from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.hostcall import (
     FRAME_BYTES_MAX,
     FROM_COMPILER,
@@ -79,7 +79,7 @@ def test_frames_are_read_from_a_stream_split_anywhere(sent: list[Frame], sizes: 
 def test_frame_decode_takes_any_payload(payload: bytes) -> None:
     try:
         frame = decode(payload)
-    except MalformedFrame:
+    except ProtocolBroken:
         return
     assert encode(frame)[4:] == payload
 
@@ -91,7 +91,7 @@ def test_frame_reader_takes_any_stream(data: bytes, accepted: frozenset[FrameKin
     try:
         for frame in parser.frames():
             assert encode(frame)[4] in accepted
-    except MalformedFrame:
+    except ProtocolBroken:
         pass
 
 
@@ -100,7 +100,7 @@ def test_one_changed_byte_never_gives_the_same_frame(frame: Frame, data: st.Data
     payload = bytearray(encode(frame)[4:])
     at = data.draw(st.integers(0, len(payload) - 1))
     payload[at] ^= data.draw(st.integers(1, 255))
-    with contextlib.suppress(MalformedFrame):
+    with contextlib.suppress(ProtocolBroken):
         assert decode(bytes(payload)) != frame
 
 
@@ -108,7 +108,7 @@ def test_one_changed_byte_never_gives_the_same_frame(frame: Frame, data: st.Data
 def test_a_length_that_no_frame_has_is_refused_at_once(length: int) -> None:
     parser = Parser(ANY_KIND)
     parser.feed(length.to_bytes(4, "little"))
-    with pytest.raises(MalformedFrame, match=f"length {length}"):
+    with pytest.raises(ProtocolBroken, match=f"length {length}"):
         parser.next()
 
 
@@ -116,7 +116,7 @@ def test_the_wrong_sides_frame_is_refused_at_its_first_byte() -> None:
     """A worker that "answers" cannot make the node buffer a megabyte first."""
     parser = Parser(FROM_WORKER)
     parser.feed((1 << 20).to_bytes(4, "little") + bytes([FrameKind.ANSWER]))
-    with pytest.raises(MalformedFrame, match="from this side"):
+    with pytest.raises(ProtocolBroken, match="from this side"):
         parser.next()
 
 
@@ -131,7 +131,7 @@ def test_the_longest_texts_fit_and_longer_ones_do_not() -> None:
         parser = Parser(ANY_KIND)
         parser.feed(encode(frame))
         assert parser.next() == frame
-    with pytest.raises(MalformedFrame, match="text over its limit"):
+    with pytest.raises(ProtocolBroken, match="text over its limit"):
         decode(bytes([FrameKind.ANSWER]) + bytes(5) + b"x" * (TEXT_BYTES_MAX + 1))
 
 

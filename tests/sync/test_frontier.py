@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sync import merkle
-from sync.errors import MalformedJournal
+from sync.errors import JournalError
 from sync.merkle import Frontier, peak_ranges
 
 
@@ -24,12 +24,12 @@ def test_extending_gives_the_root_of_the_whole_tree(first: int, more: int) -> No
 def test_frontier_read_takes_any_bytes(size: int, data: bytes) -> None:
     try:
         assert bytes(Frontier.parse(size, data)) == data
-    except MalformedJournal:
+    except JournalError:
         assert size < 0 or len(data) != 32 * size.bit_count()
 
 
 def test_frontier_has_logarithmic_size() -> None:
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         Frontier(3, (bytes(32),))
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         Frontier(1, (bytes(31),))

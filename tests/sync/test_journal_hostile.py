@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from identity import cbor
 from sync import merkle
-from sync.errors import MalformedJournal
+from sync.errors import JournalError
 from sync.journal.entry import (
     BATCH_BYTES_MAX,
     BATCH_ENTRIES_MAX,
@@ -268,7 +268,7 @@ def test_the_fullest_entries_with_proof_and_attestation_fit_one_message() -> Non
 
 def test_too_long_attestation_is_malformed() -> None:
     longer = Entries(bytes(16), 0, (b"x",), b"c", None, bytes(ATTESTATION_BYTES_MAX + 1))
-    with pytest.raises(MalformedJournal, match="2048"):
+    with pytest.raises(JournalError, match="2048"):
         parse(encode(longer))
 
 

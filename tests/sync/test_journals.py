@@ -13,7 +13,7 @@ from identity.cid import wasm_cid
 from identity.envelope import Author, Kind, seal
 from identity.keys import SigningKey
 from sync.clock import Moment
-from sync.errors import JournalError, MalformedJournal
+from sync.errors import JournalError
 from sync.journal.engine import RELEASED_MAX, SOON_S
 from sync.journal.entry import EPOCHS_PER_AUTHOR_MAX, Entry, LogName, Previous
 from sync.journal.messages import (
@@ -709,9 +709,9 @@ def test_what_is_too_large_or_misnamed_is_refused_at_once() -> None:
     (one,) = mesh.nodes
     with one.database.transaction():
         for journal, text, error in (
-            ("notes", "x" * 16_384, MalformedJournal),
-            ("no/slash", "x", MalformedJournal),
-            ("notes", "\ud800", MalformedJournal),
+            ("notes", "x" * 16_384, JournalError),
+            ("no/slash", "x", JournalError),
+            ("notes", "\ud800", JournalError),
         ):
             with pytest.raises(error):
                 one.engine.append(journal, one.id, tag="", text=text, originator="", now=mesh.now)

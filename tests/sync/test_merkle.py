@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from sync import merkle
-from sync.errors import MalformedJournal
+from sync.errors import JournalError
 from tests.forging import one_bit_off
 
 VECTORS: dict[str, Any] = json.loads(
@@ -80,9 +80,9 @@ def test_every_leaf_is_proved_and_no_other(tree: list[bytes], data: st.DataObjec
         wrong = [*path]
         wrong[at] = one_bit_off(wrong[at], 0)
         assert merkle.root_from_path(tree[index], wrong, **where) != root
-        with pytest.raises(MalformedJournal):
+        with pytest.raises(JournalError):
             merkle.root_from_path(tree[index], path[:-1], **where)
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         merkle.root_from_path(tree[index], [*path, path[0] if path else tree[0]], **where)
 
 
@@ -111,7 +111,7 @@ def test_consistency_proof_matches_the_recursive_definition(
     st.binary(min_size=32, max_size=32),
 )
 def test_root_from_path_takes_any_proof(path: list[bytes], one: int, two: int, leaf: bytes) -> None:
-    with suppress(MalformedJournal):
+    with suppress(JournalError):
         assert len(merkle.root_from_path(leaf, path, index=one, size=two)) == 32
 
 

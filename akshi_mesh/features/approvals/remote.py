@@ -67,12 +67,6 @@ RECENT_MS: Final = 3_600_000
 NEWS_LIFE_MS: Final = 3_600_000  # the life of a message after the question has expired
 
 
-class MalformedApprovalMessage(Malformed):
-    """The body of an envelope about approvals is malformed."""
-
-    what = "approval message"
-
-
 @dataclass(frozen=True, slots=True)
 class ApprovalAnswer(Record):
     """The decision of an operator about one question, bound to its subject and node.
@@ -81,7 +75,7 @@ class ApprovalAnswer(Record):
     """
 
     BYTES_MAX: ClassVar = NEWS_BYTES_MAX
-    MALFORMED: ClassVar = MalformedApprovalMessage
+    FORMAT: ClassVar = "approval message"
 
     approval: Annotated[str, 1]
     subject: Annotated[bytes, 2, Length(HASH_BYTES)]
@@ -93,7 +87,7 @@ class ApprovalAnswer(Record):
 
     def check(self) -> None:
         if not ID_PATTERN.fullmatch(self.approval):
-            raise MalformedApprovalMessage("an id is apr- and 16 hex digits")
+            raise Malformed("approval message", "an id is apr- and 16 hex digits")
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +98,7 @@ class ApprovalNotice(Record):
     """
 
     BYTES_MAX: ClassVar = NEWS_BYTES_MAX
-    MALFORMED: ClassVar = MalformedApprovalMessage
+    FORMAT: ClassVar = "approval message"
 
     approval: Annotated[Approval, 1, AS_BYTES]
     refusal: Annotated[ShortText, 2] = ""
@@ -114,7 +108,7 @@ class ApprovalNotice(Record):
 
     def check(self) -> None:
         if self.approval.expires_ms - self.approval.asked_ms > TIMEOUT_S_MAX * 1_000:
-            raise MalformedApprovalMessage("a question that lives too long")
+            raise Malformed("approval message", "a question that lives too long")
         for vote in self.approval.votes:
             Did.parse(vote.operator)
 
@@ -207,7 +201,7 @@ class RemoteApprovals:
         """Store the state of a question of `peer`. Return the reason of a refusal, or None.
 
         Raises:
-            MalformedApprovalMessage: the message is malformed.
+            Malformed: the message is malformed.
             StoreError: the question could not be stored; the peer sends it again.
         """
         if not self.is_trusted(peer):
@@ -466,7 +460,7 @@ class OperatorNotifier:
         gets the exact reason.
 
         Raises:
-            MalformedApprovalMessage: the message is malformed.
+            Malformed: the message is malformed.
             StoreError, AuditUnavailable: the answer could not be stored; the peer sends it again.
         """
         answer, operator = ApprovalAnswer.decode(envelope.body), str(Did(peer))

@@ -417,7 +417,7 @@ class ApprovalService:
         """Process a question or an answer of `peer`; return the reason of a refusal, or None.
 
         Raises:
-            MalformedApprovalMessage: the message is malformed.
+            Malformed: the message is malformed.
             StoreError: the message could not be stored; the peer must send it again.
         """
         if envelope.kind is Kind.APPROVAL_REQUEST:

@@ -18,7 +18,7 @@ from akshi_mesh.features.audit.operations import ListedFinding, ReconcileReport
 from akshi_mesh.features.audit.receipts import AGREED, LATE, OPEN, HeldReceipts, ReceiptStore
 from identity import cbor
 from identity.envelope import Envelope, Kind, open_envelope, seal
-from identity.errors import IdentityError, Malformed, MalformedCbor
+from identity.errors import IdentityError, Malformed
 from identity.keys import Did, SigningKey
 from sandbox.rate import TokenBucket
 from sync.errors import MalformedTask
@@ -45,12 +45,6 @@ QUESTION_LIFE_MS: Final = 60_000
 ASKERS_MAX: Final = 1_024
 
 
-class MalformedReconcile(Malformed):
-    """A message about receipts is malformed."""
-
-    what = "malformed reconcile message"
-
-
 @dataclass(frozen=True, slots=True)
 class ReceiptQuestion:
     """A request for the rows after `after`, or for the receipt of the task `receipt_of`."""
@@ -63,16 +57,16 @@ class ReceiptQuestion:
 
     @classmethod
     def from_cbor(cls, data: bytes) -> Self:
-        """Raises: MalformedReconcile."""
+        """Raises: Malformed."""
         found = _map(data)
         if list(found) not in ([1], [2]):
-            raise MalformedReconcile("want a cursor or a task")
+            raise Malformed("malformed reconcile message", "want a cursor or a task")
         after, task = found.get(1, b""), found.get(2, b"")
         lengths = {0, TASK_ID_BYTES} if 1 in found else {TASK_ID_BYTES}
         if type(after) is not bytes or type(task) is not bytes:
-            raise MalformedReconcile("a task id is bytes")
+            raise Malformed("malformed reconcile message", "a task id is bytes")
         if len(after if 1 in found else task) not in lengths:
-            raise MalformedReconcile("a task id is 32 bytes")
+            raise Malformed("malformed reconcile message", "a task id is 32 bytes")
         return cls(after, task)
 
 
@@ -105,18 +99,18 @@ class ReceiptRow:
 
     @classmethod
     def from_list(cls, value: object) -> Self:
-        """Raises: MalformedReconcile."""
+        """Raises: Malformed."""
         kinds = (bytes, int, str, bytes, bytes, bytes, bytes, int, int)
         if type(value) is not list or [type(field) for field in value] != list(kinds):
-            raise MalformedReconcile("a row has nine fields")
+            raise Malformed("malformed reconcile message", "a row has nine fields")
         task_id, asked, state, request, answer, result, receipt, at_ms, status = value
         hashes = (request, answer, result, receipt)
         if len(task_id) != TASK_ID_BYTES or asked not in {0, 1} or at_ms < 0:
-            raise MalformedReconcile("a row has an impossible value")
+            raise Malformed("malformed reconcile message", "a row has an impossible value")
         if any(len(one) not in {0, TASK_ID_BYTES} for one in hashes):
-            raise MalformedReconcile("a hash is 32 bytes")
+            raise Malformed("malformed reconcile message", "a hash is 32 bytes")
         if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
-            raise MalformedReconcile("a row has an impossible value")
+            raise Malformed("malformed reconcile message", "a row has an impossible value")
         parsed_status = _STATUSES[status]
         return cls(
             task_id, bool(asked), state, request, answer, result, receipt, at_ms, parsed_status
@@ -145,7 +139,7 @@ class ReceiptPage:
         """Decode the page after the task id `after`.
 
         Raises:
-            MalformedReconcile: the page is malformed or out of order.
+            Malformed: the page is malformed or out of order.
         """
         found = _map(data)
         if list(found) == [4] and found[4] is True:
@@ -153,21 +147,21 @@ class ReceiptPage:
         if list(found) == [3]:
             receipt = found[3]
             if type(receipt) is not bytes:
-                raise MalformedReconcile("a receipt is bytes")
+                raise Malformed("malformed reconcile message", "a receipt is bytes")
             return cls(receipt=receipt)
         values, following = found.get(1), found.get(2)
         if list(found) != [1, 2] or type(values) is not list or type(following) is not bytes:
-            raise MalformedReconcile("no page")
+            raise Malformed("malformed reconcile message", "no page")
         if len(values) > PAGE_ROWS:
-            raise MalformedReconcile("too many rows")
+            raise Malformed("malformed reconcile message", "too many rows")
         rows = tuple(ReceiptRow.from_list(value) for value in values)
         last = after
         for row in rows:
             if row.task_id <= last:
-                raise MalformedReconcile("rows out of order")
+                raise Malformed("malformed reconcile message", "rows out of order")
             last = row.task_id
         if following and (not rows or following != last):
-            raise MalformedReconcile("a page that leads nowhere")
+            raise Malformed("malformed reconcile message", "a page that leads nowhere")
         return cls(rows, following)
 
 
@@ -245,10 +239,10 @@ def pairs(
 def _map(data: bytes) -> dict[object, object]:
     try:
         found = cbor.loads(data, size_max=BODY_BYTES_MAX)
-    except MalformedCbor as failure:
-        raise MalformedReconcile(failure.why) from failure
+    except Malformed as failure:
+        raise Malformed("malformed reconcile message", failure.why) from failure
     if type(found) is not dict:
-        raise MalformedReconcile("no map")
+        raise Malformed("malformed reconcile message", "no map")
     return dict(found)
 
 
@@ -279,7 +273,7 @@ class Reconciler:
         """Process a question or an answer whose signature was checked.
 
         Raises:
-            MalformedReconcile: the message is malformed.
+            Malformed: the message is malformed.
         """
         if envelope.kind is Kind.RECONCILE:
             page = self._page(peer, ReceiptQuestion.from_cbor(envelope.body))
@@ -421,7 +415,7 @@ class Reconciler:
                 del self._asked[about]
             try:
                 page = ReceiptPage.from_cbor(answer.body, after=question.after)
-            except MalformedReconcile as wrong:
+            except Malformed as wrong:
                 raise PeerSilent(f"{Did(peer)} sent an invalid answer: {wrong}") from wrong
             if not page.busy and (page.receipt is None) == (not question.receipt_of):
                 return page, answer.raw

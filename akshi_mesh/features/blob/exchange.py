@@ -184,7 +184,7 @@ class BlobExchange:
         raise Unreachable("the peer does not answer")
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a request or an answer of a peer. Raises MalformedCbor."""
+        """Handle a request or an answer of a peer. Raises Malformed."""
         piece, fetches = BlobPiece.decode(body), self._fetches.get(peer)
         if piece.data is None:
             with contained("blob.delayed", id=piece.task_id.hex(), did=str(Did(peer))):

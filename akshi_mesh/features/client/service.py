@@ -329,7 +329,7 @@ class ClientService:
         """Return a right in its stored form.
 
         Raises:
-            BadRequest, MalformedText: it is malformed.
+            BadRequest, Malformed: it is malformed.
             NotKnown: no trusted node has the name in it.
         """
         act, _, target = text.partition(":")

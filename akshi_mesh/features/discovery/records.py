@@ -33,7 +33,7 @@ from akshi_mesh.trusted_nodes import TrustedNodes
 from identity import envelope
 from identity.cbor import Length, Packed, Record
 from identity.envelope import ADDRESS_LIFE_MS_MAX, SKEW_MS, Author, Kind
-from identity.errors import IdentityError, MalformedEnvelope
+from identity.errors import IdentityError, Malformed
 from identity.keys import Did, SigningKey, x25519_public
 from identity.trust import TrustStore
 from sandbox.ticks import wait_tick
@@ -71,7 +71,7 @@ class AddressRecord(Record):
     """
 
     BYTES_MAX: ClassVar = 8_192
-    MALFORMED: ClassVar = MalformedEnvelope
+    FORMAT: ClassVar = "envelope"
 
     addresses: Annotated[tuple[Address, ...], 1, Length(1, ADDRESSES_MAX)]
     readers: Annotated[tuple[bytes, ...], 2, Packed(TAG_BYTES), Length(0, TAGS_MAX)]
@@ -339,7 +339,7 @@ class AddressRecords:
             clock_high_ms=self._trust.now_ms(),
         )
         if opened.kind is not Kind.ADDRESS:
-            raise MalformedEnvelope(f"of kind {opened.kind.value}, where an address belongs")
+            raise Malformed("envelope", f"of kind {opened.kind.value}, where an address belongs")
         assert opened.expires_ms is not None, "the rule of this kind"
         record = AddressRecord.decode(opened.body)
         return _Kept(data, opened.issued_ms, opened.expires_ms, record)

@@ -87,7 +87,7 @@ def use(
 
     Example: akshi-node grant use grant.txt
     """
-    from identity.errors import MalformedGrant
+    from identity.errors import Malformed
     from identity.grants import grant_bytes
 
     try:
@@ -96,7 +96,7 @@ def use(
         else:
             text = given_file(Path(file), bytes_max=TEXT_BYTES_MAX).decode("ascii")
         chain = grant_bytes(text)
-    except MalformedGrant as malformed:
+    except Malformed as malformed:
         raise UsageError(str(malformed)) from malformed
     except UnicodeDecodeError as failure:
         raise UsageError(f"{file}: not a grant") from failure

@@ -14,7 +14,7 @@ from akshi_mesh.features.grant.operations import GrantInfo
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.trusted_nodes import TrustedNodes
-from identity.errors import GrantRefused, IdentityError
+from identity.errors import IdentityError, grant_refused
 from identity.grants import LIFE_MS_MAX, Grant, make_grant, open_grant
 from identity.keys import Did, SigningKey, twin
 from identity.trust import Right, TrustStore
@@ -169,7 +169,7 @@ class GrantStore:
     ) -> Grant:
         """Check a grant that `holder` shows, without storing it.
 
-        Raises: the errors of `open_grant`; GrantRefused if the grant is not valid.
+        Raises: the errors of `open_grant`; TrustRefused if the grant is not valid.
         """
         grant = open_grant(
             chain,
@@ -181,7 +181,7 @@ class GrantStore:
         )
         why = self.why_not(grant, store, high_ms)
         if why is not None:
-            raise GrantRefused(why)
+            raise grant_refused(why)
         return grant
 
     # --- writing ----------------------------------------------------------------------------------
@@ -363,7 +363,7 @@ class GrantService:
             first, TokenBucket(burst=2 * SHARE_MAX, per_s=SHOWS_PER_S, now_s=now_s)
         )
         if not shows.take(now_s):
-            raise GrantRefused(f"too many new ones came from {Did(first)}")
+            raise grant_refused(f"too many new ones came from {Did(first)}")
 
     def _look(self, peer: bytes, chain: bytes) -> Grant:
         return self.store.look(
@@ -390,7 +390,7 @@ class GrantService:
 
         Raises:
             BadRequest: the grant would be valid for too long.
-            GrantRefused, MalformedGrant: the grant is not possible, or `source` has given none.
+            TrustRefused, Malformed: the grant is not possible, or `source` has given none.
             Refused, AuditUnavailable, StoreError: the grant could not be stored.
         """
         if until_ms > self.wall_ms() + LIFE_MS_MAX:
@@ -403,7 +403,7 @@ class GrantService:
         if issuer is not None:
             parent = self.store.held_of(issuer, self.trust.now_ms())
             if parent is None:
-                raise GrantRefused(f"this node holds no grant of {Did(issuer)}")
+                raise grant_refused(f"this node holds no grant of {Did(issuer)}")
         grant = make_grant(
             self.key,
             holder,

@@ -29,7 +29,6 @@ from akshi_mesh.features.inference.stream import (
     EVENT_BYTES_MAX,
     VECTOR_VALUES_MAX,
     Events,
-    MalformedStream,
     PartialAnswer,
     TextStream,
 )
@@ -110,9 +109,9 @@ class Breaker:
 class _NotProcessed(Exception):
     """The provider has certainly not processed the request, so it can be repeated."""
 
-
-class _Loading(_NotProcessed):
-    """A model on this machine is being loaded."""
+    def __init__(self, why: str, *, is_loading: bool = False) -> None:
+        super().__init__(why)
+        self.is_loading = is_loading  # a model on this machine is being loaded
 
 
 class _ProviderRefused(Exception):
@@ -271,7 +270,7 @@ class Router:
                     + (f": {words}" if words else ""),
                 ) from refused
             except _NotProcessed as failure:
-                is_loading = isinstance(failure, _Loading) and trio.current_time() < patient_until
+                is_loading = failure.is_loading and trio.current_time() < patient_until
                 pause_s = LOADING_PAUSE_S if is_loading else next(pauses, None)
                 if pause_s is None:
                     why = f"model {route.name}: {failure}"
@@ -296,7 +295,7 @@ class Router:
             try:
                 async with halt.watched():
                     await _stream(spec, request, heard, sent)
-            except (RequestFailed, MalformedStream) as failure:
+            except RequestFailed as failure:
                 stopped = halt.why or still_allowed()
                 if sent.has_left or stopped:
                     raise _lost(name, sent, stopped) from failure
@@ -410,7 +409,7 @@ async def _stream(
 async def _check_status(spec: RouteSpec, response: HttpResponse) -> None:
     status = response.status
     if status == HTTP_LOADING and spec.is_local:
-        raise _Loading("it is still being loaded, or overloaded")
+        raise _NotProcessed("it is still being loaded, or overloaded", is_loading=True)
     if status in _TRY_AGAIN:
         raise _NotProcessed(f"its provider answers {status}")
     if status >= HTTP_SERVER_ERROR:  # it may have done some work
@@ -440,7 +439,7 @@ async def _hear(response: HttpResponse, heard: PartialAnswer, listener: TextStre
     """Read until the answer says that it is done, or ends.
 
     Raises:
-        RequestFailed, MalformedStream: it broke off before the text was complete.
+        RequestFailed: it broke off before the text was complete.
     """
     events = Events(values_max=VECTOR_VALUES_MAX) if heard.vectors_wanted else Events()
     lines = LineSplitter(bytes_max=EVENT_BYTES_MAX)
@@ -456,10 +455,10 @@ async def _hear(response: HttpResponse, heard: PartialAnswer, listener: TextStre
                     patience.deadline = min(patience.deadline, trio.current_time() + LAST_WORDS_S)
             else:
                 await _take(heard, events, [lines.rest(), b""])
-        except (RequestFailed, MalformedStream, LineTooLong) as failure:
+        except (RequestFailed, LineTooLong) as failure:
             if not heard.is_complete:
                 if isinstance(failure, LineTooLong):
-                    raise MalformedStream("a line without end") from failure
+                    raise RequestFailed("a line without end") from failure
                 raise
 
 
@@ -487,7 +486,7 @@ class _Halt:
             nursery.start_soon(self._watch, nursery.cancel_scope)
             try:
                 yield
-            except (SandboxError, MalformedStream, _NotProcessed, _ProviderRefused) as raised:
+            except (SandboxError, _NotProcessed, _ProviderRefused) as raised:
                 failure = raised  # unwrapped from its exception group
             nursery.cancel_scope.cancel()
         if failure is not None:

@@ -10,7 +10,7 @@ The node streams answers so that it can stop them early, although the agent gets
 answer. Proxies and gateways often deviate from these protocols: they send comments, empty frames,
 `"error": null`, no `[DONE]`, or a whole answer instead of a stream. So the decoder ignores lines
 without content, and accepts any of the known signs for the end of an answer. If a part that may
-contain text cannot be decoded, it raises `MalformedStream`, since an agent must not get an
+contain text cannot be decoded, it raises `RequestFailed`, since an agent must not get an
 incomplete answer. Impossible token counts are ignored.
 """
 
@@ -22,7 +22,6 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from akshi_mesh.errors import OperatorError
 from sandbox import guest_json
 from sandbox.capabilities.inference import (
     ANSWER_CHARS_MAX,
@@ -30,7 +29,7 @@ from sandbox.capabilities.inference import (
     CALLS_MAX,
     AskedCall,
 )
-from sandbox.errors import MalformedInput
+from sandbox.errors import MalformedInput, RequestFailed
 from sandbox.rules.secrets import Redactor
 
 EVENT_BYTES_MAX: Final = 2 << 20  # enough for a whole answer in one event, with escapes
@@ -47,14 +46,6 @@ _ANTHROPIC_TOKENS_IN: Final = (
     "cache_read_input_tokens",
 )
 _BOM: Final = b"\xef\xbb\xbf"
-
-
-class MalformedStream(OperatorError):
-    """The answer of a provider is malformed."""
-
-    def __init__(self, why: str) -> None:
-        super().__init__(f"the provider's answer: {why}")
-        self.why = why
 
 
 @dataclass(slots=True)
@@ -120,10 +111,10 @@ class PartialAnswer:
         """Add one object of the answer of any provider.
 
         Raises:
-            MalformedStream: the object is an error, or its text cannot be decoded.
+            RequestFailed: the object is an error, or its text cannot be decoded.
         """
         if event.get("error"):
-            raise MalformedStream("an error instead of the answer")
+            raise RequestFailed("an error instead of the answer")
         if self.vectors_wanted:
             self._hear_vectors(event)
             return
@@ -134,7 +125,7 @@ class PartialAnswer:
         choices = event.get("choices")
         for choice in choices[:1] if isinstance(choices, list) else ():
             if not isinstance(choice, dict):
-                raise MalformedStream("a choice that is no object")
+                raise RequestFailed("a choice that is no object")
             delta = choice.get("delta")
             if isinstance(delta, dict):
                 self._hear_message(delta)
@@ -157,10 +148,10 @@ class PartialAnswer:
             items = event.get("data")
             items = items if isinstance(items, list) else []
             if not all(isinstance(one, dict) and type(one.get("index")) is int for one in items):
-                raise MalformedStream("a vector without an index")
+                raise RequestFailed("a vector without an index")
             found = [one.get("embedding") for one in sorted(items, key=lambda one: one["index"])]
         if not isinstance(found, list) or len(found) != self.vectors_wanted:
-            raise MalformedStream(f"not {self.vectors_wanted} vectors")
+            raise RequestFailed(f"not {self.vectors_wanted} vectors")
         self.vectors, self.is_done = [_vector(one) for one in found], True
         usage = event.get("usage")
         usage = usage if isinstance(usage, dict) else {}
@@ -177,7 +168,7 @@ class PartialAnswer:
         calls = message.get("tool_calls") or ()
         for call in calls if isinstance(calls, list) else (calls,) if calls else ():
             if not isinstance(call, dict):
-                raise MalformedStream("a tool call that is no object")
+                raise RequestFailed("a tool call that is no object")
             self._hear_call(call)
 
     def _hear_call(self, part: dict[str, Any]) -> None:
@@ -221,7 +212,7 @@ class PartialAnswer:
             self._add(delta.get("text"))
             if "partial_json" in delta:
                 if not self.calls:
-                    raise MalformedStream("arguments of no tool call")
+                    raise RequestFailed("arguments of no tool call")
                 self._add_arguments(self.calls[-1], delta["partial_json"])  # blocks do not overlap
         elif kind == "message_delta":
             self._end(delta.get("stop_reason"))
@@ -231,7 +222,7 @@ class PartialAnswer:
 
     def _hear_block(self, block: object) -> None:
         if not isinstance(block, dict):
-            raise MalformedStream("a block that is no object")
+            raise RequestFailed("a block that is no object")
         if block.get("type") == "text":
             self._add(block.get("text"))
         elif block.get("type") == "tool_use":
@@ -241,7 +232,7 @@ class PartialAnswer:
 
     def _begin_call(self) -> PartialToolCall:
         if len(self.calls) == CALLS_MAX:
-            raise MalformedStream(f"more than {CALLS_MAX} tool calls")
+            raise RequestFailed(f"more than {CALLS_MAX} tool calls")
         call = PartialToolCall()
         self.calls.append(call)
         self._measure(" ")  # a call without arguments is an answer, too
@@ -263,14 +254,14 @@ class PartialAnswer:
         if part is None:
             return
         if not isinstance(part, str):
-            raise MalformedStream("content that is no text")
+            raise RequestFailed("content that is no text")
         self._measure(part)
         self.parts.append(part)
 
     def _measure(self, part: str) -> None:
         self.chars += len(part)
         if self.chars > ANSWER_CHARS_MAX:
-            raise MalformedStream(f"more than {ANSWER_CHARS_MAX} characters")
+            raise RequestFailed(f"more than {ANSWER_CHARS_MAX} characters")
         if part:
             self.tokens_out = None  # the count of before does not hold this part
 
@@ -337,7 +328,7 @@ class Events:
         """Yield the object that `line` completes, or None at the end of the answer.
 
         Raises:
-            MalformedStream: the line begins like an object but is none.
+            RequestFailed: the line begins like an object but is none.
         """
         text = line.removeprefix(_BOM).strip()
         is_data = text.startswith(b"data:")
@@ -350,7 +341,7 @@ class Events:
             self._begun.append(text)
             self._size += len(text) + 1
             if self._size > EVENT_BYTES_MAX:
-                raise MalformedStream("an event without end")
+                raise RequestFailed("an event without end")
         elif text.startswith(b"{"):  # ignore comments, other fields and text of proxies
             event = self._object(text)
             if event is None:
@@ -364,12 +355,12 @@ class Events:
         if lines:
             event = self._object(b"\n".join(lines))
             if event is None:
-                raise MalformedStream("an event that is no JSON")
+                raise RequestFailed("an event that is no JSON")
             yield event
 
     def _object(self, text: bytes) -> dict[str, Any] | None:
         if len(text) > self._values_max and guest_json.values_in(text) > self._values_max:
-            raise MalformedStream("more values than an answer has")
+            raise RequestFailed("more values than an answer has")
         try:
             value = json.loads(text)
         except (ValueError, RecursionError):
@@ -388,9 +379,9 @@ def _vector(value: object) -> str:
         else:
             data = b""
     except (ValueError, struct.error, OverflowError) as malformed:
-        raise MalformedStream("a vector that is none") from malformed
+        raise RequestFailed("a vector that is none") from malformed
     if not data or len(data) % 4:
-        raise MalformedStream("a vector that is none")
+        raise RequestFailed("a vector that is none")
     return base64.b64encode(data).decode()
 
 
@@ -415,7 +406,7 @@ def _json(value: object) -> str:
         guest_json.check_depth(text)
         return text
     except (MalformedInput, RecursionError) as malformed:
-        raise MalformedStream("a tool call that is no JSON") from malformed
+        raise RequestFailed("a tool call that is no JSON") from malformed
 
 
 def _credible(count: object) -> int | None:

@@ -13,6 +13,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.handshake import INVITATION_SECRET_BYTES
 from akshi_mesh.transport.wire import KEY_BYTES
 from identity.cbor import Length, Record
+from identity.errors import Malformed
 from identity.trust import Right
 
 PREFIX: Final = "akshi:"
@@ -21,15 +22,6 @@ RIGHTS_MAX: Final = 16
 BYTES_MAX: Final = 1_024  # a QR code holds twice as much
 NETWORK_LENGTH_MAX: Final = 64
 _CHARS_MAX: Final = len(PREFIX) + BYTES_MAX * 7 // 5  # base58 needs 1.37 characters per byte
-
-
-class MalformedInvitation(BadRequest):
-    """The line is no invitation, or a part of it is missing or changed."""
-
-    hint = "copy the whole line again, from akshi: to its end"
-
-    def __init__(self, why: str) -> None:
-        super().__init__(f"not a whole invitation: {why}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +33,6 @@ class Invitation(Record):
     """
 
     BYTES_MAX: ClassVar = BYTES_MAX
-    MALFORMED: ClassVar = MalformedInvitation
 
     inviter: Annotated[bytes, 1, Length(KEY_BYTES)]
     secret: Annotated[bytes, 2, Length(INVITATION_SECRET_BYTES)]
@@ -57,15 +48,23 @@ class Invitation(Record):
         """Read the line; white space within it is ignored.
 
         Raises:
-            MalformedInvitation: it is damaged, or it is something else.
+            BadRequest: it is damaged, or it is something else.
         """
         word = "".join(text.split())
         if not word.startswith(PREFIX):
-            raise MalformedInvitation(f"it begins with {PREFIX}")
+            raise _not_whole(f"it begins with {PREFIX}")
         if len(word) > _CHARS_MAX:
-            raise MalformedInvitation("it is too long")
+            raise _not_whole("it is too long")
         try:
             data = base58.b58decode_check(word.removeprefix(PREFIX))
         except ValueError as failure:
-            raise MalformedInvitation("a part is missing or changed") from failure
-        return cls.decode(data)
+            raise _not_whole("a part is missing or changed") from failure
+        try:
+            return cls.decode(data)
+        except Malformed as malformed:
+            raise _not_whole(malformed.why) from malformed
+
+
+def _not_whole(why: str) -> BadRequest:
+    hint = "copy the whole line again, from akshi: to its end"
+    return BadRequest(f"not a whole invitation: {why}", hint=hint)

@@ -254,8 +254,7 @@ class InviteService:
         have no entries here.
 
         Raises:
-            MalformedInvitation: the line is damaged.
-            BadRequest: it is for another network, or was made by this node.
+            BadRequest: the line is damaged, is for another network, or was made by this node.
             PeerSilent: the other node cannot be reached.
             Denied: the other node does not accept the invitation, or refuses for now.
         """

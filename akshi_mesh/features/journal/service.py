@@ -558,7 +558,7 @@ class JournalService:
         """Give a trusted node the right to share `journal`, and offer it.
 
         Raises:
-            MalformedJournal: not the name of a journal.
+            JournalError: not the name of a journal.
             NotKnown: nobody has that name.
             Denied: the node is not trusted, or the configuration keeps the journal here.
         """

@@ -23,12 +23,13 @@ from akshi_mesh.features.mcp.transports import (
     LINE_BYTES_MAX,
     Listener,
     Message,
-    ServerFailed,
     ServerLink,
     excess_in,
     messages_in,
+    server_failed,
 )
 from akshi_mesh.line_splitter import LineSplitter, LineTooLong
+from identity.errors import AkshiError
 from sandbox.agent_spec import McpServerSpec
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import MalformedInput, PortRefused, RequestFailed
@@ -87,7 +88,7 @@ class RemoteServer:
         """Send a message; if it is a request, have its answer heard.
 
         Raises:
-            ServerFailed: it was not sent, or nobody knows how it ended.
+            AkshiError: it was not sent, or nobody knows how it ended.
         """
         body = json.dumps(message).encode()
         try:
@@ -173,8 +174,8 @@ class RemoteServer:
             raise RequestFailed("it redirects to a place that is not configured")
         return url
 
-    def _failed(self, why: str) -> ServerFailed:
-        return ServerFailed(self._spec.name, why=why)
+    def _failed(self, why: str) -> AkshiError:
+        return server_failed(self._spec.name, why=why)
 
     async def say_goodbye(self) -> None:
         """Let the server forget the session."""

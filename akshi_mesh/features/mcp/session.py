@@ -22,10 +22,11 @@ from akshi_mesh.features.mcp.transports import (
     Connect,
     Ended,
     Message,
-    ServerFailed,
     ServerLink,
     ToolRefused,
+    server_failed,
 )
+from identity.errors import AkshiError
 from sandbox.rate import TokenBucket, settle
 from sandbox.spans import current_traceparent
 
@@ -107,13 +108,13 @@ class McpSession:
     def close(self, why: str) -> None:
         """End all waits for an answer."""
         for question in self._waiting.values():
-            question.fail(ServerFailed(self._name, why=why))
+            question.fail(server_failed(self._name, why=why))
         self._waiting = {}
 
     # --- what we say ---------------------------------------------------------------------------
 
     async def open(self, link: ServerLink) -> None:
-        """Begin the session over `link`. Raises ServerFailed."""
+        """Begin the session over `link`. Raises AkshiError."""
         self._link = link
         hello = {"protocolVersion": WITH_HELLO[-1], "capabilities": {}, "clientInfo": ABOUT_US}
         try:
@@ -127,11 +128,11 @@ class McpSession:
             else:
                 versions = [found.get("protocolVersion")]
         except ToolRefused as refused:
-            raise ServerFailed(self._name, why=f"no hello: {refused}") from refused
+            raise server_failed(self._name, why=f"no hello: {refused}") from refused
         known = (WITHOUT_HELLO,) if self._version == WITHOUT_HELLO else WITH_HELLO
         common = [version for version in known if version in (versions or ())]
         if not common:
-            raise ServerFailed(self._name, why="no hello: it speaks another version of MCP")
+            raise server_failed(self._name, why="no hello: it speaks another version of MCP")
         self._version = common[-1]
         if self._version != WITHOUT_HELLO:
             note = {"jsonrpc": "2.0", "method": "notifications/initialized"}
@@ -150,7 +151,7 @@ class McpSession:
         """Return every tool of all pages, and why those are refused that are none.
 
         Raises:
-            ServerFailed: no answer, or none that an MCP server gives.
+            AkshiError: no answer, or none that an MCP server gives.
             ToolRefused: the server says that it does not list them.
         """
         self._listing_is_old = False
@@ -171,7 +172,7 @@ class McpSession:
             page = await self._ask("tools/list", params)
             tools = page.get("tools")
             if not isinstance(tools, list):
-                raise ServerFailed(self._name, why="its listing has no tools")
+                raise server_failed(self._name, why="its listing has no tools")
             for number, tool in enumerate(tools[: TOOLS_MAX + 1], 1):
                 named = isinstance(tool, dict) and isinstance(tool.get("name"), str)
                 name = tool["name"][:128] if named else f"(number {number})"
@@ -227,7 +228,7 @@ class McpSession:
 
         Raises:
             ToolRefused: the server says that it did not do it.
-            ServerFailed: the connection ended, or what came is no answer.
+            AkshiError: the connection ended, or what came is no answer.
         """
         headers = {"Mcp-Name": header_of(tool)} if self._version == WITHOUT_HELLO else {}
         for name, path in self._mirrored.get(tool, {}).items():
@@ -245,7 +246,7 @@ class McpSession:
             raise ToolRefused("it asked for a model or a person, which the node does not offer")
         content = reply.get("content", [])
         if not isinstance(content, list):
-            raise ServerFailed(self._name, why="its answer has no content")
+            raise server_failed(self._name, why="its answer has no content")
         kept: Message = {"content": content, "isError": reply.get("isError") is True}
         if reply.get("structuredContent") is not None:
             kept["structuredContent"] = reply["structuredContent"]
@@ -254,7 +255,7 @@ class McpSession:
     async def _ask(
         self, method: str, params: Message, headers: Mapping[str, str] | None = None
     ) -> Message:
-        """Return the result of a request. Raises ServerFailed or ToolRefused."""
+        """Return the result of a request. Raises AkshiError or ToolRefused."""
         assert self._link is not None, "the session is open"
         if self._version == WITHOUT_HELLO:
             about = {"protocolVersion": WITHOUT_HELLO, "clientInfo": ABOUT_US}
@@ -275,7 +276,7 @@ class McpSession:
             error = reply["error"].get("message") if isinstance(reply["error"], dict) else None
             raise ToolRefused(error if isinstance(error, str) else "an error without a message")
         if not isinstance(reply.get("result"), dict):
-            raise ServerFailed(self._name, why="its answer has no result")
+            raise server_failed(self._name, why="its answer has no result")
         result: Message = reply["result"]
         return result
 
@@ -294,13 +295,13 @@ class _Question:
     def __init__(self) -> None:
         self._has_ended = trio.Event()
         self._answer: Message = {}
-        self._failure: ServerFailed | None = None
+        self._failure: AkshiError | None = None
 
     def answer(self, message: Message) -> None:
         self._answer = message
         self._has_ended.set()
 
-    def fail(self, failure: ServerFailed) -> None:
+    def fail(self, failure: AkshiError) -> None:
         self._failure = failure
         self._has_ended.set()
 
@@ -321,7 +322,7 @@ async def open_session(name: str, connect: Connect, ended: Ended) -> AsyncIterat
         ended: called with a reason when the server says no more, or too much.
 
     Raises:
-        ServerFailed: no connection, or no hello came back.
+        AkshiError: no connection, or no hello came back.
     """
     session = McpSession(name, ended)
     try:

@@ -11,6 +11,7 @@ import trio
 
 from akshi_mesh.escape import escape_text
 from akshi_mesh.line_splitter import LineSplitter, LineTooLong
+from identity.errors import AkshiError
 from sandbox import guest_json
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import (
@@ -62,19 +63,15 @@ class ServerLink(Protocol):
         """Return True if the server can send messages that are no answers."""
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
-        """Send a message; `headers` go with it on the web. Raises ServerFailed."""
+        """Send a message; `headers` go with it on the web. Raises AkshiError."""
 
 
 Connect = Callable[[Listener], AbstractAsyncContextManager[ServerLink]]
 
 
-class ServerFailed(Exception):
-    """A server did not start, ended, or said what no MCP server says."""
-
-    def __init__(self, server: str, *, why: str) -> None:
-        super().__init__(f"mcp server {server}: {why}")
-        self.server = server
-        self.why = why
+def server_failed(server: str, *, why: str) -> AkshiError:
+    """Return the error for a server that did not start, ended, or broke the protocol."""
+    return AkshiError(f"mcp server {server}: {why}")
 
 
 class ToolRefused(Exception):
@@ -137,11 +134,11 @@ def policy_of(
     """Return the jail policy for the program of `spec`.
 
     Raises:
-        ServerFailed: a variable it is to get is not set here.
+        AkshiError: a variable it is to get is not set here.
     """
     missing = [name for name in spec.env if name not in environ]
     if missing:
-        raise ServerFailed(spec.name, why=f"{missing[0]} is not set in the node's environment")
+        raise server_failed(spec.name, why=f"{missing[0]} is not set in the node's environment")
     return JailPolicy(
         argv=spec.argv,
         env=tuple((name, environ[name]) for name in spec.env),
@@ -171,7 +168,7 @@ async def over_pipes(
     `heard` gets what it says beside its messages.
 
     Raises:
-        ServerFailed: it was not started.
+        AkshiError: it was not started.
     """
     try:
         async with running(policy, level, command=command) as program:
@@ -181,7 +178,7 @@ async def over_pipes(
                 yield _Pipes(program)
                 nursery.cancel_scope.cancel()
     except ProgramNotStarted as failure:
-        raise ServerFailed(spec.name, why=failure.why) from failure
+        raise server_failed(spec.name, why=failure.why) from failure
 
 
 class _Pipes:

@@ -300,11 +300,11 @@ def _port(host: str, port: int) -> "Finding":
 
 
 def _try(what: str, check: Callable[[], str]) -> "Finding":
-    from akshi_mesh.api.error_mapping import FAMILIES
+    from identity.errors import AkshiError
 
     try:
         return _good(what, check())
-    except (OperatorError, OSError, *FAMILIES) as failure:
+    except (OperatorError, OSError, AkshiError) as failure:
         return _bad(what, str(failure), getattr(failure, "hint", None) or "")
 
 

@@ -108,7 +108,7 @@ class SecretsService:
 
         Raises:
             MalformedInput, BadRequest, Denied: it cannot be used so.
-            BoxLocked, Unavailable, UnsafeFile, AuditUnavailable: nothing has changed.
+            BoxLocked, Unavailable, KeyFileError, AuditUnavailable: nothing has changed.
         """
         if endpoints:
             bindings = tuple(
@@ -151,7 +151,7 @@ class SecretsService:
     def remove(self, name: str) -> None:
         """Forget `name` and its values. What is revoked stays so, should it be set again.
 
-        Raises: NotKnown, BoxLocked, Unavailable, UnsafeFile, AuditUnavailable.
+        Raises: NotKnown, BoxLocked, Unavailable, KeyFileError, AuditUnavailable.
         """
         entry = self.broker.known.vault.entry(name)
         with self._recorded(name, "removed"):

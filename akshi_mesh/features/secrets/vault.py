@@ -37,7 +37,7 @@ from nacl.pwhash import argon2id
 from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotKnown, Unavailable
 from akshi_mesh.process.home import Home
 from identity import cbor
-from identity.errors import FileExists, FileMissing, MalformedCbor, MalformedKeyFile
+from identity.errors import FileExists, FileMissing, Malformed
 from identity.file_format import check_format
 from identity.files import read_private, write_private
 from sandbox.errors import MalformedInput
@@ -105,14 +105,6 @@ class BoxLocked(Denied):
     """The key that decrypts the secrets is not available."""
 
 
-class MalformedBox(ValueError):
-    """The bytes are no secrets box."""
-
-
-class WrongKey(ValueError):
-    """The key does not belong to this box."""
-
-
 def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) -> bytes:
     """Encrypt `entries` with `key`, and return the contents of the file."""
     lock_value = _lock_value(lock)
@@ -136,7 +128,7 @@ def read_lock(data: bytes) -> Lock:
 
     Raises:
         NewerFormat: a later release wrote it.
-        MalformedBox: it is none.
+        Malformed: it is none.
     """
     return _fields(data)[0]
 
@@ -145,20 +137,20 @@ def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
     """Return the entries of the box `data`; without `key` they have no values.
 
     Raises:
-        MalformedBox: it is none, or an entry was changed or moved.
-        WrongKey: it is one, and sealed with another key.
+        Malformed: it is none, or an entry was changed or moved.
+        BoxLocked: it is one, and sealed with another key.
     """
     lock, check, rows = _fields(data)
     if key is not None:
         try:
             _open(check, [_CHECK, _lock_value(lock)], key)
         except CryptoError as failure:
-            raise WrongKey("another key") from failure
+            raise BoxLocked(f"the {lock.kind} does not open the secrets", hint=LIST) from failure
     entries: dict[str, SecretEntry] = {}
     for row in rows:
         entry = _entry(row, key)
         if entry.name in entries:
-            raise MalformedBox(f"secret {entry.name!r} is there twice")
+            raise Malformed("secrets", f"secret {entry.name!r} is there twice")
         entries[entry.name] = entry
     return entries
 
@@ -183,15 +175,15 @@ def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
 def _fields(data: bytes) -> tuple[Lock, bytes, list[Any]]:
     try:
         fields: Any = cbor.loads(data, size_max=BOX_BYTES_MAX)
-    except MalformedCbor as malformed:
-        raise MalformedBox("not a secrets box") from malformed
+    except Malformed as malformed:
+        raise Malformed("secrets", "not a secrets box") from malformed
     if type(fields) is dict and type(fields.get(1)) is int:
         check_format("security/secrets.box", fields[1], newest=_VERSION)
     if type(fields) is not dict or list(fields) != [1, 2, 3, 4] or fields[1] != _VERSION:
-        raise MalformedBox("not a secrets box of this version")
+        raise Malformed("secrets", "not a secrets box of this version")
     _, lock, check, rows = fields.values()
     if type(check) is not bytes or type(rows) is not list or len(rows) > NAMES_MAX:
-        raise MalformedBox("a field has the wrong form")
+        raise Malformed("secrets", "a field has the wrong form")
     return _read_lock(lock), check, rows
 
 
@@ -201,19 +193,19 @@ def _lock_value(lock: Lock) -> dict[int, cbor.Value]:
 
 def _read_lock(value: Any) -> Lock:
     if type(value) is not dict or list(value) != [1, 2] or value[1] not in list(KeyKind):
-        raise MalformedBox("a kind of key that is not known here")
+        raise Malformed("secrets", "a kind of key that is not known here")
     kind, salt = KeyKind(value[1]), value[2]
     if (type(salt) is bytes and len(salt) == SALT_BYTES) != (kind is KeyKind.PASSPHRASE):
-        raise MalformedBox("a salt that does not fit the kind of key")
+        raise Malformed("secrets", "a salt that does not fit the kind of key")
     return Lock(kind, salt)
 
 
 def _entry(row: Any, key: bytes | None) -> SecretEntry:
     if type(row) is not list or [type(item) for item in row] != [str, list, int, bytes]:
-        raise MalformedBox("an entry has the wrong form")
+        raise Malformed("secrets", "an entry has the wrong form")
     name, bindings, set_ms, sealed = row
     if not 0 < len(bindings) <= BINDINGS_MAX:
-        raise MalformedBox("an entry with no or too many bindings")
+        raise Malformed("secrets", "an entry with no or too many bindings")
     try:
         bound = tuple(SecretBinding.from_value(name, value) for value in bindings)
         if key is None:
@@ -221,9 +213,9 @@ def _entry(row: Any, key: bytes | None) -> SecretEntry:
         value, retired = _content(_open(sealed, [_LABEL, name, bindings, set_ms], key))
         check_value(name, value)
     except CryptoError as failure:
-        raise MalformedBox(f"the entry of {name!r} was changed or moved") from failure
+        raise Malformed("secrets", f"the entry of {name!r} was changed or moved") from failure
     except MalformedInput as malformed:
-        raise MalformedBox(str(malformed)) from malformed
+        raise Malformed("secrets", str(malformed)) from malformed
     return SecretEntry(name, bound, set_ms, value, retired)
 
 
@@ -505,7 +497,7 @@ class Vault:
         A key that is not to be had leaves the box locked; that is no error here.
 
         Raises:
-            UnsafeFile: others could read it.
+            KeyFileError: others could read it.
             Damaged: it is no box, or an entry was changed or moved.
         """
         vault = cls(keys.home.security / BOX_FILE, keys)
@@ -513,11 +505,11 @@ class Vault:
             data = read_private(vault._path, bytes_max=BOX_BYTES_MAX)
         except FileMissing:
             return vault
-        except MalformedKeyFile as malformed:
+        except Malformed as malformed:
             raise _damaged(vault._path, malformed) from malformed
         try:
             vault._unlock(data)
-        except MalformedBox as malformed:
+        except Malformed as malformed:
             raise _damaged(vault._path, malformed) from malformed
         return vault
 
@@ -570,7 +562,7 @@ class Vault:
 
         Raises:
             MalformedInput: the value cannot be used.
-            BoxLocked, Denied, BadRequest, Unavailable, UnsafeFile: nothing has changed.
+            BoxLocked, Denied, BadRequest, Unavailable, KeyFileError: nothing has changed.
         """
         check_value(name, value)
         self._require_key(kind)
@@ -616,9 +608,6 @@ class Vault:
             self._entries = dict(load(data, key))
         except BoxLocked as locked:
             self.locked, self.locked_hint = str(locked), locked.hint
-        except WrongKey:
-            self.locked = f"the {self._lock.kind} does not open the secrets"
-            self.locked_hint = "akshi-node secrets list"
         else:
             self._key = key
 
@@ -643,8 +632,8 @@ class Vault:
         self._entries = entries
 
 
-def _damaged(path: Path, malformed: ValueError) -> Damaged:
+def _damaged(path: Path, malformed: Malformed) -> Damaged:
     return Damaged(
-        f"{path}: {getattr(malformed, 'why', malformed)}",
+        f"{path}: {malformed.why}",
         hint="restore a copy of the file, or delete it and store every secret again",
     )

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.process.disk_reserve import DiskReserve
-from identity.errors import FileMissing, UnsafeFile
+from identity.errors import KeyFileError
 from identity.files import load_trust, save_trust
 from identity.grants import Grant, GrantHop
 from identity.keys import Did
@@ -110,7 +110,7 @@ class TrustManager:
 
         Raises:
             NotKnown: nobody has that name.
-            MalformedText: it begins as a DID and is none.
+            Malformed: it begins as a DID and is none.
         """
         if who.startswith("did:"):
             return Did.parse(who).public_key
@@ -220,7 +220,7 @@ class TrustManager:
     def _save(self, store: TrustStore) -> None:
         try:
             save_trust(self._home, store)
-        except (FileMissing, UnsafeFile) as failure:
+        except KeyFileError as failure:
             # Not as it is: an error about keys and files would be blamed on the peer that sent the
             # revocation.
             raise StoreReadOnly(str(self._home), str(failure)) from failure

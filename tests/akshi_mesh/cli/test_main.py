@@ -17,7 +17,7 @@ from akshi_mesh.cli import init, output, session
 from akshi_mesh.cli.main import explain, main
 from akshi_mesh.cli.output import lasted, plural
 from akshi_mesh.process.home import Home
-from identity.errors import MalformedText, TrustRefused
+from identity.errors import Malformed, TrustRefused
 from sandbox.errors import JailMissing, UnknownAgent
 from sync.errors import DatabaseDamaged, StoreFull, SubmitRefused, UnknownTask
 from tests.sync.storage.test_migrations import older
@@ -36,7 +36,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
 @pytest.mark.parametrize(
     ("failure", "code"),
     [
-        (MalformedText("did", "x", why="y"), 2),
+        (Malformed("did", "y", text="x"), 2),
         (TrustRefused("not trusted: did:key:z"), 3),
         (UnknownAgent("a"), 2),
         (JailMissing(why="x"), 3),

@@ -36,12 +36,13 @@ from akshi_mesh.gateways.clients import (
     ClientShares,
     Metrics,
 )
+from identity.errors import AkshiError
 from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.rate import LoopShare, settle
 from sync.clock import EARLIEST_MS
-from sync.errors import OutboxFull, StoreFull, SubmitRefused, SyncError
+from sync.errors import OutboxFull, StoreFull, SubmitRefused
 from sync.storage.database import Database
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 
@@ -333,7 +334,7 @@ async def test_a_wrong_request_gets_the_error_of_the_specification(sent: Any, co
     ("cause", "status"),
     [(OutboxFull("wait"), 503), (StoreFull("node.db", "full"), 503), (SubmitRefused("long"), 400)],
 )
-async def test_a_client_learns_whether_to_try_again(cause: SyncError, status: int) -> None:
+async def test_a_client_learns_whether_to_try_again(cause: AkshiError, status: int) -> None:
     reply = await ask(
         "/a2a/self/reader/message:send",
         api=FakeApi({task_operations.send: as_control_error(cause)}),

@@ -14,8 +14,9 @@ import pytest
 
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.process.home import SOCKET_PATH_BYTES_MAX, Home, HomeBusy, LockHolder
-from identity.errors import FileExists, UnsafeFile
+from identity.errors import FileExists, KeyFileError
 from identity.files import NODE_KEY, create_node_key
+from tests.raising import raises_exactly
 
 
 @pytest.fixture
@@ -190,7 +191,7 @@ def test_token_is_created_once_and_private(home: Home) -> None:
     assert home.api_token() == token
     assert stat.S_IMODE(home.token_path.stat().st_mode) == 0o600
     home.token_path.chmod(0o644)
-    with pytest.raises(UnsafeFile):
+    with raises_exactly(KeyFileError):
         home.api_token()
 
 

@@ -12,11 +12,12 @@ from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.base import Connection
-from akshi_mesh.transport.errors import BUG, NoAddressAnswers, TransportError
+from akshi_mesh.transport.errors import BUG, NoAddressAnswers
 from akshi_mesh.transport.handshake import TIMESTAMP_AHEAD_MAX, TIMESTAMP_MAX
 from akshi_mesh.transport.reconnect_policy import PAUSE_MAX_S, REPLACED
 from akshi_mesh.transport.tcp import LOOKUPS_MAX, NameLookups, TcpStream, _connect
 from akshi_mesh.transport.wire import ENVELOPE, SYNC
+from identity.errors import AkshiError
 from tests.akshi_mesh.transport.world import WALL_MS, Node, at, start_real, start_virtual, trusting
 
 
@@ -510,7 +511,7 @@ async def test_removed_peer_cancels_a_running_dial(autojump_clock: MockClock) ->
 
 async def test_node_does_not_connect_to_itself() -> None:
     alice = Node(1)
-    with pytest.raises(TransportError, match="cannot connect to itself"):
+    with pytest.raises(AkshiError, match="cannot connect to itself"):
         alice.links.keep(alice.pk)
 
 
@@ -519,7 +520,7 @@ async def test_a_port_in_use_names_the_remedy() -> None:
     async with trio.open_nursery() as nursery:
         address = await start_real(nursery, alice)
         with pytest.RaisesGroup(
-            pytest.RaisesExc(TransportError, match="address already in use")
+            pytest.RaisesExc(AkshiError, match="address already in use")
         ) as refused:
             await bob.links.run(listen=address)
         assert "--listen" in (refused.value.exceptions[0].hint or "")

@@ -12,7 +12,6 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address, AddressBook
-from akshi_mesh.transport.errors import TransportError
 from akshi_mesh.transport.reconnect_policy import (
     BOTH_DIALLED_S,
     DIALS_PER_S_MAX,
@@ -36,6 +35,7 @@ from akshi_mesh.transport.reconnect_policy import (
     ReconnectPolicy,
     SharedKeys,
 )
+from identity.errors import AkshiError
 from tests.akshi_mesh.transport.world import Node, start_virtual, trusting
 
 ME, LOWER, HIGHER = b"m" * 32, b"a" * 32, b"z" * 32
@@ -78,7 +78,7 @@ def test_a_kept_peer_is_dialled_at_once_and_once() -> None:
 
 
 def test_policy_does_not_dial_the_node_itself() -> None:
-    with pytest.raises(TransportError, match="cannot connect to itself"):
+    with pytest.raises(AkshiError, match="cannot connect to itself"):
         policy().handle(PeerWanted(ME), 0.0)
 
 

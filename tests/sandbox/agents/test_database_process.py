@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from sandbox.agents import databases as module
 from sandbox.agents.databases import read_reply
-from sandbox.errors import ActFailed, ChangesLost, FaultCode, MalformedFrame
+from sandbox.errors import ActFailed, ChangesLost, FaultCode, ProtocolBroken
 from sandbox.sql import REPLY_BYTES_MAX, SqlOutcome
 from tests.sandbox.database_home import database_home
 
@@ -26,7 +26,7 @@ anything = st.recursive(
 
 @given(st.binary(max_size=64) | anything.map(cbor2.dumps))
 def test_read_reply_takes_any_bytes(data: bytes) -> None:
-    with contextlib.suppress(ActFailed, MalformedFrame):
+    with contextlib.suppress(ActFailed, ProtocolBroken):
         read_reply(data)
 
 
@@ -38,9 +38,9 @@ def test_read_reply_tells_values_failures_and_losses_apart() -> None:
     with pytest.raises(ChangesLost, match="is lost: why"):
         read_reply(cbor2.dumps([SqlOutcome.LOST, "budget-exceeded", "why"]))
     for nonsense in ([], [0, "", 1, 2], [1, "no-code", "why"], [2, "invalid", 7], {1: 2}, 1.5):
-        with pytest.raises(MalformedFrame):
+        with pytest.raises(ProtocolBroken):
             read_reply(cbor2.dumps(nonsense))
-    with pytest.raises(MalformedFrame):
+    with pytest.raises(ProtocolBroken):
         read_reply(cbor2.dumps([0, "", "x" * REPLY_BYTES_MAX]))
 
 

@@ -12,7 +12,7 @@ from sandbox.agents.attempt import (
     limits_of,
     task_json,
 )
-from sandbox.errors import Fault, FaultCode, MalformedFrame, WorkerLost
+from sandbox.errors import Fault, FaultCode, ProtocolBroken, WorkerLost
 from sandbox.hostcall import Answer, Call, Faulted, FaultKind, Frame, GuestReturned, Ready, Run
 from sandbox.ports import (
     AttemptCancelled,
@@ -111,7 +111,7 @@ async def test_failed_guest_does_not_end_its_worker(kind: FaultKind, code: str) 
         Answer(0, "mine"),
         Call(7, "task.now", ()),
         Call(0, "task.now", ("more",)),
-        MalformedFrame(why="length 0"),
+        ProtocolBroken("frame", why="length 0"),
         Faulted(FaultKind.WORKER, "a bug"),
         Faulted(FaultKind.REFUSED, "now?"),
     ],

@@ -4,7 +4,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity.errors import MalformedText
 from identity.trust import CAPS_MAX, NOTHING, Capability, CapRight, DailySpend, Scope, TrustStore
 from sandbox.endpoint import Url
 from sandbox.errors import FaultCode
@@ -16,6 +15,7 @@ from sandbox.rules.permissions import (
     refusal,
     why_no_cap,
 )
+from tests.raising import raises_malformed
 from tests.strategies import key_of, scopes
 
 DID = str(key_of(1).did)
@@ -183,5 +183,5 @@ def test_a_scope_of_tools_is_none_of_the_list_of_tools() -> None:
 
 
 def test_too_many_capabilities_are_refused_before_one_is_read() -> None:
-    with pytest.raises(MalformedText, match=f"at most {CAPS_MAX}"):
+    with raises_malformed("capability", match=f"at most {CAPS_MAX}"):
         read_scope(["no capability"] * (CAPS_MAX + 1), None, TrustStore())

@@ -12,7 +12,7 @@ from identity import cbor, envelope
 from identity.errors import BadSignature, IdentityError
 from identity.keys import SigningKey
 from sync import merkle
-from sync.errors import JournalError, MalformedJournal
+from sync.errors import JournalError
 from sync.journal import messages
 from sync.journal.entry import Checkpoint, Cursor, Entry, LogName, Previous
 from tests.forging import one_bit_off
@@ -100,17 +100,17 @@ BEFORE: cbor.Value = [bytes(15) + b"\x01", 1, bytes(32)]
     ],
 )
 def test_every_wrong_field_of_a_signed_checkpoint_is_refused(changes: dict[int, Any]) -> None:
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         Checkpoint.open(sealed(cbor.dumps({**GOOD, **changes})), network=NETWORK)
 
 
 def test_a_missing_field_and_a_wrong_envelope_are_refused() -> None:
     for field in GOOD:
         body = cbor.dumps({key: value for key, value in GOOD.items() if key != field})
-        with pytest.raises(MalformedJournal):
+        with pytest.raises(JournalError):
             Checkpoint.open(sealed(body), network=NETWORK)
     for fields in ({"topic": "x"}, {"in_reply_to": bytes(32)}):
-        with pytest.raises(MalformedJournal):
+        with pytest.raises(JournalError):
             Checkpoint.open(sealed(cbor.dumps(GOOD), **fields), network=NETWORK)
     with pytest.raises(IdentityError):
         Checkpoint.open(sealed(cbor.dumps(GOOD), audience=bytes(32)), network=NETWORK)
@@ -148,9 +148,9 @@ ENTRY: dict[int, Any] = {1: 1, 2: bytes(16), 3: "o", 4: "t", 5: "x", 6: bytes(32
 )
 def test_every_wrong_field_of_an_entry_is_refused(changes: dict[int, Any]) -> None:
     assert Entry.parse(cbor.dumps(ENTRY)).tag == "t"
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         Entry.parse(cbor.dumps({**ENTRY, **changes}))
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         Entry.time_of(cbor.dumps({**ENTRY, **changes}))
 
 
@@ -166,7 +166,7 @@ def test_journal_message_read_takes_any_bytes(data: bytes, draw: st.DataObject) 
     for candidate in (data, changed):
         try:
             assert messages.encode(messages.parse(candidate)) == candidate
-        except MalformedJournal:
+        except JournalError:
             continue
 
 
@@ -187,7 +187,7 @@ def test_journal_message_read_takes_any_fields(kind: int, fields: dict[int, Any]
     data = cbor.dumps({0: kind, **fields})
     try:
         assert messages.encode(messages.parse(data)) == data
-    except MalformedJournal:
+    except JournalError:
         return
 
 
@@ -196,7 +196,7 @@ def test_entry_read_takes_any_bytes(fields: Any) -> None:
     data = fields if type(fields) is bytes else cbor.dumps(fields)
     try:
         assert Entry.parse(data).encode() == data
-    except MalformedJournal:
+    except JournalError:
         return
 
 
@@ -222,8 +222,8 @@ def test_time_of_an_entry_is_read_only_if_all_of_it_is_valid(
     for data in (valid, changed, valid + b"\0", valid[:-1]):
         try:
             expected = Entry.parse(data).time
-        except MalformedJournal:
-            with pytest.raises(MalformedJournal):
+        except JournalError:
+            with pytest.raises(JournalError):
                 Entry.time_of(data)
         else:
             assert Entry.time_of(data) == expected

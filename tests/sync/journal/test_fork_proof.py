@@ -14,7 +14,7 @@ from identity.errors import IdentityError
 from identity.keys import SigningKey
 from sync import merkle
 from sync.clock import Moment
-from sync.errors import JournalError, MalformedJournal
+from sync.errors import JournalError
 from sync.journal.entry import Branch, Checkpoint, ForkProof, LogName, Previous
 from sync.merkle import Frontier, join_path, split_path
 from tests.forging import one_bit_off
@@ -100,7 +100,7 @@ def test_compatible_heads_prove_nothing() -> None:
             ),
         ),
     ):
-        with pytest.raises(MalformedJournal):
+        with pytest.raises(JournalError):
             ForkProof.of_heads(one, two, network=NETWORK)
 
 
@@ -152,5 +152,5 @@ def test_paths_are_split_and_joined(size: int, data: st.DataObject) -> None:
     before, rights = split_path(path, index=index, size=size)
     assert before == Frontier().extended(TREE[:index])
     assert join_path(before, rights, size=size) == path
-    with pytest.raises(MalformedJournal):
+    with pytest.raises(JournalError):
         join_path(before, [*rights, bytes(32)], size=size)

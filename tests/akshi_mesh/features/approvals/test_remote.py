@@ -16,7 +16,6 @@ from akshi_mesh.features.approvals.remote import (
     SEEN_MAX,
     ApprovalAnswer,
     ApprovalNotice,
-    MalformedApprovalMessage,
 )
 from akshi_mesh.features.approvals.service import INFOS_AT_ONCE
 from identity.envelope import Kind, seal
@@ -37,6 +36,7 @@ from tests.akshi_mesh.features.approvals.linked_nodes import (
 )
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB, MALLORY, ME, World
 from tests.forging import one_bit_off
+from tests.raising import raises_malformed
 from tests.sandbox.questions import question
 
 DAY_MS = 24 * 3_600_000
@@ -140,9 +140,9 @@ def test_a_question_cannot_become_another_under_its_id(net: Net, alice: Site) ->
 
 
 def test_question_refuses_a_different_summary(net: Net, alice: Site) -> None:
-    with pytest.raises(MalformedApprovalMessage, match="what is shown is not what is asked"):
+    with raises_malformed("approval message", match="what is shown is not what is asked"):
         send_notice(net, replace(asked(), shown=b"x" * len(asked().shown)))
-    with pytest.raises(MalformedApprovalMessage, match="lives too long"):
+    with raises_malformed("approval message", match="lives too long"):
         send_notice(net, replace(asked(), expires_ms=asked().asked_ms + 90_000_000))
 
 
@@ -236,7 +236,7 @@ def test_vote_without_an_operator_is_malformed(net: Net, alice: Site) -> None:
     voted = asked(quorum=2).voted(
         "nobody", approves=True, subject=asked().subject.hash, now_ms=asked().asked_ms
     )
-    with pytest.raises(MalformedApprovalMessage, match="did 'nobody'"):
+    with raises_malformed("approval message", match="did 'nobody'"):
         send_notice(net, voted)
 
 
@@ -370,7 +370,7 @@ async def test_malformed_question_closes_the_link(
     net: Net, node: Site, pending: Approval, spoil: Callable[[bytes], bytes]
 ) -> None:
     body = spoil(ApprovalAnswer(pending.id, pending.subject.hash, approves=True).encode())
-    with pytest.raises(MalformedApprovalMessage):
+    with raises_malformed("approval message"):
         ApprovalAnswer.decode(body)
-    with pytest.raises(MalformedApprovalMessage):
+    with raises_malformed("approval message"):
         ApprovalNotice.decode(spoil(ApprovalNotice(pending).encode()) if b"apr-" in body else body)

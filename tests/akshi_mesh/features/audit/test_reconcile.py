@@ -1,6 +1,5 @@
 """Messages about receipts: what we write is read, anything else is malformed; and the verdicts."""
 
-import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 
@@ -26,7 +25,6 @@ from akshi_mesh.features.audit.reconcile import (
     LISTED_MAX,
     ONE_SIDED,
     PAGE_ROWS,
-    MalformedReconcile,
     ReceiptPage,
     ReceiptQuestion,
     ReceiptRow,
@@ -38,6 +36,7 @@ from identity import cbor
 from identity.envelope import Envelope, Kind, open_envelope
 from sync.tasks.messages import Disposition, Receipt, ReceiptBody
 from tests.akshi_mesh.features.audit.signing_nodes import SigningNode, done, signing_pair
+from tests.raising import raises_malformed, suppress_malformed
 from tests.sync.task_nodes import NETWORK, START_MS, deliver
 
 ID = st.binary(min_size=32, max_size=32)
@@ -91,7 +90,7 @@ def test_questions_and_short_answers_come_back(task: bytes) -> None:
 @given(st.binary(max_size=200))
 def test_message_read_takes_any_bytes(data: bytes) -> None:
     for kind in (ReceiptQuestion, ReceiptPage):
-        with contextlib.suppress(MalformedReconcile):
+        with suppress_malformed("malformed reconcile message"):
             assert kind.from_cbor(data).to_cbor() == data
 
 
@@ -111,7 +110,7 @@ BAD_ROWS = [
 
 @pytest.mark.parametrize("row", BAD_ROWS, ids=range(len(BAD_ROWS)))
 def test_a_row_that_is_impossible_is_malformed(row: list[cbor.Value]) -> None:
-    with pytest.raises(MalformedReconcile):
+    with raises_malformed("malformed reconcile message"):
         ReceiptPage.from_cbor(cbor.dumps({1: [row], 2: b""}))
 
 
@@ -131,20 +130,20 @@ def test_a_row_that_is_impossible_is_malformed(row: list[cbor.Value]) -> None:
     ],
 )
 def test_a_page_that_leads_astray_is_malformed(value: cbor.Value) -> None:
-    with pytest.raises(MalformedReconcile):
+    with raises_malformed("malformed reconcile message"):
         ReceiptPage.from_cbor(cbor.dumps(value))
 
 
 def test_a_page_that_goes_back_is_malformed() -> None:
     page = ReceiptPage((THEIRS,)).to_cbor()
     assert ReceiptPage.from_cbor(page, after=b"s" * 32).rows == (THEIRS,)
-    with pytest.raises(MalformedReconcile):
+    with raises_malformed("malformed reconcile message"):
         ReceiptPage.from_cbor(page, after=b"t" * 32)
 
 
 @pytest.mark.parametrize("value", [{}, {1: b"x"}, {2: b""}, {2: "t"}, {1: b"", 2: b""}, {3: b""}])
 def test_a_question_that_asks_nothing_is_malformed(value: cbor.Value) -> None:
-    with pytest.raises(MalformedReconcile):
+    with raises_malformed("malformed reconcile message"):
         ReceiptQuestion.from_cbor(cbor.dumps(value))
 
 

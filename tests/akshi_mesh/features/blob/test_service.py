@@ -1,7 +1,6 @@
 """Blobs reach only those who were sent them, whole, within their room; on virtual time."""
 
 import hashlib
-from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -19,7 +18,6 @@ from akshi_mesh.features.blob.service import BlobService
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, BlobRef, uploader
 from identity.cid import wasm_cid
 from identity.envelope import Envelope, Kind
-from identity.errors import MalformedCbor
 from identity.keys import SigningKey
 from sandbox import json_cbor
 from sandbox.capabilities.blobs import UseBlob
@@ -30,6 +28,7 @@ from sync.storage.database import Database
 from sync.tasks.messages import TaskBody
 from sync.tasks.states import DeliveryStatus
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTask, TaskStore
+from tests.raising import suppress_malformed
 
 ME, PEER, OTHER = (SigningKey.from_seed(bytes([n]) * 32).public_key for n in range(3))
 EDITOR, GUEST = (Caller(name, frozenset(), agents=frozenset()) for name in ("editor", "guest"))
@@ -252,5 +251,5 @@ def test_only_the_nodes_own_host_needs_no_capability(host: str) -> None:
 @given(st.integers(0, 110), st.binary(max_size=4))
 def test_any_message_is_a_piece_or_malformed(at: int, noise: bytes) -> None:
     good = BlobPiece(TASK, CID, 0, b"x").encode()
-    with suppress(MalformedCbor):
+    with suppress_malformed("cbor"):
         assert BlobPiece.decode(good[:at] + noise + good[at + 1 :]).offset >= 0

@@ -2,7 +2,6 @@
 
 import secrets
 from collections import deque
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -30,17 +29,11 @@ from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.wire import ADDRESS
 from identity import cbor
 from identity.envelope import ADDRESS_LIFE_MS_MAX, SKEW_MS, Author, Kind, open_envelope, seal
-from identity.errors import (
-    BadSignature,
-    Expired,
-    FromTheFuture,
-    IdentityError,
-    MalformedCbor,
-    MalformedEnvelope,
-)
+from identity.errors import BadSignature, Expired, FromTheFuture, IdentityError, Malformed
 from identity.keys import SigningKey
 from identity.trust import Trusted, TrustStore
 from sync.storage.database import MEMORY, Database
+from tests.raising import expect_format, raises_malformed, suppress_malformed
 from tests.vectors.load import vectors
 
 NOW_MS = 1_800_000_000_000
@@ -344,16 +337,17 @@ def test_named_victim_is_dialled_rarely_however_many_peers_name_it() -> None:
         ({"network": "other"}, BadSignature),
         ({"issued_ms": NOW_MS - 2, "expires_ms": NOW_MS - 1}, Expired),
         ({"issued_ms": NOW_MS + 2 * SKEW_MS}, FromTheFuture),
-        ({"kind": Kind.ATTESTATION}, MalformedEnvelope),
-        ({"body": b"\xa0"}, MalformedEnvelope),
+        ({"kind": Kind.ATTESTATION}, Malformed),
+        ({"body": b"\xa0"}, Malformed),
     ],
 )
 def test_bad_record_is_refused_and_later_ones_are_taken(
     changed: dict[str, Any], error: type[IdentityError]
 ) -> None:
     world, alice, bob, carol = three()
-    with pytest.raises(error):
+    with pytest.raises(error) as refused:
         alice.records.take(carol.me, AddressMessage(bob.sealed("10.0.0.7:1", **changed)).encode())
+    expect_format(refused.value, "envelope")
     bob.address = Address("10.9.9.9", 4821)
     world.settle()
     assert alice.knows(bob) == (bob.address,)
@@ -388,7 +382,7 @@ def test_an_address_with_a_zone_is_neither_taken_nor_passed_on(zone: str) -> Non
     world.settle()
     assert alice.knows(bob) == (bob.address,)
     body = cbor.dumps({1: [f"[2600::1%{zone}]:4820"], 2: b""})
-    with pytest.raises(MalformedEnvelope):
+    with raises_malformed("envelope"):
         alice.records.take(carol.me, AddressMessage(carol.sealed("10.0.0.7:1", body=body)).encode())
 
 
@@ -417,8 +411,8 @@ def test_node_with_many_peers_names_some_of_them() -> None:
 
 @given(st.binary(max_size=300))
 def test_any_bytes_are_a_record_or_malformed(data: bytes) -> None:
-    for record, error in ((AddressRecord, MalformedEnvelope), (AddressMessage, MalformedCbor)):
-        with suppress(error):
+    for record, what in ((AddressRecord, "envelope"), (AddressMessage, "cbor")):
+        with suppress_malformed(what):
             assert record.decode(data).encode() == data
 
 
@@ -433,7 +427,7 @@ def test_record_has_only_ip_addresses_with_a_port(places: list[tuple[str, int]])
     if is_good:
         assert AddressRecord.decode(record.encode()) == record
     else:
-        with pytest.raises(MalformedEnvelope):
+        with raises_malformed("envelope"):
             AddressRecord.decode(record.encode())
 
 

@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.inference import service as module
-from akshi_mesh.features.inference.stream import Events, MalformedStream, PartialAnswer
+from akshi_mesh.features.inference.stream import Events, PartialAnswer
 from akshi_mesh.line_splitter import LineSplitter
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, RequestFailed
 from tests.akshi_mesh.features.inference.test_service import (
     HELLO,
     OLLAMA,
@@ -172,7 +172,7 @@ def test_any_bytes_are_heard_or_malformed_however_they_are_cut(
         try:
             heard = read(spoiled, cut)
             found.append((heard.text, heard.finish, heard.tokens_out))
-        except MalformedStream as malformed:
+        except RequestFailed as malformed:
             found.append((str(malformed), "", None))
     assert found[0] == found[1]
 
@@ -181,5 +181,5 @@ def test_parts_within_parts_are_no_text() -> None:
     heard = PartialAnswer()
     heard.hear(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
     assert heard.text == "hello"
-    with pytest.raises(MalformedStream):
+    with pytest.raises(RequestFailed):
         heard.hear(delta([["no"]]))  # type: ignore[arg-type]

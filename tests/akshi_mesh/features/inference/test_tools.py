@@ -8,8 +8,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.inference.providers import Provider, body_of
-from akshi_mesh.features.inference.stream import Events, MalformedStream, PartialAnswer
+from akshi_mesh.features.inference.stream import Events, PartialAnswer
 from sandbox.capabilities.inference import CALLS_MAX, Prompt, Route, read_prompt, write_answer
+from sandbox.errors import RequestFailed
 from tests.akshi_mesh.features.inference.test_service import KEY, ask, router_of
 from tests.sandbox.fakes import arrived
 from tests.sandbox.http.world import OneSecret, answer, saying, serving
@@ -399,7 +400,7 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
             for read in Events().read(json.dumps(event).encode()):
                 assert read is not None
                 heard.hear(read)
-    except MalformedStream:
+    except RequestFailed:
         return
     said = json.loads(
         write_answer(
@@ -423,7 +424,7 @@ def test_tool_calls_are_limited() -> None:
     heard = PartialAnswer()
     for number in range(CALLS_MAX):
         heard.hear(part(index=number, id=str(number)))
-    with pytest.raises(MalformedStream, match="tool calls"):
+    with pytest.raises(RequestFailed, match="tool calls"):
         heard.hear(part(index=CALLS_MAX, id="x"))
 
 
@@ -432,5 +433,5 @@ def test_tool_calls_with_deep_values_are_refused() -> None:
     for _ in range(500):
         deep = {"a": deep}
     for call in ({"extra_content": deep}, {"function": {"arguments": deep}}):
-        with pytest.raises(MalformedStream):
+        with pytest.raises(RequestFailed):
             PartialAnswer().hear(part(**call))

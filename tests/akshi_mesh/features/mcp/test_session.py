@@ -13,8 +13,10 @@ from akshi_mesh.features.mcp.session import (
     header_of,
     mirrored,
 )
-from akshi_mesh.features.mcp.transports import Message, ServerFailed
+from akshi_mesh.features.mcp.transports import Message
+from identity.errors import AkshiError
 from sandbox.spans import continuing
+from tests.raising import raises_exactly
 
 UNEXPECTED: Message = {"jsonrpc": "2.0", "id": 99, "result": {"content": []}}
 
@@ -111,5 +113,5 @@ async def test_an_older_server_says_hello_in_a_revision_that_is_known() -> None:
             await session.hear({"jsonrpc": "2.0", "id": message["id"], "result": result})
 
     session = McpSession("far", lambda _: None)
-    with pytest.raises(ServerFailed, match="another version"):
+    with raises_exactly(AkshiError, match="another version"):
         await session.open(Unknown())

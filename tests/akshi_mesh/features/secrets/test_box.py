@@ -10,19 +10,19 @@ from hypothesis import strategies as st
 
 from akshi_mesh.features.secrets.vault import (
     NAMES_MAX,
+    BoxLocked,
     KeyKind,
     Lock,
-    MalformedBox,
     Retired,
     SecretEntry,
-    WrongKey,
     dump,
     load,
     read_lock,
 )
 from identity import cbor
-from identity.errors import NewerFormat
+from identity.errors import Malformed, NewerFormat
 from sandbox.rules.secrets import SecretBinding
+from tests.raising import expect_format, raises_malformed
 
 KEY = bytes(range(32))
 FILE = Lock(KeyKind.FILE)
@@ -68,7 +68,7 @@ def test_dump_uses_fresh_nonces() -> None:
 
 
 def test_load_distinguishes_a_wrong_key_from_a_changed_entry() -> None:
-    with pytest.raises(WrongKey):
+    with pytest.raises(BoxLocked):
         load(BOX, bytes(32))
 
 
@@ -127,7 +127,7 @@ def one_bit(fields: Any) -> None:
      another_header, older, cut, one_bit],
 )  # fmt: skip
 def test_an_entry_that_was_moved_or_changed_does_not_open(edit: Any) -> None:
-    with pytest.raises(MalformedBox):
+    with raises_malformed("secrets"):
         load(changed(edit), KEY)
 
 
@@ -135,12 +135,12 @@ def test_another_salt_is_another_key() -> None:
     sealed = dump([ONE], Lock(KeyKind.PASSPHRASE, b"s" * 16), KEY, draw=secrets.token_bytes)
     fields: Any = cbor.loads(sealed)
     fields[2][2] = b"t" * 16
-    with pytest.raises(WrongKey):
+    with pytest.raises(BoxLocked):
         load(cbor.dumps(fields), KEY)
 
 
 def test_a_name_that_is_there_twice_is_no_box() -> None:
-    with pytest.raises(MalformedBox, match="twice"):
+    with raises_malformed("secrets", match="twice"):
         load(changed(lambda fields: fields[4].append(fields[4][0])), KEY)
 
 
@@ -161,7 +161,7 @@ def test_a_name_that_is_there_twice_is_no_box() -> None:
     ],
 )
 def test_load_refuses_other_formats(edit: Any) -> None:
-    with pytest.raises(MalformedBox):
+    with raises_malformed("secrets"):
         load(changed(edit), KEY)
 
 
@@ -173,13 +173,15 @@ def test_printing_an_entry_shows_no_value() -> None:
 @given(st.binary(max_size=200))
 def test_load_takes_any_bytes(data: bytes) -> None:
     for key in (KEY, None):
-        with pytest.raises((MalformedBox, WrongKey)):
+        with pytest.raises((Malformed, BoxLocked)) as refused:
             load(data, key)
+        expect_format(refused.value, "secrets")
 
 
 @given(st.integers(0, len(BOX) - 1), st.integers(1, 255))
 def test_one_changed_byte_is_noticed(at: int, flip: int) -> None:
     data = bytearray(BOX)
     data[at] ^= flip
-    with pytest.raises((MalformedBox, WrongKey, NewerFormat)):
+    with pytest.raises((Malformed, BoxLocked, NewerFormat)) as refused:
         load(bytes(data), KEY)
+    expect_format(refused.value, "secrets")

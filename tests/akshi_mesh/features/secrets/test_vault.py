@@ -23,10 +23,11 @@ from akshi_mesh.features.secrets.vault import (
     system_keyring,
 )
 from akshi_mesh.process.home import Home
-from identity.errors import UnsafeFile
+from identity.errors import KeyFileError
 from sandbox.errors import MalformedInput
 from sandbox.rules.secrets import SecretBinding
 from tests.akshi_mesh.features.secrets.world import OTHER, VALUE, FakeKeyring, keys_of, new_home
+from tests.raising import raises_exactly
 
 
 def files_of(home: Home) -> list[str]:
@@ -69,7 +70,7 @@ def test_a_file_that_others_can_read_is_refused(tmp_path: Path, file: str) -> No
     home = new_home(tmp_path)
     Vault.open(keys_of(home)).put("token", BOUND, VALUE, now_ms=5)
     (home.security / file).chmod(0o640)
-    with pytest.raises(UnsafeFile):
+    with raises_exactly(KeyFileError):
         Vault.open(keys_of(home))
 
 
@@ -80,11 +81,11 @@ def test_a_link_and_a_fifo_are_refused(tmp_path: Path) -> None:
     path = home.security / BOX_FILE
     path.rename(tmp_path / "elsewhere")
     path.symlink_to(tmp_path / "elsewhere")
-    with pytest.raises(UnsafeFile):
+    with raises_exactly(KeyFileError):
         Vault.open(keys_of(home))
     path.unlink()
     os.mkfifo(path, 0o600)
-    with pytest.raises(UnsafeFile):
+    with raises_exactly(KeyFileError):
         Vault.open(keys_of(home))
 
 

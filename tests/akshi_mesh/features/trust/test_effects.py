@@ -18,7 +18,7 @@ from akshi_mesh.features.trust.effects import (
 )
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.features.trust.service import TABLES, TrustService, keep
-from identity.errors import UnsafeFile
+from identity.errors import KeyFileError
 from identity.files import create_node_key
 from identity.keys import Did, SigningKey, twin
 from sync.clock import EARLIEST_MS
@@ -95,7 +95,7 @@ def test_revocation_holds_although_the_trust_file_cannot_be_written(
     book.precede(lambda *change: asked.append(change))
 
     def refuses(home: Path, _: object) -> None:
-        raise UnsafeFile(str(home), "lets others in") if why is None else OSError(why, "no")
+        raise KeyFileError(str(home), "lets others in") if why is None else OSError(why, "no")
 
     with monkeypatch.context() as patch:
         patch.setattr(permissions, "save_trust", refuses)

@@ -14,8 +14,9 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskStep
 from akshi_mesh.gateways.a2a import push as module
 from akshi_mesh.gateways.a2a.push import Pusher
+from identity.errors import AkshiError
 from sandbox.endpoint import EndpointRule
-from sync.errors import DatabaseDamaged, StoreFull, SyncError, UnknownTask
+from sync.errors import DatabaseDamaged, StoreFull, UnknownTask
 
 EDITOR = Caller("editor", frozenset({"task:read"}), agents=frozenset())
 PUSH = Push("ab" * 32, "1", "http://127.0.0.1:1/")
@@ -44,7 +45,7 @@ class Clients:
 class Api:
     """A task that makes one step, and then has `trouble`."""
 
-    def __init__(self, trouble: SyncError) -> None:
+    def __init__(self, trouble: AkshiError) -> None:
         self.trouble = trouble
 
     async def call(self, _: Caller, operation: object, __: str) -> Any:
@@ -55,7 +56,7 @@ class Api:
         raise self.trouble
 
 
-async def follow(clients: Clients, trouble: SyncError) -> None:
+async def follow(clients: Clients, trouble: AkshiError) -> None:
     rules = [EndpointRule.parse("private POST http://127.0.0.1:1")]
     async with trio.open_nursery() as nursery:
         Pusher(Api(trouble), clients, rules, lambda told: encode(told).encode(), nursery)  # type: ignore[arg-type]
