@@ -24,7 +24,7 @@ from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database
 from sync.tasks.running import CALLS_MAX
-from sync.tasks.states import DeliveryStatus
+from sync.tasks.states import SenderPhase
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTable, SentTask, TaskStore
 from tests.sync.journal_mesh import Mesh
 
@@ -128,9 +128,8 @@ async def test_a_wait_reads_no_task_that_goes_on(monkeypatch: pytest.MonkeyPatch
             if len(reads) == 4:
                 tables.sent.end(
                     ids[1],
-                    DeliveryStatus.ACKNOWLEDGED,
+                    SenderPhase.ANSWERED,
                     ended_ms=1,
-                    answered=True,
                     reason="",
                     result="{}",
                 )

@@ -26,7 +26,7 @@ from sandbox.gate import function_of
 from sandbox.hostcall import Call
 from sync.storage.database import Database
 from sync.tasks.messages import TaskBody
-from sync.tasks.states import DeliveryStatus
+from sync.tasks.states import SenderPhase
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTask, TaskStore
 from tests.raising import suppress_malformed
 
@@ -90,9 +90,8 @@ class World:
         with self.db.transaction():
             self.tasks.sent.end(
                 TASK,
-                DeliveryStatus.ACKNOWLEDGED,
+                SenderPhase.ANSWERED,
                 ended_ms=1,
-                answered=True,
                 reason="",
                 result=result,
             )
