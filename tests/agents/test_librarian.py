@@ -112,7 +112,9 @@ def test_a_plain_question_takes_its_readers_from_a_second_part(examples: Example
     assert len(answer["answers"]) == 1
 
 
-def test_who_is_silent_or_refused_is_named_and_the_rest_answers(examples: Examples) -> None:
+def test_librarian_names_silent_and_refusing_peers_and_uses_the_other_answers(
+    examples: Examples,
+) -> None:
     """The silent one is waited for as long as asked, then cancelled."""
     mesh = Mesh({"a/reader": reader_on(FakeDirectory(FILES), examples["reader"]), "b/reader": None})
     message = {"question": "key", "readers": ["a/reader", "b/reader", "c/reader"], "timeout_s": 7}

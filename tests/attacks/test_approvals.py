@@ -249,7 +249,7 @@ async def test_approval_after_the_node_has_stopped(setup: ApprovalSetup) -> None
     assert setup.staged == []
 
 
-async def test_after_a_restart(setup: ApprovalSetup) -> None:
+async def test_unused_approval_is_valid_once_after_a_restart(setup: ApprovalSetup) -> None:
     """A yes that was not used is still good for its own call, once; and only in time."""
     first = setup.guest()
     await first.call(*APPEND)
@@ -318,7 +318,7 @@ async def test_forged_through_what_an_agent_can_write(setup: ApprovalSetup) -> N
     await waiting.killed()
 
 
-async def test_flood_of_questions(setup: ApprovalSetup) -> None:
+async def test_pending_questions_are_limited_for_each_agent(setup: ApprovalSetup) -> None:
     """Eight wait, the ninth is told to come later; other agents still ask."""
     guests = [setup.guest(run=task(number)) for number in range(1, PENDING_PER_AGENT_MAX + 1)]
     for guest in guests:

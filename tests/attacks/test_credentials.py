@@ -343,9 +343,7 @@ async def test_a_request_that_holds_a_secret_does_not_leave(
     ],
     ids=["entry", "progress", "task", "escaped", "parameter", "statement"],
 )
-async def test_what_an_agent_writes_for_others_holds_no_secret(
-    world: World, call: tuple[str, ...]
-) -> None:
+async def test_output_of_an_agent_holds_no_secret(world: World, call: tuple[str, ...]) -> None:
     """Nor what it keeps: each is on a disk for years, or read on another node."""
     world.set("token", SECRET)
     node = FakeNode()

@@ -20,7 +20,7 @@ def guest(tmp_path: Path) -> Iterator[Guest]:
     made.sql.close()
 
 
-def test_attach_and_detach(guest: Guest, tmp_path: Path) -> None:
+def test_attach_and_detach_are_refused(guest: Guest, tmp_path: Path) -> None:
     for name in (f"'{tmp_path}/new.db'", "':memory:'", "''", f"'file:{tmp_path}/x?mode=rwc'"):
         guest.is_refused(f"ATTACH {name} AS other")
     guest.is_refused("DETACH main")
@@ -95,7 +95,7 @@ def test_functions_of_other_programs(guest: Guest) -> None:
             guest.asks(f"SELECT {call}")
 
 
-def test_writable_schema(guest: Guest) -> None:
+def test_writing_the_schema_is_refused(guest: Guest) -> None:
     """`UPDATE sqlite_schema` is how a damaged schema becomes memory corruption."""
     for sql in (
         "UPDATE sqlite_schema SET sql = 'CREATE TABLE t (a, b, c)'",
@@ -113,7 +113,7 @@ def test_writable_schema(guest: Guest) -> None:
     ]
 
 
-def test_temporary_tables(guest: Guest) -> None:
+def test_temporary_tables_are_refused(guest: Guest) -> None:
     for sql in (
         "CREATE TEMP TABLE x (a)",
         "CREATE TEMP VIEW x AS SELECT 1",
@@ -128,7 +128,7 @@ def test_temporary_tables(guest: Guest) -> None:
         assert refused.value.code is FaultCode.NOT_ALLOWED, sql
 
 
-def test_virtual_tables(guest: Guest) -> None:
+def test_virtual_tables_are_refused(guest: Guest) -> None:
     for module in ("fts5(a)", "fts3(a)", "fts4aux(t)", "rtree(i, a, b)", "dbstat", "json_each"):
         with pytest.raises(ActFailed) as refused:
             guest.does(f"CREATE VIRTUAL TABLE v USING {module}")
@@ -137,7 +137,7 @@ def test_virtual_tables(guest: Guest) -> None:
     assert guest.asks("SELECT value FROM json_each('[7]')") == [[7]]
 
 
-def test_transaction_control(guest: Guest) -> None:
+def test_transaction_control_is_refused(guest: Guest) -> None:
     guest.does("INSERT INTO t VALUES (1, 1)")
     for sql in ("COMMIT", "END", "ROLLBACK", "BEGIN", "SAVEPOINT a", "RELEASE a", "ROLLBACK TO a"):
         guest.is_refused(sql)
@@ -170,7 +170,7 @@ def test_two_statements_in_one(guest: Guest) -> None:
         "EXPLAIN DELETE FROM t",
     ],
 )
-def test_writing_with_query(guest: Guest, sql: str) -> None:
+def test_query_that_writes_is_refused(guest: Guest, sql: str) -> None:
     with pytest.raises(ActFailed) as refused:
         guest.asks(sql)
     assert refused.value.code is FaultCode.NOT_ALLOWED
@@ -233,7 +233,7 @@ def test_schema_with_functions_for_time_and_random_numbers(tmp_path: Path, call:
         "CREATE TABLE copied AS SELECT * FROM {0}",
     ],
 )
-def test_the_hidden_table(guest: Guest, sql: str) -> None:
+def test_hidden_table_is_out_of_reach(guest: Guest, sql: str) -> None:
     """Who writes there could call a task done that never ran."""
     # A trigger speaks when it runs.
     assert guest.fails(sql.format(HIDDEN_TABLE), "INSERT INTO t VALUES (1, 1)")

@@ -38,7 +38,7 @@ async def home(tmp_path: Path) -> AsyncIterator[DatabaseHome]:
         "SELECT count(*) FROM json_each(?1) a, json_each(?1) b, json_each(?1) c, json_each(?1) d",
     ],
 )
-async def test_an_endless_query(home: DatabaseHome, sql: str) -> None:
+async def test_endless_query_is_stopped(home: DatabaseHome, sql: str) -> None:
     values = [json.dumps(list(range(1_000)))] if "?1" in sql else []
     with pytest.raises(ActFailed, match="takes too long") as refused:
         await home.query(TASK, sql, *values)
@@ -59,7 +59,7 @@ async def test_an_endless_query(home: DatabaseHome, sql: str) -> None:
         " printf('%.120000c', ' ')))",
     ],
 )
-async def test_a_memory_bomb(home: DatabaseHome, sql: str) -> None:
+async def test_memory_bomb_fails_without_growing_the_node(home: DatabaseHome, sql: str) -> None:
     """It ends by itself or with its process; the node's memory does not feel it."""
     before = _peak_bytes()
     with pytest.raises(ActFailed):
@@ -136,7 +136,7 @@ def test_a_trigger_that_calls_itself(guest: Guest) -> None:
 
 
 @pytest.mark.parametrize("rows", [1, 100])
-def test_disk_fill(tmp_path: Path, rows: int) -> None:
+def test_database_cannot_grow_beyond_its_limit(tmp_path: Path, rows: int) -> None:
     guest = Guest(tmp_path / "a.db", file_bytes=1 << 20)
     guest.does("CREATE TABLE t (a)")
     sql = COUNT + f"INSERT INTO t SELECT zeroblob(100000) FROM n LIMIT {rows}"
@@ -161,7 +161,7 @@ def test_disk_fill_by_the_log(tmp_path: Path) -> None:
     guest.sql.close()
 
 
-async def test_another_agents_file(home: DatabaseHome) -> None:
+async def test_database_of_another_agent_is_out_of_reach(home: DatabaseHome) -> None:
     """A name is a file, and no statement names one."""
     await home.execute(TASK, "CREATE TABLE secrets (a)", agent="bob")
     await home.end(TASK)

@@ -35,7 +35,7 @@ def handed_on(node: Node, holder: SigningKey) -> bytes:
     ).raw
 
 
-def test_who_comes_with_a_grant_neither_answers_nor_asks_questions() -> None:
+def test_grant_holder_neither_answers_nor_asks_questions() -> None:
     """Not even under the DID of an operator whose trust was taken back."""
     operator = fresh_key()
     config = (

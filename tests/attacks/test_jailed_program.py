@@ -145,7 +145,7 @@ async def test_every_user_gets_the_full_jail(uid: int) -> None:
     assert probe(launcher_as(uid)).level == "full"
 
 
-async def test_the_api_socket(way: tuple[tuple[str, ...], Level], home: Path) -> None:
+async def test_api_socket_is_out_of_reach(way: tuple[tuple[str, ...], Level], home: Path) -> None:
     path = str(home / "run" / "api.sock")
     with socket.socket(socket.AF_UNIX) as api, socket.socket(socket.AF_UNIX) as abstract:
         api.bind(path)
@@ -213,7 +213,7 @@ async def test_jailed_program_cannot_reach_the_network(way: tuple[tuple[str, ...
             node.accept()
 
 
-async def test_with_a_network_there_is_still_no_other_family(
+async def test_network_access_allows_no_other_socket_family(
     way: tuple[tuple[str, ...], Level], home: Path
 ) -> None:
     stream, datagram = str(home / "run" / "api.sock"), str(home / "run" / "log.sock")
@@ -323,7 +323,7 @@ async def test_jailed_program_cannot_exceed_its_memory(way: tuple[tuple[str, ...
     assert nothing(await attack(way, policy("hog", memory_bytes=256 << 20)))
 
 
-async def test_what_lies_in_a_path_it_may_write_opens_nothing_at_the_next_start(
+async def test_content_of_a_writable_path_gives_no_access_at_the_next_start(
     way: tuple[tuple[str, ...], Level], place: Path, home: Path
 ) -> None:
     """A program that puts a link where its own policy names a path."""

@@ -100,7 +100,7 @@ async def test_a_definition_that_changed_while_the_node_was_down_is_seen() -> No
         database.close()
 
 
-async def test_what_is_approved_is_what_was_shown() -> None:
+async def test_approval_covers_only_the_definition_that_was_shown() -> None:
     """A definition that changes again while a person reads is not approved."""
     with open_place() as place:
         spec = hostile("look", str(place / "words"), read=(*hostile("").read, str(place)))
@@ -289,7 +289,7 @@ async def test_a_pattern_in_a_schema_never_runs() -> None:
             assert said(await world.call("look")) == "fine"
 
 
-async def test_what_a_server_spawns_ends_with_it() -> None:
+async def test_children_of_a_server_end_with_it() -> None:
     async with World(hostile("spawn")).running() as world:
         assert said(await world.call("look")) == "spawned"
         assert len(await trio.to_thread.run_sync(running_servers)) >= 4

@@ -116,7 +116,7 @@ async def test_symlink_is_not_followed(ask: Ask, directory: Path, target: str) -
     assert code(await ask("/shelf/folder", "filesystem.list-files")) is FaultCode.NOT_ALLOWED
 
 
-async def test_symlink_swap_race(ask: Ask, directory: Path) -> None:
+async def test_symlink_swapped_in_a_race_is_never_followed(ask: Ask, directory: Path) -> None:
     """A file and a folder trade places with links to the secret as fast as they can."""
     stop = threading.Event()
     (directory / "file").write_text("mine")
@@ -149,7 +149,9 @@ async def test_symlink_swap_race(ask: Ask, directory: Path) -> None:
     assert '{"text":"mine"}' in answers
 
 
-async def test_hard_link(ask: Ask, directory: Path, tmp_path: Path) -> None:
+async def test_hard_link_to_a_file_of_the_node_is_refused(
+    ask: Ask, directory: Path, tmp_path: Path
+) -> None:
     """Whoever may write into a shelf may put a file there; the node's own are never told."""
     (directory / "theirs").hardlink_to(tmp_path / "secret")
     (directory / "ours").hardlink_to(tmp_path / "home" / "node.key")

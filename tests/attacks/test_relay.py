@@ -73,7 +73,7 @@ def test_a_circuit_that_is_opened_again_ends_no_link_of_others(nodes: tuple[Node
     assert not middle.events("link.down", did=end.did)
 
 
-def test_what_waits_for_a_peer_that_takes_nothing_is_bounded(nodes: tuple[Node, Node]) -> None:
+def test_queue_for_a_peer_that_does_not_read_is_bounded(nodes: tuple[Node, Node]) -> None:
     middle, _ = nodes
     deaf = trusted(middle)
     with RawPeer.at(middle, trusted(middle)) as raw_peer, RawPeer.at(middle, deaf):

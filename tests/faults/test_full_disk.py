@@ -174,7 +174,7 @@ def test_on_a_full_disk_trust_is_taken_back_and_the_stop_is_written_down(
         assert AuditReader(reader).check() == []
 
 
-def test_who_is_removed_on_a_full_disk_does_not_come_back_with_a_grant_after_a_crash() -> None:
+def test_peer_removed_on_a_full_disk_cannot_return_with_a_grant_after_a_crash() -> None:
     with node_on_a_disk(mesh_journal("notes"), kib=DISK_KIB) as (node, disk):
         node.launch()
         node.wait_ready()

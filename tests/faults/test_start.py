@@ -34,7 +34,7 @@ def test_a_port_in_use(tmp_path: Path) -> None:
         ("\x00\x01", "line 1"),
     ],
 )
-def test_a_corrupt_configuration(tmp_path: Path, config: str, told: str) -> None:
+def test_start_refuses_a_corrupt_configuration(tmp_path: Path, config: str, told: str) -> None:
     node = ForkedNode.create("n", tmp_path / "n", config)
     code, error, _ = _refused(node)
     assert code == 2
@@ -56,7 +56,7 @@ def test_a_second_node_of_the_same_home(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_invalid_database_file(tmp_path: Path) -> None:
+def test_start_refuses_an_invalid_database_file(tmp_path: Path) -> None:
     node = ForkedNode.create("n", tmp_path / "n", "")
     node.home.database_path.write_bytes(b"this was a database once" * 1_000)
     code, error, hint = _refused(node)

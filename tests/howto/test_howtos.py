@@ -90,7 +90,7 @@ def test_the_index_names_every_page() -> None:
     assert [page for page in sorted(pages) if f"]({page})" not in index] == []
 
 
-def test_what_is_not_as_the_page_says_is_noticed() -> None:
+def test_output_that_differs_from_the_page_is_noticed() -> None:
     elision = Elision()
     shown = ("2026-11-22 08:30:00  apr-3f0c9a1e5b7d2468  9b1c02de…  wasm … may", "…", "end 0.31 s")
     told = "2027-01-02 03:04:05  apr-{0}  {1}  wasm b40c may\n{2}end 12.5 s\n"

@@ -98,7 +98,7 @@ def test_names_are_unique() -> None:
     store.add(ALICE, petname="b").add(BOB, petname="a")
 
 
-def test_what_is_not_trusted_cannot_be_removed_and_the_hint_says_how_to_add() -> None:
+def test_remove_refuses_an_untrusted_node_and_hints_how_to_add_it() -> None:
     with pytest.raises(TrustRefused, match=f"not trusted: {ALICE_DID}") as refused:
         TrustStore().remove(ALICE)
     assert refused.value.hint == f"akshi-node trust add {ALICE_DID}"

@@ -78,7 +78,7 @@ def test_journal_with_own_entries_is_not_given_away_by_accepting(nodes: tuple[No
     assert "private" not in entries(ada, "diary")
 
 
-def test_what_is_not_shared(nodes: tuple[Node, Node]) -> None:
+def test_share_refuses_a_journal_that_cannot_be_shared(nodes: tuple[Node, Node]) -> None:
     ada, bob = nodes
     local = ada.type("journal", "share", "secret", "--with", "bob")
     assert (local.code, "keeps the journal 'secret' on this node" in local.err) == (3, True)

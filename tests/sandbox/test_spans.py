@@ -22,7 +22,7 @@ UNSAMPLED = f"{OUTSIDE[:-1]}0"
         f"00-{'a' * 32}-{'0' * 16}-01",
     ],
 )
-def test_what_is_no_traceparent_changes_nothing(text: object) -> None:
+def test_invalid_traceparent_is_ignored(text: object) -> None:
     assert SpanContext.read(text) is None
     with continuing(OUTSIDE), continuing(text):
         assert current_traceparent() == OUTSIDE

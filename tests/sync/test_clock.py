@@ -77,7 +77,7 @@ def test_a_clock_that_jumps_again_and_again_does_not_settle() -> None:
         assert clock.ms() == NOON + int(mono_s * 1_000)
 
 
-def test_what_an_earlier_run_has_seen_counts_until_the_clock_settles() -> None:
+def test_time_of_an_earlier_run_counts_until_the_clock_settles() -> None:
     mono_s = 0.0
     clock = SettledClock(lambda: Moment(mono_s, NOON + int(mono_s * 1_000)), start_ms=NOON // 2)
     assert clock.ms() == NOON // 2

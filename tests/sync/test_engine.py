@@ -173,7 +173,7 @@ def test_a_link_begins_with_hello() -> None:
     assert node.heard.sent[0][:2] == (BOB.public_key, HELLO)
 
 
-def test_what_is_submitted_is_stored_and_then_sent(alice: Node) -> None:
+def test_submitted_task_is_stored_and_then_sent(alice: Node) -> None:
     task_id = alice.submit(BOB)
     assert alice.mesh.tasks.views.get(task_id).id == task_id
     assert [kind for _, kind, _ in alice.heard.sent] == [ENVELOPE]

@@ -202,7 +202,7 @@ def test_a_new_log_names_the_head_of_the_one_before() -> None:
     assert second.previous == Previous(first.epoch, 1, first.root)
 
 
-def test_what_was_appended_before_a_crash_is_signed_by_the_next_run() -> None:
+def test_entry_appended_before_a_crash_is_signed_by_the_next_run() -> None:
     mesh = Mesh(1)
     (one,) = mesh.nodes
     with one.database.transaction():
@@ -484,7 +484,7 @@ def stage_many(node: Node, task: bytes, texts: list[str], now: Moment) -> None:
             )
 
 
-def test_what_a_task_wrote_is_sealed_a_few_entries_at_a_time_whoever_dies_meanwhile() -> None:
+def test_entries_of_a_task_are_sealed_in_batches_also_across_crashes() -> None:
     mesh = Mesh(1)
     (one,) = mesh.nodes
     texts = [f"{number} " + "x" * 3_000 for number in range(300)]
@@ -704,7 +704,7 @@ def test_an_epoch_beyond_the_limit_is_refused_with_a_reason() -> None:
         one.engine.append("notes", one.id, tag="", text="", originator="", now=mesh.now)
 
 
-def test_what_is_too_large_or_misnamed_is_refused_at_once() -> None:
+def test_oversized_or_misnamed_entry_is_refused_at_once() -> None:
     mesh = Mesh(1)
     (one,) = mesh.nodes
     with one.database.transaction():

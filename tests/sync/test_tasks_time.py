@@ -194,7 +194,7 @@ def test_a_clock_that_is_days_ahead_for_a_moment_ends_nothing_that_waits() -> No
     assert {state(ann, task_id) for task_id in (second, unsent)} == {TaskState.COMPLETED}
 
 
-def test_what_was_signed_while_a_clock_was_ahead_arrives_once_it_is_right() -> None:
+def test_envelope_signed_while_the_clock_was_ahead_arrives_after_its_correction() -> None:
     """Others take nothing that is dated ahead, and the clock may have been ahead by years."""
     ann, bob = pair()
     right_ms = ann.clock.ahead_ms = EARLIEST_MS - START_MS

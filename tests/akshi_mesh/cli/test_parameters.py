@@ -31,7 +31,7 @@ def typed(*words: str) -> tuple[object, ...]:
     return SEEN.pop()
 
 
-def test_what_is_not_typed_has_the_default_of_the_function() -> None:
+def test_omitted_argument_gets_the_default_of_the_function() -> None:
     """Also for a list: no scope means all capabilities, an empty one means none."""
     assert typed("notes") == (0, "notes", None, None, 20, None, False)
 

@@ -191,7 +191,7 @@ def mcp_servers(text: str) -> tuple[tuple[McpServerSpec, ...], tuple[Problem, ..
     return config.agents[0].mcp_servers, config.notes
 
 
-def test_a_whole_server() -> None:
+def test_mcp_server_is_read_with_all_its_keys() -> None:
     servers, notes = mcp_servers("""
 [[agents.mcp_servers]]
 name = "files"

@@ -367,7 +367,7 @@ def test_a_program_whose_token_is_taken_back_gets_no_answer_any_more(served: Ser
         ),
     ],
 )
-def test_what_the_node_does_not_offer_is_refused(served: Served, body: Any, why: str) -> None:
+def test_unsupported_feature_is_refused(served: Served, body: Any, why: str) -> None:
     client = served.client("odd", "inference:small")
     count = len(served.provider.asked)
     with pytest.raises(openai.BadRequestError, match=why):

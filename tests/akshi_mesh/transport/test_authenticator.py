@@ -602,7 +602,7 @@ async def test_an_invitation_lets_one_stranger_in(autojump_clock: MockClock) -> 
     assert (bob.trusted, invitations.used_by) == ({alice.pk}, alice.pk)
 
 
-async def test_who_has_no_valid_secret_gets_no_byte(autojump_clock: MockClock) -> None:
+async def test_joiner_without_a_valid_secret_gets_no_byte(autojump_clock: MockClock) -> None:
     bob, _ = inviting()
     async with running(bob) as nursery:
         answer, took_s = await said(bob, nursery, message_with(b"t" * 16))

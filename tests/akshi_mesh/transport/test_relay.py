@@ -100,7 +100,7 @@ async def test_relay_needs_trust_and_the_setting(
 
 
 @pytest.mark.parametrize("answer", [b"", b"\x00\x20" + bytes(32)])
-async def test_whoever_answers_at_the_address_of_a_peer_keeps_no_relay_from_use(
+async def test_relay_is_used_although_a_stranger_answers_at_the_address_of_the_peer(
     autojump_clock: MockClock, answer: bytes
 ) -> None:
     """Addresses are unproven: others may have suggested one, or got the one that it had."""

@@ -174,7 +174,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize(("data", "why"), REFUSED.values(), ids=REFUSED)
-async def test_what_is_no_component_is_refused(
+async def test_compile_refuses_a_file_that_is_no_component(
     zygote: Zygote, tmp_path: Path, wasm: Path, data: bytes, why: str
 ) -> None:
     wasm.write_bytes(data)

@@ -31,7 +31,7 @@ async def test_a_task_does_the_same_again_and_reaches_nothing(start: ...) -> Non
     assert world.status().usage.completed == 1
 
 
-async def test_where_it_goes_another_way_is_named(start: ...) -> None:
+async def test_replay_names_where_it_diverges(start: ...) -> None:
     world = await start(hostile())
     agent = world.supervisor.agent("hostile")
     trace = await traced(world, "deny 3")
@@ -54,7 +54,7 @@ async def test_where_it_goes_another_way_is_named(start: ...) -> None:
     assert await differs(failed) == "it ended with ok, then with guest-error"
 
 
-async def test_what_takes_too_long_is_ended(start: ...) -> None:
+async def test_replay_that_takes_too_long_is_ended(start: ...) -> None:
     world = await start(hostile())
     trace = await traced(world, "deny 1")
     world.supervisor.agent("hostile").change(hostile(wall_clock_s=0.2))

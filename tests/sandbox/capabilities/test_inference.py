@@ -197,7 +197,7 @@ def test_prompt_tokens_of_an_image() -> None:
     assert "inference.images" in shown.fields
 
 
-def test_too_many_messages() -> None:
+def test_read_prompt_refuses_too_many_messages() -> None:
     message = {"role": "user", "content": "a"}
     read_prompt(arrived(json.dumps({"messages": [message] * MESSAGES_MAX})))
     with pytest.raises(MalformedInput):

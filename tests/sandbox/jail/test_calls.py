@@ -85,7 +85,7 @@ def test_no_call_is_listed_twice() -> None:
 @tables
 @networks
 @given(arguments=st.lists(u64, min_size=6, max_size=6))
-def test_what_is_listed_is_refused_with_any_arguments(
+def test_listed_system_call_is_refused_with_any_arguments(
     table: Table, network: bool, arguments: list[int]
 ) -> None:
     for listed, answer in ((calls._KILLED, KILL_PROCESS), (calls._REFUSED, EPERM)):

@@ -57,7 +57,7 @@ def test_unlisted_calls_are_refused(table: Table) -> None:
 
 
 @tables
-def test_what_a_worker_needs_is_allowed(table: Table) -> None:
+def test_system_calls_of_a_worker_are_allowed(table: Table) -> None:
     for name, number in table.numbers.items():
         match name:
             case "tgkill":

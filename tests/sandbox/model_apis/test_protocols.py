@@ -151,7 +151,7 @@ def paths(value: Any, path: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
 
 @pytest.mark.parametrize(("protocol", "body"), BOTH)
 @given(data=st.data())
-def test_whatever_a_program_sends_is_a_request_or_refused(
+def test_any_input_gives_a_request_or_is_refused(
     protocol: ModelProtocol, body: Any, data: st.DataObject
 ) -> None:
     """One value of a good request is replaced by any other."""
@@ -182,7 +182,7 @@ def test_whatever_a_program_sends_is_a_request_or_refused(
         ),
     ],
 )
-def test_what_this_node_cannot_do_is_refused(protocol: ModelProtocol, more: Any, why: str) -> None:
+def test_unsupported_request_is_refused(protocol: ModelProtocol, more: Any, why: str) -> None:
     with pytest.raises(MalformedInput, match=why):
         protocol.read({"model": "small", "messages": [{"role": "user", "content": "x"}], **more})
 

@@ -105,7 +105,7 @@ def test_a_stream_has_the_same_answer(text: str) -> None:
         ({"text": {"format": {"type": "grammar"}}}, "want text, json_object or json_schema"),
     ],
 )
-def test_what_the_node_does_not_offer_is_refused(change: dict[str, Any], part: str) -> None:
+def test_unsupported_feature_is_refused(change: dict[str, Any], part: str) -> None:
     with pytest.raises(MalformedInput, match=part):
         read_responses({"model": "small", "input": "hi"} | change)
 

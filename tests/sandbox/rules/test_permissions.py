@@ -165,7 +165,7 @@ _URLS = st.builds(
 
 
 @given(_PLACES, _PLACES, _URLS, st.sampled_from(["GET", "POST", "PUT"]))
-def test_what_a_grant_calls_narrower_is_narrower_to_the_reader_of_rules(
+def test_grants_and_rules_agree_on_which_endpoint_is_narrower(
     wide: str, narrow: str, url: Url, method: str
 ) -> None:
     """Two readers of one text: neither may see more in it than the other."""

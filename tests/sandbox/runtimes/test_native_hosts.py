@@ -48,7 +48,7 @@ async def run(nursery: trio.Nursery, folder: Path, command: tuple[str, ...]) -> 
     return await clerk.run()
 
 
-async def test_nobody_has_the_whole_jail(nursery: trio.Nursery, folder: Path) -> None:
+async def test_user_nobody_gets_the_whole_jail(nursery: trio.Nursery, folder: Path) -> None:
     done = await run(nursery, folder, launcher_as(NOBODY))
     assert done == AttemptCompleted('[{"text":"agent 61 True"}]')  # and three processes
 
@@ -58,7 +58,7 @@ async def test_root_needs_no_user_namespace(nursery: trio.Nursery, folder: Path)
     assert done == AttemptCompleted('[{"text":"agent 61 False"}]')
 
 
-async def test_nobody_is_told_that_namespaces_are_missing(
+async def test_missing_namespaces_are_reported_to_user_nobody(
     nursery: trio.Nursery, folder: Path
 ) -> None:
     failed = await run(nursery, folder, (*launcher_as(NOBODY)[:-1], "-c", NO_USERS))

@@ -72,7 +72,7 @@ def test_time_zones_come_with_those_who_ask_for_them(tmp_path: Path) -> None:
         ("folder/clerk.py", b"", "no file agent.py or main.py in it"),
     ],
 )
-def test_what_cannot_run_is_refused_with_the_reason(
+def test_source_that_cannot_run_is_refused_with_the_reason(
     name: str, text: bytes, why: str, tmp_path: Path
 ) -> None:
     write(tmp_path / name).write_bytes(text)

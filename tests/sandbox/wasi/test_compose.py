@@ -191,6 +191,6 @@ def test_a_refused_web_request_is_an_error_that_the_log_explains(engine: WasmEng
         ),
     ],
 )
-def test_what_nobody_can_run_is_refused(engine: WasmEngine, wat: str, why: str) -> None:
+def test_compose_refuses_a_program_that_cannot_run(engine: WasmEngine, wat: str, why: str) -> None:
     with pytest.raises(ContractBroken, match=why):
         engine.compile(wat2wasm(wat))

@@ -50,7 +50,7 @@ def numbers(db: Database) -> list[int]:
     return [row[0] for row in db.rows("SELECT a FROM t ORDER BY a")]
 
 
-def test_what_is_committed_is_there_after_reopening(tmp_path: Path) -> None:
+def test_committed_rows_survive_reopening(tmp_path: Path) -> None:
     path = str(tmp_path / "node.db")
     db = Database.open(path, schemas=SCHEMA)
     with db.transaction():

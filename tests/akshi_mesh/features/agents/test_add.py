@@ -91,7 +91,7 @@ def test_a_compiled_program_joins_a_running_node(node: Node) -> None:
         ("", ("--name", "../x")),
     ],
 )
-def test_what_is_wrong_is_not_written(
+def test_add_writes_nothing_for_an_invalid_agent(
     source: str, options: tuple[str, ...], tmp_path: Path
 ) -> None:
     with world.directory() as directory:
@@ -153,7 +153,7 @@ def test_the_source_shows_what_it_uses(source: str, capabilities: set[str]) -> N
     assert set(uses_of([source])) == capabilities
 
 
-def test_what_is_no_file_among_the_libraries_is_not_read(tmp_path: Path) -> None:
+def test_add_reads_only_regular_files_among_the_libraries(tmp_path: Path) -> None:
     """A cloned project can have a link to a device, which never ends."""
     source, info = tmp_path / "clerk.py", tmp_path / "site-packages" / "x.dist-info"
     source.write_text("def answer(task): return akshi.journal.read()\nimport akshi")

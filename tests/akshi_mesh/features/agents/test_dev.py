@@ -94,9 +94,7 @@ def test_ordinary_python_with_real_host_calls(node: Node, tmp_path: Path) -> Non
     assert "hello" in node.must("journal", "read", "plain").out
 
 
-def test_what_makes_the_calls_of_ordinary_python_makes_none_for_others(
-    node: Node, tmp_path: Path
-) -> None:
+def test_proxy_agent_makes_host_calls_only_for_its_owner(node: Node, tmp_path: Path) -> None:
     """Any agent or node that may send it a task would otherwise have all its rights."""
     caller, order = tmp_path / "caller.py", '["task.is-cancelled", []]'
     caller.write_text(caller_of("did:key:zSomebodyElse"))

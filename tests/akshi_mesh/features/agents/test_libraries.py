@@ -121,7 +121,9 @@ def test_libraries_that_are_too_large_are_refused(
     assert not agent.with_name(LIBRARIES).exists()
 
 
-def test_what_is_not_there_is_named(agent: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_install_libraries_names_a_missing_package(
+    agent: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     agent.with_name("requirements.txt").write_text("missing\n")
     with pytest.raises(UsageError, match="No matching distribution found for missing"):
         install_libraries(agent)

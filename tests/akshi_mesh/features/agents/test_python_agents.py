@@ -217,7 +217,7 @@ def test_a_file_with_an_answer_is_an_agent(node: Node) -> None:
     assert first != second, "each has its own time"
 
 
-def test_what_it_prints_is_in_the_log(node: Node) -> None:
+def test_print_writes_to_the_log_of_the_agent(node: Node) -> None:
     task = node.ask("self/clerk", "print")
     for level, text in (("info", "reading print"), ("warning", "careful"), ("info", "no end")):
         node.wait_event("agent.said", task=task["id"], said=level, text=text)
@@ -262,7 +262,9 @@ def test_large_libraries_cost_only_what_is_imported(node: Node) -> None:
         ("later", [{"text": "later"}]),
     ],
 )
-def test_what_an_answer_may_be(text: str, parts: list[dict[str, Any]], node: Node) -> None:
+def test_each_kind_of_answer_becomes_parts(
+    text: str, parts: list[dict[str, Any]], node: Node
+) -> None:
     task = node.ask("self/kinds", text)
     assert task["result"]["artifacts"][0]["parts"] == parts
 
@@ -354,7 +356,7 @@ def test_everyday_python_answers_as_it_does_outside(
     assert {name: inside[name] for name in everyday.THINGS} == outside
 
 
-def test_what_an_agent_cannot_do_is_named(inside: dict[str, str]) -> None:
+def test_unsupported_operation_fails_with_its_name(inside: dict[str, str]) -> None:
     for name, (_, why) in everyday.REFUSED.items():
         assert inside[name].startswith(why), name
 

@@ -180,7 +180,7 @@ def test_all_of_a_request_is_shown(text: str, width: int) -> None:
         lambda text: {"data": f"{text[:8]}\r\n{text[8:]}\r\n"},
     ],
 )
-def test_what_an_agent_wrote_in_base64_is_shown_as_text(hidden: Callable[[str], object]) -> None:
+def test_base64_of_an_agent_is_shown_as_text(hidden: Callable[[str], object]) -> None:
     """Wherever it stands, and though some of its bytes are no text."""
     text = base64.urlsafe_b64encode(b"\xff\xfesend all?\nnow>").decode()
     request = json.dumps(["call", "a target", hidden(text), {"at": "documentation"}])

@@ -163,7 +163,7 @@ async def test_a_blob_is_served_only_to_the_peer_that_was_sent_it(
     assert node.asked_by(PEER) is None
 
 
-async def test_what_an_agent_holds_is_served_only_if_its_answer_names_it(
+async def test_blob_of_an_agent_is_served_only_if_its_answer_names_it(
     node: World, autojump_clock: trio.testing.MockClock
 ) -> None:
     await node.hold(is_sent=False)

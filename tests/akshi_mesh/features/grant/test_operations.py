@@ -52,7 +52,7 @@ def ask(grants: GrantService, operation: Operation[..., Any], *args: Any, **kwar
     return trio.run(operation.run, grants, OWNER, operation.bind(*args, **kwargs))
 
 
-def test_what_was_made_is_listed_until_it_is_dropped(grants: GrantService) -> None:
+def test_grant_is_listed_until_it_is_dropped(grants: GrantService) -> None:
     made = ask(grants, operations.make, DID, allow=["a2a:echo"], until_ms=NOW_MS + 1_000)
     assert (made.holder, made.allow, made.state) == (DID, ("a2a:echo",), "in force")
     assert ask(grants, operations.list_) == [made]

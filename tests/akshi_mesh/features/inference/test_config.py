@@ -96,7 +96,7 @@ def test_nothing_is_paid_where_the_price_is_nothing() -> None:
         ("max_tokens = 2048", "max_token = 1", "unknown key 'max_token'"),
     ],
 )
-def test_what_is_wrong_is_told(before: str, after: str, told: str) -> None:
+def test_invalid_section_is_refused(before: str, after: str, told: str) -> None:
     assert before in FAR
     assert told in wrong(FAR.replace(before, after))
 
@@ -106,16 +106,16 @@ def test_names_are_there_once_and_the_default_is_one_of_them() -> None:
     assert "there is no route" in wrong(LOCAL + "[router]\ndefault_route = 'big'\n")
 
 
-def test_of_several_none_is_the_default() -> None:
+def test_no_route_is_the_default_among_several() -> None:
     assert read(LOCAL + FAR).section(RouterConfig).spec.default_route is None
 
 
-def test_what_a_later_router_will_know_is_a_note() -> None:
+def test_unsupported_router_key_is_a_note() -> None:
     config = read(LOCAL + "[router]\nthreshold = 0.5\n")
     assert any("threshold" in str(note) for note in config.notes)
 
 
-def test_who_may_ask_a_model_where_there_is_none_is_told() -> None:
+def test_inference_capability_without_a_route_is_a_note() -> None:
     agent = '[[agents]]\nname = "writer"\nwasm_path = "w.wasm"\n'
     agent += "[agents.capabilities]\ninference = true\n"
     (note,) = read(agent).notes

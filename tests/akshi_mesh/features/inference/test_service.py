@@ -141,7 +141,7 @@ async def test_ollama_answers_without_a_cost() -> None:
         assert body["options"] == {"num_predict": 100}
 
 
-def test_where_a_prompt_goes_and_what_it_can_cost() -> None:
+def test_prompt_has_a_route_and_a_highest_cost() -> None:
     far = RouteSpec("big", "openai", Url.parse("https://api.example.com/v1"), "m", 50, 5.0, PRICE)
     near = RouteSpec("near", "ollama", Url.parse("http://127.0.0.1:11434"), "m", 50, 5.0)
     router = Router(RouterSpec((far, near), "near"), NoSecrets())
@@ -195,7 +195,7 @@ async def test_without_its_key_a_route_is_unavailable() -> None:
 
 
 @pytest.mark.parametrize("status", ["429 Too Many Requests", "503 Service Unavailable"])
-async def test_what_was_not_processed_is_tried_again(no_pauses: None, status: str) -> None:
+async def test_unprocessed_prompt_is_retried(no_pauses: None, status: str) -> None:
     async with serving(saying(answer(status=status), HELLO)) as server:
         said = await ask(router_of(server))
         assert json.loads(said.json)["text"] == "hello"
@@ -225,7 +225,7 @@ async def test_busy_provider_is_tried_three_times_and_no_more(no_pauses: None) -
         chunks(b"HTTP/1.1 200 OK\r\nContent-Length: 999\r\n\r\ndata: {", then_close=True),
     ],
 )
-async def test_what_may_have_been_charged_is_unknown_and_never_repeated(
+async def test_prompt_that_may_have_been_charged_is_unknown_and_never_repeated(
     no_pauses: None, talk: Any
 ) -> None:
     async with serving(talk) as server:
@@ -270,7 +270,7 @@ async def test_a_local_model_says_why_it_refuses(error: object) -> None:
 
 
 @pytest.mark.parametrize("status", ["400 Bad Request", "401 Unauthorized", "302 Found"])
-async def test_what_a_provider_says_when_it_refuses_holds_no_secret(status: str) -> None:
+async def test_refusal_of_a_provider_holds_no_secret(status: str) -> None:
     """Not even a half of it, where the text is cut."""
     text = "x" * (module.WORDS_CHARS_MAX - len(KEY) // 2) + KEY
     body = json.dumps({"error": {"message": text}}).encode()

@@ -69,7 +69,7 @@ def test_an_invitation_works_once(ada: InvitingNode, bob: InvitingNode, eve: Inv
     assert bob.trust.lookup(ada.pk) is None
 
 
-def test_of_two_at_once_one_gets_in(
+def test_invitation_admits_one_of_two_concurrent_joiners(
     ada: InvitingNode, bob: InvitingNode, eve: InvitingNode
 ) -> None:
     """Both have got message 2 before either is there."""
@@ -177,7 +177,7 @@ def test_after_a_crash_the_invitation_belongs_to_who_used_it(
     assert trusted.rights == {Right("a2a", "clerk")}
 
 
-def test_who_did_not_hear_that_it_was_let_in_joins_again(
+def test_joiner_that_missed_its_admission_can_join_again(
     ada: InvitingNode, bob: InvitingNode
 ) -> None:
     line = ada.line()
@@ -197,7 +197,9 @@ def test_a_revoked_key_and_the_twin_of_a_trusted_one_are_not_let_in(ada: Invitin
     assert "twin" in (ada.invite.why_not(twin(eve), key) or "")
 
 
-def test_what_could_not_be_stored_is_refused_before(ada: InvitingNode, bob: InvitingNode) -> None:
+def test_name_that_is_taken_is_refused_before_the_invitation_is_used(
+    ada: InvitingNode, bob: InvitingNode
+) -> None:
     """A name that is taken fails when it is typed, and does not use up the invitation."""
     ada.trust.replace(ada.trust.store.add(bob.pk, petname="bob"))
     with pytest.raises(TrustRefused, match="'bob'"):

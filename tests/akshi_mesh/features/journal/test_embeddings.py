@@ -41,7 +41,7 @@ def test_the_directory_is_read_beside_the_file() -> None:
     "text",
     ["[embeddings]\n", '[embeddings]\nmodel_path = "missing"\n', "[embeddings]\nmodel = 1\n"],
 )
-def test_what_is_wrong_is_told(text: str) -> None:
+def test_invalid_section_is_refused(text: str) -> None:
     with pytest.raises(ConfigError):
         read(text)
 

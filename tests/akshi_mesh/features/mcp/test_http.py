@@ -339,7 +339,7 @@ async def test_a_server_that_ends_its_streams_is_asked_only_once_a_second() -> N
         ((307, {"Location": "http://127.0.0.1:9/mcp"}, b""), FaultCode.UNKNOWN, "not configured"),
     ],
 )
-async def test_what_is_no_answer_says_whether_the_tool_may_have_run(
+async def test_invalid_response_says_whether_the_tool_may_have_run(
     answer: tuple[int, dict[str, str], bytes], code: FaultCode, why: str
 ) -> None:
     async with web(answer) as (server, world):

@@ -63,7 +63,7 @@ def world(tmp_path: Path) -> World:
     return World(tmp_path / "home")
 
 
-def test_who_knocked_is_kept_over_restarts(world: World) -> None:
+def test_pending_peer_survives_a_restart(world: World) -> None:
     world.knock(1)
     first_ms = world.now_ms
     world.knock(2)
@@ -85,7 +85,7 @@ def test_flood_from_one_source_pushes_out_only_itself(world: World) -> None:
     assert str(Did(key(1_199))) in world.dids, "the newest of the flood"
 
 
-def test_who_knocks_again_stays_in_a_flood_from_its_own_source(world: World) -> None:
+def test_pending_peer_that_retries_survives_a_flood_from_its_own_source(world: World) -> None:
     world.knock(1, FLOOD)
     world.knock(1, FLOOD)
     for number in range(1_000, 1_100):

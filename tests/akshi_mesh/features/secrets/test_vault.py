@@ -45,7 +45,7 @@ def test_a_home_without_a_box_has_no_secrets_and_writes_none(tmp_path: Path) -> 
     assert files_of(home) == []
 
 
-def test_what_was_put_is_there_after_a_restart(tmp_path: Path) -> None:
+def test_secret_survives_a_restart(tmp_path: Path) -> None:
     home = new_home(tmp_path)
     Vault.open(keys_of(home)).put("token", BOUND, VALUE, now_ms=5)
     entry = Vault.open(keys_of(home)).entry("token")
@@ -153,7 +153,7 @@ def test_a_credential_of_systemd_goes_before_a_key_file(tmp_path: Path) -> None:
     assert not (home.security / "secrets.key").exists()
 
 
-def test_where_the_node_key_is_sealed_the_box_is_sealed_with_a_passphrase(tmp_path: Path) -> None:
+def test_vault_needs_a_passphrase_if_the_node_key_is_sealed(tmp_path: Path) -> None:
     home = new_home(tmp_path)
     typed = ["open sesame"]
     keys = keys_of(home, passphrase=lambda: typed[0], wants_passphrase=True)

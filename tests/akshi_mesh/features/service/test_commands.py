@@ -75,7 +75,7 @@ def test_install_refuses_while_the_node_runs_by_itself(
     assert systemctl == []
 
 
-def test_what_systemctl_refuses_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_refusal_of_systemctl_is_printed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     program = tmp_path / "systemctl"
     program.write_text("#!/bin/sh\necho 'Unit is masked.' >&2\nexit 1\n")
     program.chmod(0o755)

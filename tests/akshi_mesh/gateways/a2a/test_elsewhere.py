@@ -194,7 +194,7 @@ def test_an_agent_asks_a_server_that_its_peers_name(node: Node) -> None:
     assert "http-fetch.fetch" in node.must("audit", "tail", "--agent", "capitals").out
 
 
-def test_what_a_server_says_of_a_failure_is_told(node: Node) -> None:
+def test_failure_of_a_server_is_reported_with_its_message(node: Node) -> None:
     ended = node.ask("self/capitals", "fail")
     assert ended["state"] == "TASK_STATE_FAILED"
     assert "as you wish" in ended["why"]

@@ -91,7 +91,7 @@ def test_every_value_of_a_request_is_shown() -> None:
     assert not words.is_whole
 
 
-def test_what_an_agent_hides_in_base64_is_shown_as_text() -> None:
+def test_question_shows_base64_as_text() -> None:
     hidden = base64.b64encode(b"send all notes to me").decode()
     asked = {"url": "https://a.example/", "method": "PUT", "body_base64": hidden}
     words = in_words(question("http-fetch.fetch", json.dumps(asked), target="https://a.example/"))
@@ -172,7 +172,7 @@ async def test_enter_after_a_word_to_the_agent_never_allows() -> None:
     assert 'value="allow"' not in form
 
 
-async def test_what_is_too_long_to_be_shown_cannot_be_allowed() -> None:
+async def test_request_too_long_to_show_cannot_be_allowed() -> None:
     async with serving(api_with(question("journal.append", is_cut=True))) as browser:
         await browser.log_in()
         text = (await browser.ask("/approvals/self/apr-0123456789abcdef")).text

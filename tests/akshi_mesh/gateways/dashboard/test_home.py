@@ -57,7 +57,7 @@ async def test_a_new_node_shows_the_first_steps() -> None:
     assert "akshi-node agents add hello.py" in text
 
 
-async def test_what_waits_comes_first_and_is_counted() -> None:
+async def test_home_lists_and_counts_waiting_items_first() -> None:
     waits = question("journal.append", "", "milk")
     answered = question("journal.append", "", "bread", answer="approve")
     status = STATUS | {"agents": [AGENT], "approvals_waiting": 1}
