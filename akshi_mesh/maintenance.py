@@ -62,7 +62,7 @@ class Maintenance:
                 log.error("store.trouble", why=str(trouble), hint=trouble.hint)
                 await trio.sleep(10 * TICK_S)
 
-    def attest_anew(self) -> None:
+    def renew_attestations(self) -> None:
         """Attest all agents again at the next tick, because the clock was wrong at the last one."""
         self._is_attested = False
 

@@ -186,7 +186,7 @@ class NodeServices(NodeContext):
         self.journal = self._services["journal"] = journal.build(self)
         self._approvals = self._services["approvals"] = approvals.build(self)
         maintenance = Maintenance(self, self.journal.journal_search)
-        watch_clock(self, on_step=maintenance.attest_anew)
+        watch_clock(self, on_step=maintenance.renew_attestations)
         self._agent_host = AgentHost(
             self,
             zygote,
@@ -197,7 +197,7 @@ class NodeServices(NodeContext):
             search=self.journal.journal_search,
             approvals=self._approvals.local,
             note_past=self._audit.note_past,
-            on_added=maintenance.attest_anew,
+            on_added=maintenance.renew_attestations,
         )
         self._services["agents"] = self._agent_host.service
         self.supervisor = self._agent_host.supervisor

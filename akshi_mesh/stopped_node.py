@@ -72,7 +72,7 @@ class StoppedNode:
         return did_of(self.home).public_key, load_trust(self.home.path)
 
 
-def call_at_rest(
+def call_offline(
     home: Home,
     read_config: "Callable[[], Config]",
     operation: Operation[..., ResultT],

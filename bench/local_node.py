@@ -71,7 +71,7 @@ async def local_node(node: NodeProcess) -> AsyncIterator[NodeServices]:
                 partial(services.links.run, listen=config.mesh.listen)
             )
             for spec in config.agents:
-                services.mesh.tell_tasks(AgentReady(spec.name))
+                services.mesh.handle_task_event(AgentReady(spec.name))
             gc.freeze()  # as `run_node` does when the node is ready
             yield services
             gc.unfreeze()

@@ -54,7 +54,7 @@ class Driver:
     def _submit(self) -> bytes:
         mesh = self._services.mesh
         task_id, effects = mesh.tasks.submit(self._order, now())
-        mesh.say(effects)
+        mesh.after_commit(effects)
         return task_id
 
 

@@ -141,7 +141,7 @@ class SyncEngine:
         self._output = output
         self._clock = clock
         self._depth = 0
-        self._to_say: list[Effect] = []  # effects to perform after the commit
+        self._pending_effects: list[Effect] = []  # effects to perform after the commit
         self._is_stale = True  # the task engine's memory does not match the database
         self._is_flushing = False
         # Reported while effects were performed, not handled yet.
@@ -156,18 +156,18 @@ class SyncEngine:
         If the block fails, its changes and its effects are dropped. The next transaction then first
         reloads the memory of the task engine from the database.
         """
-        mark = len(self._to_say)
+        mark = len(self._pending_effects)
         self._depth += 1
         try:
             with self._database.transaction(fsync=fsync):
                 if self._is_stale and self._depth == 1:
-                    self.say(self.tasks.load(self._clock()))
+                    self.after_commit(self.tasks.load(self._clock()))
                     self._is_stale = False
                 while self._full:
-                    self.say(self.tasks.handle(self._full.pop(0), self._clock()))
+                    self.after_commit(self.tasks.handle(self._full.pop(0), self._clock()))
                 yield
         except BaseException:
-            del self._to_say[mark:]
+            del self._pending_effects[mark:]
             self._is_stale = True
             self.tasks.rolled_back()
             self.journals.rolled_back()
@@ -175,9 +175,9 @@ class SyncEngine:
         finally:
             self._depth -= 1
         if self._depth == 0:
-            self._speak()
+            self._perform_pending()
 
-    def say(self, effects: list[task_events.Effect] | list[journal_events.Effect]) -> None:
+    def after_commit(self, effects: list[task_events.Effect] | list[journal_events.Effect]) -> None:
         """Keep effects of an engine until the commit."""
         assert self._depth, "effects belong to a transaction"
         for effect in effects:
@@ -186,15 +186,15 @@ class SyncEngine:
                 continue
             if isinstance(effect, task_events.StartAttempt):
                 self.on_start(effect)
-            self._to_say.append(effect)
+            self._pending_effects.append(effect)
 
-    def tell_tasks(self, event: task_events.Event) -> None:
+    def handle_task_event(self, event: task_events.Event) -> None:
         with self.transaction():
-            self.say(self.tasks.handle(event, self._clock()))
+            self.after_commit(self.tasks.handle(event, self._clock()))
 
-    def tell_journals(self, event: journal_events.Event) -> None:
+    def handle_journal_event(self, event: journal_events.Event) -> None:
         with self.transaction():
-            self.say(self.journals.handle(event, self._clock()))
+            self.after_commit(self.journals.handle(event, self._clock()))
 
     @property
     def commits(self) -> int:
@@ -221,9 +221,9 @@ class SyncEngine:
     def wake(self) -> None:
         now = self._clock()
         with self.transaction():
-            self.say(self.tasks.wake(now))
+            self.after_commit(self.tasks.wake(now))
             if self.journals.deadline <= now.mono_s:
-                self.say(self.journals.wake(now))
+                self.after_commit(self.journals.wake(now))
 
     def flush(self) -> None:
         """Send what has accumulated: one envelope of receipts per peer, one checkpoint per log."""
@@ -231,8 +231,8 @@ class SyncEngine:
         self._is_flushing = True
         try:
             with self.transaction():
-                self.say(self.tasks.flush(now))
-                self.say(self.journals.flush(now))
+                self.after_commit(self.tasks.flush(now))
+                self.after_commit(self.journals.flush(now))
         finally:
             self._is_flushing = False
         if self.journals.has_more:
@@ -243,17 +243,17 @@ class SyncEngine:
     def link_up(self, peer: bytes) -> None:
         """Handle a new link: send the hello, then let both engines continue their work."""
         self._output.send(peer, HELLO, pack_hello(self._epoch))
-        self.tell_tasks(LinkUp(peer))
+        self.handle_task_event(LinkUp(peer))
         if peer != self.me:
-            self.tell_journals(LinkUp(peer))
+            self.handle_journal_event(LinkUp(peer))
 
     def link_down(self, peer: bytes) -> None:
-        self.tell_tasks(LinkDown(peer))
-        self.tell_journals(LinkDown(peer))
+        self.handle_task_event(LinkDown(peer))
+        self.handle_journal_event(LinkDown(peer))
 
     def link_room(self, peer: bytes) -> None:
-        self.tell_tasks(LinkRoom(peer))
-        self.tell_journals(LinkRoom(peer))
+        self.handle_task_event(LinkRoom(peer))
+        self.handle_journal_event(LinkRoom(peer))
 
     def message(self, peer: bytes, message_type: int, body: bytes) -> None:
         """Handle one message; its link has proven that it comes from `peer`."""
@@ -329,13 +329,13 @@ class SyncEngine:
     def _take_in(self, event: task_events.Event | _FromPeers, now: Moment) -> bool:
         """Pass the event to its engine; return False if it breaks the protocol."""
         if isinstance(event, journal_events.OlderPeer):
-            self.say(self.journals.handle(event, now))
+            self.after_commit(self.journals.handle(event, now))
             return True
         if not isinstance(event, journal_events.Received):
-            self.say(self.tasks.handle(event, now))
+            self.after_commit(self.tasks.handle(event, now))
             return True
         effects = self.journals.handle(event, now)
-        self.say(effects)
+        self.after_commit(effects)
         return not any(isinstance(effect, journal_events.Misbehaved) for effect in effects)
 
     def _read(
@@ -358,7 +358,7 @@ class SyncEngine:
 
     def _envelope(
         self, peer: bytes, data: bytes, now: Moment, high_ms: int
-    ) -> Sequence[task_events.EnvelopeArrived | task_events.CameEarly]:
+    ) -> Sequence[task_events.EnvelopeArrived | task_events.EnvelopeFromFuture]:
         unopened = envelope.unopened(data)
         kind, author = unopened.header
         if kind is Kind.REVOCATION:
@@ -380,7 +380,7 @@ class SyncEngine:
                 raise
             id_ = envelope.envelope_id(data, network=self._network)
             ahead_min = round((early.issued_ms - now.wall_ms) / 60_000)
-            return (task_events.CameEarly(peer, id_, ahead_min),)
+            return (task_events.EnvelopeFromFuture(peer, id_, ahead_min),)
         if kind in _PEOPLE:
             self._output.for_people(peer, opened)
             return ()
@@ -390,9 +390,9 @@ class SyncEngine:
 
     # --- effects --------------------------------------------------------------------------------
 
-    def _speak(self) -> None:
+    def _perform_pending(self) -> None:
         # Perform all effects of a commit; none of them touches the database.
-        effects, self._to_say = self._to_say, []
+        effects, self._pending_effects = self._pending_effects, []
         try:
             for effect in effects:
                 self._perform(effect)
@@ -413,7 +413,7 @@ class SyncEngine:
                 self._output.cancel(task_id)
             case task_events.Changed(task_id):
                 self._output.changed(task_id)
-            case task_events.TaskTurnedAway(peer, why):
+            case task_events.TaskRefusal(peer, why):
                 self._output.refused(peer, why)
             case journal_events.SendSync(peer, body):
                 # If this message is lost, reconciliation makes up for it.

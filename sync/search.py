@@ -142,7 +142,7 @@ class SearchIndex:
             # The error is about `source`, not about the index.
             if Path(failure.path).name != Path(self._path).name:
                 raise
-            self._begin_anew()
+            self._reset()
             return False
         finally:
             self._feeding.release()
@@ -155,7 +155,7 @@ class SearchIndex:
             (first,),
         )
         if any(log in self._logs and self._logs[log].key != key for log, key, _, _ in rows):
-            self._begin_anew()  # the index belongs to another database
+            self._reset()  # the index belongs to another database
             return False
         if embeds:
             self._choose_model(database)
@@ -349,7 +349,7 @@ class SearchIndex:
                 self._logs = {log: _Log(key, words, near) for log, key, words, near in rows}
             return self._db
 
-    def _begin_anew(self) -> None:
+    def _reset(self) -> None:
         """Delete the index; the next call creates a new one."""
         self.close()
         self._logs, self._journals = {}, set()

@@ -89,7 +89,9 @@ def up(
             with progress("starting nodes", steps=nodes + 1) as on_step:
                 testnet = stack.enter_context(Testnet(members).running(on_step))
             for node in testnet.nodes:
-                output.say(f"{node.name}  {node.did}  {node.address}  --home {node.home.path}")
+                output.print_lines(
+                    f"{node.name}  {node.did}  {node.address}  --home {node.home.path}"
+                )
             _say_what_to_try(testnet, "echo" if config is None else _first_agent(config))
             output.note("stop with Ctrl-C")
             with contextlib.suppress(KeyboardInterrupt):
@@ -100,8 +102,8 @@ def up(
 def _say_what_to_try(testnet: Testnet, agent: str | None) -> None:
     other, home = testnet.nodes[-1].name, shlex.quote(str(testnet.nodes[0].home.path))
     if agent is not None:
-        output.say(f"try: akshi-node task send {other}/{agent} hello --home {home}")
-    output.say(f"try: akshi-node journal append notes hello --home {home}")
+        output.print_lines(f"try: akshi-node task send {other}/{agent} hello --home {home}")
+    output.print_lines(f"try: akshi-node journal append notes hello --home {home}")
 
 
 def _first_agent(config: Config) -> str | None:
@@ -132,12 +134,12 @@ def _directory(session: Session) -> Iterator[Path]:
 
 def _print_answers(report: DemoReport, question: str) -> None:
     if report.answers:
-        output.say(f"{question}\n")
+        output.print_lines(f"{question}\n")
     else:
-        output.say("nothing was found: no file holds these words")
+        output.print_lines("nothing was found: no file holds these words")
     for answer in report.answers:
-        output.say_line(f"{answer['score']:.2f}  {answer['file']}:{answer['line']}")
-        output.say_quoted(answer["text"].strip())
+        output.print_wrapped(f"{answer['score']:.2f}  {answer['file']}:{answer['line']}")
+        output.print_quoted(answer["text"].strip())
     tasks = report.tasks
     output.note(
         f"{output.plural(len(report.corpus.files), 'file')} on"

@@ -56,7 +56,7 @@ class NodeProcess:
     command: Sequence[str] = COMMAND
     process: subprocess.Popen[bytes] | None = None
     status: NodeStatus | None = None
-    said: list[str] = field(default_factory=list)
+    stderr_lines: list[str] = field(default_factory=list)
     # Its log lines about loop turns that took too long.
     held: list[str] = field(default_factory=list)
     listener: threading.Thread | None = None
@@ -162,10 +162,10 @@ class NodeProcess:
     def _listen(self, stream: IO[bytes]) -> None:
         with stream:
             for line in stream:
-                self.said.append(line.decode(errors="replace").rstrip())
-                if "loop.held" in self.said[-1]:
-                    self.held.append(self.said[-1])
-                del self.said[:-LOG_LINES_KEPT]
+                self.stderr_lines.append(line.decode(errors="replace").rstrip())
+                if "loop.held" in self.stderr_lines[-1]:
+                    self.held.append(self.stderr_lines[-1])
+                del self.stderr_lines[:-LOG_LINES_KEPT]
 
 
 class Testnet:
@@ -337,10 +337,10 @@ def _leash() -> tuple[str, ...]:
 
 def _failed(node: NodeProcess, what: str) -> BadNews:
     """Return the error for a node that did not start, or ended by itself."""
-    last = node.said[-1] if node.said else "it said nothing"
-    why = _first_line(node.said, "error") or last
+    last = node.stderr_lines[-1] if node.stderr_lines else "it said nothing"
+    why = _first_line(node.stderr_lines, "error") or last
     # The hint of the node already names its home.
-    return BadNews(f"{node.name} {what}: {why}", hint=_first_line(node.said, "hint"))
+    return BadNews(f"{node.name} {what}: {why}", hint=_first_line(node.stderr_lines, "hint"))
 
 
 def _first_line(lines: Sequence[str], kind: str) -> str:

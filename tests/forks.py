@@ -46,7 +46,7 @@ class ForkedNode(NodeProcess):
     def stop(self) -> None:
         """Stop the node; fail if it has survived a bug, which no test would notice (ADR 0032)."""
         super().stop()
-        bugs = [line for line in self.said if "link.bug" in line or "discovery.bug" in line]
+        bugs = [line for line in self.stderr_lines if "link.bug" in line or "discovery.bug" in line]
         assert not bugs, bugs[0]
 
     def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":

@@ -195,14 +195,14 @@ async def _answer(
             # Else the second piece of an answer waits 40 ms for the client's delayed ACK.
             with suppress(OSError):  # a unix socket
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
-            await _converse(app, connected, connection(connected), places)
+            await _serve_connection(app, connected, connection(connected), places)
     except Exception:  # it ends only this connection (ADR 0032)
         log.exception("api.bug", message="outside of a request")
     finally:
         places.release()
 
 
-async def _converse(
+async def _serve_connection(
     app: ASGIApp, connected: socket.socket, connection: "_Connection", places: _Places
 ) -> None:
     wait_s = HEAD_S
@@ -537,7 +537,7 @@ class Stream(Response):
             if self._quiet:
                 nursery.start_soon(self._fill_pauses, send)
             async for piece in pieces:
-                await self._say(send, piece)
+                await self._send_piece(send, piece)
             await send({"type": "http.response.body", "body": b"", "more_body": False})
             nursery.cancel_scope.cancel()
 
@@ -545,9 +545,9 @@ class Stream(Response):
         while True:
             await trio.sleep_until(self._sent_s + QUIET_S)
             if trio.current_time() >= self._sent_s + QUIET_S:
-                await self._say(send, self._quiet)
+                await self._send_piece(send, self._quiet)
 
-    async def _say(self, send: Send, piece: bytes) -> None:
+    async def _send_piece(self, send: Send, piece: bytes) -> None:
         async with self._sending:
             self._sent_s = trio.current_time()
             await send({"type": "http.response.body", "body": piece, "more_body": True})

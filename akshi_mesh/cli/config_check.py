@@ -44,13 +44,13 @@ def check(session: Session) -> None:
 
     Example: akshi-node config check -c counter/runtime.toml
     """
-    problems_at_rest = load("agents", "service").problems_at_rest
+    problems_offline = load("agents", "service").problems_offline
 
     config = session.config()
     for known in config.notes:
         output.note(str(known))
     _look_into_components(config)
-    for name, problem in problems_at_rest(session.home.database_path, config.agents).items():
+    for name, problem in problems_offline(session.home.database_path, config.agents).items():
         output.note(f"agent {name} does not run: {problem.why}")
         output.hint(problem.hint)
     agents = [

@@ -112,11 +112,11 @@ def run_node_here(
                 from akshi_mesh.process.logs import configure_logs
 
             def ready(status: "NodeStatus") -> None:
-                _tell_ready(session, status)
-                _tell_what_lacks(config, status)
+                _print_ready(session, status)
+                _print_missing_setup(config, status)
                 if leave is not None:
                     leave()
-                _tell_systemd()
+                _notify_systemd()
 
             output.detach()
             session.home.remember_config(config.source)
@@ -137,7 +137,7 @@ def run_node_here(
         _link(session, peers[-1])
 
 
-def _tell_systemd() -> None:
+def _notify_systemd() -> None:
     """Tell the service manager that the node is ready, if one waits for it: sd_notify(3)."""
     if address := os.environ.get("NOTIFY_SOCKET"):
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager, suppress(OSError):
@@ -145,7 +145,7 @@ def _tell_systemd() -> None:
             manager.send(b"READY=1")
 
 
-def _tell_ready(session: Session, status: "NodeStatus") -> None:
+def _print_ready(session: Session, status: "NodeStatus") -> None:
     listening = f"listens on {status['listen']}" if status["listen"] else "does not listen"
     names = ", ".join(map(_agent, status["agents"])) or "none"
     session.answer(
@@ -160,7 +160,7 @@ def _tell_ready(session: Session, status: "NodeStatus") -> None:
         output.note("to see it in your browser: akshi-node dashboard")
 
 
-def _tell_what_lacks(config: "Config", status: "NodeStatus") -> None:
+def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
     """Print what a person must do before an agent can run or a peer can be reached."""
     for hint in dict.fromkeys(agent["hint"] for agent in status["agents"] if agent["hint"]):
         output.hint(hint)

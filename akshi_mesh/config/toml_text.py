@@ -30,13 +30,13 @@ _OTHER_MARKS = {
 }
 _END_OF_FILE = "\x1a"  # some DOS programs write it at the end
 # Typographic characters that word processors put in place of the TOML ones.
-_MEANT = {
+_LOOK_ALIKE_CHARACTERS = {
     **dict.fromkeys("“”„‟«»″", '"'),
     **dict.fromkeys("‘’‚‛′", "'"),
     **dict.fromkeys("–—−", "-"),
     "＝": "=",
 }
-_GOES_ON = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
+_NOT_AFTER_NUMBER = frozenset(string.ascii_letters + ".:/-")  # no number ends with one of these
 Match = Callable[[str, int], re.Match[str] | None]  # the `match` of a pattern
 _SYNTAX_PLACE = re.compile(r" \(at line (\d+), column (\d+)\)$")
 _BLANK = re.compile(r"(?:[ \t\r\n]|#[^\n]*\n)*(?:#[^\n]*)?")
@@ -155,7 +155,11 @@ def _remedy(why: str, line: str, column: int) -> str:
     if why.startswith("Invalid value") and rest.split("#")[0].strip().lower() in ("true", "false"):
         return ": write true and false in lower case"
     is_word = why.startswith("Invalid value") and rest[:1] not in ("", "#", ",")
-    is_longer = why.startswith("Expected newline") and before[-1:].isalnum() and rest[0] in _GOES_ON
+    is_longer = (
+        why.startswith("Expected newline")
+        and before[-1:].isalnum()
+        and rest[0] in _NOT_AFTER_NUMBER
+    )
     return ': write text in quotes, as in "off"' if is_word or is_longer else ""
 
 
@@ -168,13 +172,13 @@ def odd_sign(line: str, column: int) -> str:
     at = column - 1
     if not (at < len(line) and not line[at].isascii()):
         # With a wrong closing quote, the parser reports the end of the line.
-        at = next((place for place, sign in enumerate(line) if sign in _MEANT), -1)
+        at = next((place for place, sign in enumerate(line) if sign in _LOOK_ALIKE_CHARACTERS), -1)
     if at < 0:
         return ""
     sign = line[at]
     name = unicodedata.name(sign, f"character {ord(sign):#x}").lower()
     shown = f"{sign} ({name})" if sign.isprintable() else name
-    wanted = _MEANT.get(sign) or ("a space" if sign.isspace() else "")
+    wanted = _LOOK_ALIKE_CHARACTERS.get(sign) or ("a space" if sign.isspace() else "")
     return f"column {at + 1}: {shown}" + (f", toml wants {wanted}" if wanted else "")
 
 

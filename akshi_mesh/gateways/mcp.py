@@ -109,12 +109,12 @@ class McpServer:
         return Response(status_code=status) if body is None else self._json(body, status=status)
 
     async def _list(self, caller: Caller) -> list[Json]:
-        return [one.listed(name) for name, one in TOOLS.items() if _sees(caller, one)]
+        return [one.listed(name) for name, one in TOOLS.items() if _may_use(caller, one)]
 
     async def _call(self, caller: Caller, params: Json) -> Json:
         name, arguments = params.get("name"), params.get("arguments") or {}
         tool = TOOLS.get(name) if type(name) is str else None
-        if tool is None or not _sees(caller, tool):
+        if tool is None or not _may_use(caller, tool):
             raise RpcError(BAD_PARAMS, f"no tool {str(name)[:80]!r}")
         meta = params.get("_meta")
         traceparent = meta.get("traceparent") if type(meta) is dict else None
@@ -309,7 +309,7 @@ _TYPES: Final[Mapping[str, tuple[type, ...]]] = {
 }
 
 
-def _sees(caller: Caller, tool: ServedTool) -> bool:
+def _may_use(caller: Caller, tool: ServedTool) -> bool:
     return bool(caller.scopes & {tool.scope, EVERYTHING})
 
 

@@ -142,11 +142,11 @@ class ModelServer:
             for item in items:
                 await settle()
                 vector = item["embedding"]
-                told = {
+                entry = {
                     **item,
                     "embedding": vector if asked.is_base64 else openai.numbers_of(vector),
                 }
-                yield (b"," if item["index"] else b"") + self._encoded(told)
+                yield (b"," if item["index"] else b"") + self._encoded(entry)
             yield b"]}"
 
     async def _lines(

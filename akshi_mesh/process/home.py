@@ -350,7 +350,7 @@ class Home:
                 self.check()
                 yield made
             except BaseException:
-                self._unmake(made)
+                self._remove_created(made)
                 raise
 
     def make_lockable(self) -> list[Path]:
@@ -386,7 +386,7 @@ class Home:
         except OSError as failure:
             raise _unusable(self.path, failure) from failure
 
-    def _unmake(self, made: Sequence[Path]) -> None:
+    def _remove_created(self, made: Sequence[Path]) -> None:
         for path in reversed(made):
             with suppress(OSError):  # the first error matters more
                 if not path.is_dir():

@@ -52,7 +52,7 @@ def configure_logs(telemetry: TelemetryConfig) -> None:
         return f"{event}\n"
 
     if isinstance(sys.stderr, QueuedStream):
-        sys.stderr.tell_dropped = dropped
+        sys.stderr.describe_dropped = dropped
 
 
 _searches: list[Callable[[str], str]] = []  # empty until the secrets are decrypted

@@ -78,20 +78,20 @@ class LoopMonitor(trio.abc.Instrument):
     """The trio instrument that measures turns. Construct it on the thread of the loop.
 
     Args:
-        tell: called on the loop's thread after each turn of `held_s` or more.
+        on_held: called on the loop's thread after each turn of `held_s` or more.
         hangs: called on another thread if a turn has not ended after HANGS_S.
         held_s: the duration from which a turn is reported.
     """
 
     def __init__(
         self,
-        tell: Callable[[HeldTurn], None],
+        on_held: Callable[[HeldTurn], None],
         *,
         hangs: Callable[[HeldTurn], None] = lambda _: None,
         held_s: float = HELD_S,
     ) -> None:
         self.turns = [0] * BUCKETS
-        self._tell = tell
+        self._on_held = on_held
         self._hangs = hangs
         self._held_s = held_s
         self._began_s: float | None = None  # the start of this turn; None between two turns
@@ -103,7 +103,7 @@ class LoopMonitor(trio.abc.Instrument):
         self._samples: deque[tuple[float, tuple[str, ...]]] = deque(maxlen=SAMPLES_MAX)
         self._ended_s = 0.0  # the end of the last turn
         self._awake_since_s = 0.0  # the end of the last pause
-        self._rests = False  # whether the thread sleeps, and the next turn starts its alarm
+        self._is_idle = False  # whether the thread sleeps, and the next turn starts its alarm
         self._after_pause = False  # whether this turn started the alarm, soon after a pause
         self._alarm = (_Alarm if sys.platform == "linux" else _CertainAlarm)(held_s / 2)
         self.thread = threading.Thread(target=self._watch, name="loop-monitor", daemon=True)
@@ -126,8 +126,8 @@ class LoopMonitor(trio.abc.Instrument):
         self._began_s = now_s
         if now_s - self._ended_s > _PAUSE_S:
             self._awake_since_s = now_s
-        if self._rests:
-            self._rests = False
+        if self._is_idle:
+            self._is_idle = False
             self._after_pause = now_s - self._awake_since_s < _PAUSE_S
             self._alarm.start()
 
@@ -140,13 +140,13 @@ class LoopMonitor(trio.abc.Instrument):
         took_s = self._ended_s - began_s
         if self._after_pause:
             self._after_pause = False
-            self._rests = self._alarm.stop()
+            self._is_idle = self._alarm.stop()
         self._work_s += took_s
         self.turns[min(int(1_000 * took_s).bit_length(), BUCKETS - 1)] += 1
         if took_s >= self._held_s:
             held = self._measured(began_s, took_s)
             if held.held_s >= self._held_s:
-                self._tell(held)
+                self._on_held(held)
 
     def _measured(self, began_s: float, took_s: float) -> HeldTurn:
         cpu_s, ticked_s, waited_s = self._baseline
@@ -165,7 +165,7 @@ class LoopMonitor(trio.abc.Instrument):
         """Read the stack of the loop at intervals of `held_s` / 2 while a turn lasts."""
         reported_s = 0.0
         while True:
-            self._rests = True
+            self._is_idle = True
             began_s = self._began_s
             if began_s is None:
                 self._alarm.wait()

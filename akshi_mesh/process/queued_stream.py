@@ -31,14 +31,14 @@ _POLL_MS: Final = 10
 class QueuedStream(io.TextIOBase):
     """A text stream that writes to the file descriptor of `stream`. Any thread may use it.
 
-    `dropped` counts the lost lines. `tell_dropped` returns a line about them for the output;
+    `dropped` counts the lost lines. `describe_dropped` returns a line about them for the output;
     without that function they are only counted.
     """
 
     def __init__(self, stream: TextIO) -> None:
         super().__init__()
         self.dropped = 0
-        self.tell_dropped: Callable[[int], str] | None = None
+        self.describe_dropped: Callable[[int], str] | None = None
         self._stream = stream
         # Duplicate the descriptor, so that no other file can get its number later.
         self._descriptor = fcntl.fcntl(stream.fileno(), fcntl.F_DUPFD_CLOEXEC, 3)
@@ -135,16 +135,16 @@ class QueuedStream(io.TextIOBase):
                 self._queued_bytes -= len(data)
                 if not is_written:
                     self.dropped += data.count(b"\n")
-            self._tell()
+            self._report_dropped()
         os.close(self._descriptor)
         self._ended.set()
 
-    def _tell(self) -> None:
+    def _report_dropped(self) -> None:
         """Write the number of lost lines once lines can be written again."""
         missing, now_s = self.dropped - self._reported, time.monotonic()
         is_due = self._queue.empty() or now_s - self._reported_s > REPORT_EVERY_S
-        if missing and is_due and self.tell_dropped is not None:
-            line = self.tell_dropped(missing)
+        if missing and is_due and self.describe_dropped is not None:
+            line = self.describe_dropped(missing)
             if self._try(line.encode(self.encoding, "backslashreplace")):
                 self._reported += missing
                 self._reported_s = now_s

@@ -185,7 +185,7 @@ class Link:
                     nursery.start_soon(self._until_lost, self._serve)
                     nursery.start_soon(self._serve_sync)
             if self._sends_bye and self._write_began is None and not self._unsent:
-                await self._say_bye()
+                await self._send_bye()
         finally:
             self._why = self._why or "the node is stopping"
             await trio.aclose_forcefully(self._stream)
@@ -358,7 +358,7 @@ class Link:
         rest = await noticing(self._deliver(messages), waits)
         return used_s or time.thread_time() - began_s, rest
 
-    async def _say_bye(self) -> None:
+    async def _send_bye(self) -> None:
         assert self._why is not None, "BYE follows close()"
         message = pack(BYE, self._why.encode()[:REASON_BYTES_MAX])
         with trio.move_on_after(BYE_S):

@@ -101,7 +101,7 @@ class RelayStream(trio.abc.Stream):
                 await self._relay.wait_room()
                 continue
             piece = bytes(view[:DATA_BYTES_MAX])
-            self._relay.say(self.via, Frame(RelayKind.DATA, self._circuit, piece))
+            self._relay.send_frame(self.via, Frame(RelayKind.DATA, self._circuit, piece))
             view = view[len(piece) :]
 
     async def wait_send_all_might_not_block(self) -> None:
@@ -206,7 +206,7 @@ class Relay:
         """Open a circuit to `to` through `via`. If `to` is not reachable, the stream ends."""
         circuit = self._entropy(CIRCUIT_BYTES)
         stream = self._ends[via, circuit] = RelayStream(self, via, circuit)
-        self.say(via, Frame(RelayKind.OPEN, circuit, to))
+        self.send_frame(via, Frame(RelayKind.OPEN, circuit, to))
         return stream
 
     def take(self, sender: bytes, body: bytes) -> None:
@@ -224,14 +224,14 @@ class Relay:
             if frame.kind is RelayKind.CLOSE:
                 del self._ends[place]
         elif (other := self._passages.get(place)) is not None:
-            self.say(other, frame)
+            self.send_frame(other, frame)
             waiting = self._waiting.get(other, {}).get(frame.circuit)
             if frame.kind is RelayKind.CLOSE:
                 self._end_passage(sender, frame.circuit)
             elif waiting and len(waiting.data) > WAITING_BYTES_MAX:
                 self._break(sender, frame.circuit)
-        elif frame.kind is RelayKind.DATA and not self._is_deaf(sender):
-            self.say(sender, Frame(RelayKind.CLOSE, frame.circuit))
+        elif frame.kind is RelayKind.DATA and not self._has_too_many_unopened(sender):
+            self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
     def _take_open(self, sender: bytes, frame: Frame) -> None:
         place, to = (sender, frame.circuit), frame.rest
@@ -239,8 +239,8 @@ class Relay:
         if (stream := self._ends.pop(place, None)) is not None:
             stream.feed(b"")
         elif place in self._passages:
-            self.say(self._end_passage(*place), Frame(RelayKind.CLOSE, frame.circuit))
-        if self._is_deaf(sender) or frame.circuit in self._waiting.get(sender, {}):
+            self.send_frame(self._end_passage(*place), Frame(RelayKind.CLOSE, frame.circuit))
+        if self._has_too_many_unopened(sender) or frame.circuit in self._waiting.get(sender, {}):
             return  # nor would it hear a refusal; or the end of the last one of this name waits
         if to == self.me:
             stream = self._ends[place] = RelayStream(self, sender, frame.circuit)
@@ -249,9 +249,9 @@ class Relay:
             self._passages[place] = to
             self._passages[to, frame.circuit] = sender
             self._opened[place] = self._sponsor_of(sender)
-            self.say(to, frame)
+            self.send_frame(to, frame)
         else:
-            self.say(sender, Frame(RelayKind.CLOSE, frame.circuit))
+            self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
     def _is_free(self, sender: bytes, to: bytes, circuit: bytes) -> bool:
         """Return True if `sender` may open a circuit to `to` under this name."""
@@ -261,7 +261,7 @@ class Relay:
             self._is_neighbour(to)
             and not is_known
             and circuit not in self._waiting.get(to, {})
-            and not self._is_deaf(to)
+            and not self._has_too_many_unopened(to)
             and list(self._opened.values()).count(sponsor) < CIRCUITS_PER_PEER_MAX
             and self._is_in_time(sponsor, to)
         )
@@ -274,7 +274,7 @@ class Relay:
         )
         return openings.take(now_s)
 
-    def _is_deaf(self, peer: bytes) -> bool:
+    def _has_too_many_unopened(self, peer: bytes) -> bool:
         """Return True if too many circuits wait for `peer` to open another one."""
         return len(self._waiting.get(peer, ())) >= CIRCUITS_PER_PEER_MAX
 
@@ -282,9 +282,9 @@ class Relay:
         """Close this node's end of a circuit."""
         if self._ends.get((stream.via, circuit)) is stream:
             del self._ends[stream.via, circuit]
-            self.say(stream.via, Frame(RelayKind.CLOSE, circuit))
+            self.send_frame(stream.via, Frame(RelayKind.CLOSE, circuit))
 
-    def say(self, peer: bytes, frame: Frame) -> None:
+    def send_frame(self, peer: bytes, frame: Frame) -> None:
         """Send a message, or queue it until its link has room; drop it if there is no link."""
         if peer not in self._waiting:
             if self._send(peer, RELAY, frame.dumps()) or not self._is_neighbour(peer):
@@ -323,13 +323,13 @@ class Relay:
             self._ends.pop((via, circuit)).feed(b"")
         for _, circuit in [place for place in self._passages if place[0] == peer]:
             other = self._end_passage(peer, circuit)
-            self.say(other, Frame(RelayKind.CLOSE, circuit))
+            self.send_frame(other, Frame(RelayKind.CLOSE, circuit))
         self._wake()
 
     def _break(self, sender: bytes, circuit: bytes) -> None:
         """End a circuit that has more bytes in flight than a correct node sends."""
         for one in (sender, self._end_passage(sender, circuit)):
-            self.say(one, Frame(RelayKind.CLOSE, circuit))
+            self.send_frame(one, Frame(RelayKind.CLOSE, circuit))
 
     def _end_passage(self, one: bytes, circuit: bytes) -> bytes:
         """Remove a relayed circuit, and return its other end."""

@@ -198,7 +198,7 @@ class Agent:
             await self._look_at_file()
             task_status.started()
             while not self._node_stops:
-                if self._rests:  # until `start` or `change`
+                if self._is_paused:  # until `start` or `change`
                     with trio.move_on_at(self._retry_at_s):
                         await self._changed.wait()
                     if self._retry_at_s <= trio.current_time():
@@ -211,7 +211,7 @@ class Agent:
 
     async def _look_at_file(self) -> None:
         """Hold the agent before it is prepared if its files are not the approved ones."""
-        if self._rests:
+        if self._is_paused:
             return
         try:
             cid = await self._runtime.cid(self.spec)
@@ -236,12 +236,12 @@ class Agent:
             self._pool.close()
 
     async def _end_of_service(self, scope: trio.CancelScope, spec: AgentSpec) -> None:
-        while not self._rests and self.spec is spec:
+        while not self._is_paused and self.spec is spec:
             await self._changed.wait()
         scope.cancel()
 
     @property
-    def _rests(self) -> bool:
+    def _is_paused(self) -> bool:
         return bool(self._stopped_why or self._held_why)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
@@ -297,7 +297,7 @@ class Agent:
             session.attempt.cancel(grace_s=CANCEL_GRACE_S)
         elif wait := self._waits.get(task_id):
             wait.cancel()
-        self._tell()
+        self._notify_changed()
         return True
 
     # Commands of the owner and of the supervisor.
@@ -334,7 +334,7 @@ class Agent:
             self.module_problem, self._held_why, self._held_hint = None, "", ""
         self._stopped_why, self._retry_at_s = "", math.inf
         self._pool.forget_failures()
-        self._tell()
+        self._notify_changed()
 
     def change(self, spec: AgentSpec) -> None:
         """Run by another `spec` from now on.
@@ -376,7 +376,7 @@ class Agent:
         except (ModuleRefused, AuditUnavailable):
             image.close()
             raise
-        if self._rests:
+        if self._is_paused:
             image.close()
             self.start()
         else:
@@ -407,7 +407,7 @@ class Agent:
         Raises:
             AgentUnavailable: the agent does not run.
         """
-        if self._rests:
+        if self._is_paused:
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
         lease = await self._pool.lease(f"a replay of {trace.task_id.hex()}")
         try:
@@ -420,9 +420,9 @@ class Agent:
             session.end(ending)
         self._pool.dismiss_all()
         self._pool.hurry()
-        self._tell()
+        self._notify_changed()
 
-    def _tell(self) -> None:
+    def _notify_changed(self) -> None:
         self._changed.set()
         self._changed = trio.Event()
 
@@ -433,7 +433,7 @@ class Agent:
 
     @property
     def condition(self) -> Condition:
-        if self._rests:
+        if self._is_paused:
             return Condition.STOPPED
         if self._pool.is_pausing:
             return Condition.BACKING_OFF
@@ -461,7 +461,7 @@ class Agent:
     # One task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
-        whose, left = _whose(task), ATTEMPTS_MAX
+        whose, left = _worker_owner(task), ATTEMPTS_MAX
         while left:
             if not await self._may_run(task):
                 return AttemptCancelled()
@@ -471,7 +471,7 @@ class Agent:
                 if self._stopped_why:
                     raise
                 continue  # the agent was held: run the task after `start`
-            if self._admitted[task.id] or self._rests:  # cancelled or stopped in the meantime
+            if self._admitted[task.id] or self._is_paused:  # cancelled or stopped in the meantime
                 self._pool.give_back(lease, is_whole=False)
                 continue
             session = WorkerSession(lease.worker, Attempt(self._agent_context, task))
@@ -571,7 +571,7 @@ class Agent:
             else:
                 self._refuse(problem)
         except AuditUnavailable as unavailable:
-            if not self._rests:
+            if not self._is_paused:
                 why = f"{unavailable}; the node tries again in {self._retry_s:g} s"
                 if is_approved:
                     self.stop(why)
@@ -579,17 +579,17 @@ class Agent:
                     self._refuse(ModuleProblem(why))
                 self._retry_at_s = trio.current_time() + self._retry_s
                 self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
-        if self._rests:
+        if self._is_paused:
             image.close()
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
         self._agent_context.module_cid = image.cid
         self._pool.take_image(image)
-        self._tell()
+        self._notify_changed()
 
     async def _prepare(self) -> Image:
         while True:
             await self._pool.pause()
-            if self._rests:
+            if self._is_paused:
                 raise AgentUnavailable(self.spec.name, why=self._stopped_why)
             spec, trouble = self.spec, ""
             try:
@@ -617,7 +617,7 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
             return outcome
 
 
-def _whose(task: TaskRun) -> str:
+def _worker_owner(task: TaskRun) -> str:
     """Return whom a worker is reserved for: sending node, originator, and program with a token."""
     return f"{task.sender.partition('/')[0]} {task.originator} {client_in(task.chain)}"
 

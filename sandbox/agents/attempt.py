@@ -363,11 +363,11 @@ class Attempt:
             state = self._context.state(step.request)
             question = self._context.question(step.request, step.verdict, state)
         await self.agent_context.share.settle()
-        await self._refuse_unfit(question)
+        await self._require_displayable(question)
         answer = self._context.waited(self._ports.approvals.ask(question))
-        return await self._context.stand_still(answer)
+        return await self._context.wait_with_clock_paused(answer)
 
-    async def _refuse_unfit(self, question: Question) -> None:
+    async def _require_displayable(self, question: Question) -> None:
         """Raise ActFailed if a person cannot or must not see the whole request.
 
         A password that can be guessed is not refused: see `SecretsPort.leaks`.
@@ -564,7 +564,7 @@ class WorkerSession(Generic[CallerT]):
     async def outcome(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
         """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
         try:
-            outcome = await self._converse(limits)
+            outcome = await self._serve_worker(limits)
             self.is_whole = not isinstance(outcome, WorkerBroken)
             return outcome
         except Nondeterministic as broken:
@@ -580,7 +580,7 @@ class WorkerSession(Generic[CallerT]):
                 f"{lost}: {how}", is_violation=how.violation, may_retry=how.was_lost
             )
 
-    async def _converse(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
+    async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
         await self.worker.send(Run(limits, task_json(self.attempt.task)))
         while True:
             frame = await self.worker.receive()

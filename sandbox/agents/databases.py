@@ -84,7 +84,7 @@ log = structlog.get_logger()
 
 WRITE_LOCK_WAIT_S = 5.0  # maximum wait for another writing task of the same agent
 IDLE_S = 60  # a process without requests and tasks ends after this time
-BESIDES_BYTES = 48 << 20  # memory of a process besides SQLite's heap: messages, and rows as text
+OVERHEAD_BYTES = 48 << 20  # memory of a process besides SQLite's heap: messages, and rows as text
 
 
 def agents_with_database(directory: Path) -> list[str]:
@@ -182,7 +182,7 @@ class DatabaseProcess:
         self.kill()
         raise ProcessLost(await self._worker.wait(), why, is_wanted=is_wanted)
 
-    def tell(self, verb: Verb, *arguments: object) -> None:
+    def send_one_way(self, verb: Verb, *arguments: object) -> None:
         """Send a message without an answer, immediately. No request may be open."""
         message = _message(verb, *arguments)
         if self._worker.channel.send_now(message) != len(message):
@@ -285,7 +285,7 @@ class _Database:
     forgets: bool = False  # node.db knows all earlier ends of tasks
     asking: "_Session | None" = None
     # Ended tasks that the process must still be told about.
-    unsaid: list[tuple[bytes, bool]] = field(default_factory=list)
+    unreported: list[tuple[bytes, bool]] = field(default_factory=list)
 
     @property
     def is_up(self) -> bool:
@@ -300,18 +300,18 @@ class _Database:
 
     def end_turn(self) -> None:
         self.asking = None
-        self.say()
+        self.report_ended()
         self.turn.release()
 
-    def say(self) -> None:
+    def report_ended(self) -> None:
         """Tell the process which tasks have ended. It must not be answering a request."""
         if self.is_up:
             assert self.process is not None
-            for task_id, is_settled in self.unsaid:
-                self.process.tell(Verb.LET_GO, task_id, is_settled)
-            self.unsaid.clear()
+            for task_id, is_settled in self.unreported:
+                self.process.send_one_way(Verb.LET_GO, task_id, is_settled)
+            self.unreported.clear()
         else:  # a new process knows no tasks, and deletes the rows that are settled
-            self.unsaid = [ended for ended in self.unsaid if ended[1]]
+            self.unreported = [ended for ended in self.unreported if ended[1]]
 
 
 @dataclass(eq=False, slots=True)
@@ -419,9 +419,9 @@ class Databases:
         database = session.database
         if database.asking is session and database.process is not None:
             database.process.stop()
-        database.unsaid.append((task_id, is_settled))
+        database.unreported.append((task_id, is_settled))
         if not database.turn.locked():
-            database.say()
+            database.report_ended()
         if session.has_write_lock:
             database.write_lock.release_on_behalf_of(session)
 
@@ -512,7 +512,7 @@ class Databases:
             database.asking = session
             session.has_written = had_written or verb is Verb.EXECUTE
             try:
-                return await self._converse(database, verb, session.task_id, *arguments)
+                return await self._request(database, verb, session.task_id, *arguments)
             finally:
                 session.generation = database.generation
         except DatabaseClosed:  # so it cannot hold changes of this task
@@ -539,13 +539,13 @@ class Databases:
         database = self._database(agent)
         await database.take_turn()
         try:
-            return await self._converse(database, verb, *arguments)
+            return await self._request(database, verb, *arguments)
         except ProcessLost as lost:
             raise _unavailable(str(lost)) from lost
         finally:
             database.end_turn()
 
-    async def _converse(self, database: _Database, verb: Verb, *arguments: object) -> object:
+    async def _request(self, database: _Database, verb: Verb, *arguments: object) -> object:
         """Send a request, and start a process if there is none. Raises ActFailed, ProcessLost."""
         while True:
             process = database.process
@@ -559,13 +559,15 @@ class Databases:
             try:
                 if not database.is_checked:
                     if await process.ask(Verb.MISSES):
-                        self._tell(database, "its log is damaged, and its newest changes are lost")
+                        self._report_problem(
+                            database, "its log is damaged, and its newest changes are lost"
+                        )
                     else:
                         database.trouble = ""
                     database.is_checked = True
                 return await process.ask(verb, *arguments)
             except DatabaseClosed as closed:
-                self._tell(database, closed.why)
+                self._report_problem(database, closed.why)
                 raise
             except ProcessLost as lost:
                 if lost.is_idle:
@@ -574,7 +576,7 @@ class Databases:
                     log.warning("database.process_lost", agent=database.agent, why=str(lost))
                 raise
 
-    def _tell(self, database: _Database, why: str) -> None:
+    def _report_problem(self, database: _Database, why: str) -> None:
         """Report a problem to the operator, once for each reason."""
         if why != database.trouble:
             database.trouble = why
@@ -602,7 +604,7 @@ class Databases:
         path = self._path(database.agent)
         if is_lost(path):
             why = "its file is missing or empty, but tasks had written to it"
-            self._tell(database, why)
+            self._report_problem(database, why)
             raise _closed(why)
         try:
             await trio.to_thread.run_sync(keep_older, path)
@@ -610,7 +612,7 @@ class Databases:
             raise _closed(f"no copy of it: {failure.strerror}") from failure
         descriptors = self._open(path)
         try:
-            memory_bytes = limits.memory_bytes + BESIDES_BYTES
+            memory_bytes = limits.memory_bytes + OVERHEAD_BYTES
             worker = await self._zygote.fork(
                 Purpose.DATABASE, descriptors, memory_bytes=memory_bytes
             )
@@ -620,7 +622,7 @@ class Databases:
             for descriptor in descriptors:
                 os.close(descriptor)
         process = DatabaseProcess(worker)
-        process.tell(Verb.OPEN, *limits, self._durability, database.forgets, IDLE_S)
+        process.send_one_way(Verb.OPEN, *limits, self._durability, database.forgets, IDLE_S)
         database.forgets = False
         return process
 

@@ -58,7 +58,7 @@ class Mount:
         Raises:
             ActFailed: no such file, not a regular one, too large, or not reachable from the root.
         """
-        with _saying_why(path), self._place(path) as place:
+        with _os_errors_as_faults(path), self._place(path) as place:
             found = os.fstat(place)
             if not stat.S_ISREG(found.st_mode):
                 raise ActFailed(FaultCode.INVALID, f"{path} is no regular file")
@@ -79,7 +79,7 @@ class Mount:
         Raises:
             ActFailed: no such directory, or one with more than ENTRIES_SCANNED_MAX entries.
         """
-        with _saying_why(path), self._place(path) as place:
+        with _os_errors_as_faults(path), self._place(path) as place:
             if not stat.S_ISDIR(os.fstat(place).st_mode):
                 raise ActFailed(FaultCode.INVALID, f"{path} is no directory")
             directory = os.open(f"/proc/self/fd/{place}", os.O_RDONLY | os.O_DIRECTORY)
@@ -190,7 +190,7 @@ def _is_text(name: str) -> bool:
 
 
 @contextmanager
-def _saying_why(path: GuestPath) -> Iterator[None]:
+def _os_errors_as_faults(path: GuestPath) -> Iterator[None]:
     try:
         yield
     except OSError as failure:

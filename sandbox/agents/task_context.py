@@ -426,7 +426,7 @@ class TaskContext:
         self._end_by_s = min(self._end_by_s, trio.current_time() + grace_s)
         self._node.deadlines.moved(self.deadline_s)
 
-    async def stand_still(self, answer: Awaitable[AnswerT]) -> AnswerT:
+    async def wait_with_clock_paused(self, answer: Awaitable[AnswerT]) -> AnswerT:
         """Wait for `answer` without using up the guest's wall clock."""
         left_s = self._clock_s - trio.current_time()
         self._clock_s = math.inf

@@ -288,7 +288,7 @@ class WaitForTasks(CallWithoutTarget):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         # The wait is limited by the guest's timeout and the expiry of its task.
-        return await context.stand_still(context.waited(self.first_ended(context)))
+        return await context.wait_with_clock_paused(context.waited(self.first_ended(context)))
 
     async def first_ended(self, context: CallContext) -> str:
         """Wait for the first task that ends, while the guest's wall clock runs."""

@@ -80,7 +80,7 @@ _CUTTING = re.compile(r"range|^(?:a-im|im|accept-charset|want-.*digest)$")
 _PARTIAL = frozenset({206, 226})  # RFC 9110 §15.3.7, RFC 3229 §10.4.1
 
 # Headers of a single connection, and headers without use for a guest, such as cookies.
-_UNTOLD = re.compile(
+_HIDDEN_HEADER = re.compile(
     r"connection|content-(encoding|length)|keep-alive|proxy-(authenticate|connection)"
     r"|set-cookie2?|te|trailer|transfer-encoding|upgrade"
 )
@@ -265,7 +265,7 @@ def visible_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
     visible: dict[str, str] = {}
     for name, value in headers:
         key = name.lower()
-        if not _UNTOLD.fullmatch(key):
+        if not _HIDDEN_HEADER.fullmatch(key):
             visible[key] = f"{visible[key]}, {value}" if key in visible else value
     return visible
 

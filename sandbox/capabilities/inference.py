@@ -615,7 +615,9 @@ class AskModel(CallWithoutTarget):
             raise ActFailed(FaultCode.UNAVAILABLE, "this node has no models")
         # Without `waited`: only the port knows whether a cancelled request had left the node.
         with context.paying():
-            answered = await context.stand_still(self._ask(context, context.ports.models, target))
+            answered = await context.wait_with_clock_paused(
+                self._ask(context, context.ports.models, target)
+            )
         context.spent = answered.cost
         return answered.json
 

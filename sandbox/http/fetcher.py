@@ -148,7 +148,7 @@ class Fetcher:
                 raise unusable("it may contain a credential in a form that no search finds")
             following = await _next(order, sending, answer, self._secrets)
             if following is None:
-                return await self._tell(order, sending.url, answer)
+                return await self._redacted_response(order, sending.url, answer)
             sending = following
         raise unusable(f"one more redirect after {HOPS_MAX}")
 
@@ -203,7 +203,7 @@ class Fetcher:
             raise ActFailed(FaultCode.INVALID, "nothing can be paid on this node")
         return self.payments.proof(order.agent, payment, order.url.origin)
 
-    async def _tell(self, order: FetchOrder, url: Url, answer: _Answer) -> str:
+    async def _redacted_response(self, order: FetchOrder, url: Url, answer: _Answer) -> str:
         # Create it now, so that it also finds a secret that changed while we connected.
         redactor = self._secrets.redactor(order.agent, order.url, url)
         body = await without_secrets(redactor, b"".join(answer.body))

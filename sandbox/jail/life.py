@@ -49,7 +49,7 @@ def main(words: list[str]) -> int:
     try:
         return _launch(policy, level, lifeline, status)
     except (CannotJail, OSError) as failure:
-        _say(status, f"failed {failure}")
+        _write_status(status, f"failed {failure}")
         return EXIT_NOT_STARTED
 
 
@@ -202,7 +202,7 @@ def _be_program(
         seccomp.install(of, calls.denylist(of, network=network, is_agent=policy.is_agent))
         os.execve(policy.argv[0], policy.argv, dict(policy.env))  # noqa: S606 - no shell is wanted
     except (OSError, jail.NodeGone) as failure:
-        _say(status, f"failed {failure}")
+        _write_status(status, f"failed {failure}")
     os._exit(EXIT_NOT_STARTED)
 
 
@@ -309,6 +309,6 @@ def _read_whole(descriptor: int) -> bytes:
     return data
 
 
-def _say(status: int, words: str) -> None:
+def _write_status(status: int, words: str) -> None:
     with contextlib.suppress(BrokenPipeError):  # the node is not waiting any more
         os.write(status, words.encode(errors="replace")[:WHY_BYTES_MAX])

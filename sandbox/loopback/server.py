@@ -27,7 +27,7 @@ _PIECE_BYTES: Final = 16 << 10  # one record of TLS, whose buffers never shrink
 _BODILESS: Final = frozenset({204, 304})
 # This client gives up after 5 s without a byte, unless its user has changed that. Others wait
 # longer, and some fail if they are told to wait.
-_IMPATIENT: Final = b"python-httpx/"
+_SHORT_TIMEOUT_CLIENT: Final = b"python-httpx/"
 _SIGN_S: Final = 3.0
 # Names of headers. A server's may hold a secret, which the node has replaced by other characters.
 _TOKEN: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
@@ -153,7 +153,7 @@ class _RequestStream:
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
         """Return the result of `coming`, which may wait for a person."""
         async with trio.open_nursery() as nursery:
-            if dict(head.headers).get(b"user-agent", b"").startswith(_IMPATIENT):
+            if dict(head.headers).get(b"user-agent", b"").startswith(_SHORT_TIMEOUT_CLIENT):
                 nursery.start_soon(self._keep_waiting)
             result = await coming
             nursery.cancel_scope.cancel()

@@ -26,7 +26,7 @@ from sandbox.model_apis.protocol import (
     without_none,
 )
 
-_THOUGHTS: Final = ("thinking", "redacted_thinking")  # only their own provider can read them
+_THINKING_BLOCKS: Final = ("thinking", "redacted_thinking")  # only their own provider can read them
 _CHOICES: Final = {"auto": "auto", "any": "required", "none": "none"}
 _KINDS: Final = {
     400: "invalid_request_error",
@@ -81,7 +81,7 @@ def _messages(item: object) -> Iterator[Json]:
             case "tool_use":
                 call = {key: block.get(key) for key in ("id", "name")}
                 calls.append({**call, "arguments": block.get("input")})
-            case kind if kind not in _THOUGHTS:
+            case kind if kind not in _THINKING_BLOCKS:
                 rest.append(block)
     text, images = _content(rest if isinstance(content, list) else content)
     message: Json = {"role": role, "content": text}

@@ -33,7 +33,7 @@ from sandbox.model_apis.protocol import (
 OWNER: Final = "akshi"
 INPUTS_MAX: Final = 2_048  # of one request for embeddings, as at OpenAI
 ROLES: Final = {"developer": "system"}  # the same under a newer name
-_SAID_NOTHING: Final = {"role": "assistant", "content": EMPTY}  # providers refuse it
+_EMPTY_ANSWER: Final = {"role": "assistant", "content": EMPTY}  # providers refuse it
 _DATA_URL: Final = "data:"
 _KINDS: Final[Mapping[str, tuple[str, str | None]]] = {  # the type and the code of an error
     NO_MODEL: ("invalid_request_error", "model_not_found"),
@@ -60,7 +60,7 @@ def read_chat(body: object) -> ModelRequest:
     messages = [_message(table_of(one, "messages"), arguments) for one in list_of(body, "messages")]
     stop, options = body.get("stop"), body.get("stream_options")
     prompt: Json = {
-        "messages": [one for one in messages if one != _SAID_NOTHING],
+        "messages": [one for one in messages if one != _EMPTY_ANSWER],
         "model": model_of(body),
         "max_tokens": body.get("max_completion_tokens", body.get("max_tokens")),
         "temperature": body.get("temperature"),

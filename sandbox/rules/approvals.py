@@ -535,7 +535,7 @@ class Approval(Record):
         """Return the approval as of `now_ms`, marked as expired if it has expired."""
         if not self.is_open or now_ms < self.expires_ms:
             return self
-        return self._become(ApprovalState.EXPIRED, now_ms)
+        return self._with_state(ApprovalState.EXPIRED, now_ms)
 
     def voted(
         self, operator: str, *, approves: bool, subject: bytes, now_ms: int, note: str = ""
@@ -555,9 +555,9 @@ class Approval(Record):
         vote = Vote(operator, approves, max(now_ms, self.changed_ms), note)
         after = replace(self, votes=(*others, vote), changed_ms=vote.at_ms)
         if not approves:
-            return after._become(ApprovalState.DENIED, now_ms)
+            return after._with_state(ApprovalState.DENIED, now_ms)
         if len(after.votes) >= self.quorum:
-            return after._become(ApprovalState.APPROVED, now_ms)
+            return after._with_state(ApprovalState.APPROVED, now_ms)
         return after
 
     def check_vote(self, *, approves: bool, subject: bytes) -> None:
@@ -590,19 +590,19 @@ class Approval(Record):
         state = self.at(now_ms).state
         if state is not ApprovalState.APPROVED:
             raise ApprovalClosed(self.id, state=state.value)
-        return self._become(ApprovalState.USED, now_ms)
+        return self._with_state(ApprovalState.USED, now_ms)
 
     def withdrawn(self, why: str, *, now_ms: int) -> Self:
         """Return the approval as withdrawn; a closed one is returned unchanged."""
         if not self.is_open:
             return self
-        return replace(self._become(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))
+        return replace(self._with_state(ApprovalState.WITHDRAWN, now_ms), why=bounded(why))
 
     def _check_subject(self, subject: bytes) -> None:
         if subject != self.subject.hash:
             raise ApprovalRefused(f"approval {self.id} is for something else")
 
-    def _become(self, state: ApprovalState, now_ms: int) -> Self:
+    def _with_state(self, state: ApprovalState, now_ms: int) -> Self:
         return replace(self, state=state, changed_ms=max(now_ms, self.changed_ms))
 
     def check(self) -> None:

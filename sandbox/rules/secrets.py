@@ -218,7 +218,7 @@ class Redactor:
         found = self._found(data, cut=len(data))
         if not found:
             return text
-        clean, _ = _blotted(data, found, cut=len(data), covered=0)
+        clean, _ = _redact_until(data, found, cut=len(data), covered=0)
         return clean.decode("utf-8", "surrogatepass")
 
     def _advance(self, *, is_end: bool) -> bytes:
@@ -226,7 +226,7 @@ class Redactor:
         self._waiting, self._waiting_bytes = [], 0
         cut = len(buffer) if is_end else max(0, len(buffer) - self._hold)
         found = self._found(buffer, cut=cut)
-        clean, self._covered = _blotted(buffer, found, cut=cut, covered=self._covered)
+        clean, self._covered = _redact_until(buffer, found, cut=cut, covered=self._covered)
         self._buffer = buffer[cut:]
         return clean
 
@@ -259,7 +259,7 @@ def _common(spelling: bytes, text: bytes, known: int) -> int:
     return known + sum(1 for _ in takewhile(lambda pair: pair[0] == pair[1], pairs))
 
 
-def _blotted(
+def _redact_until(
     data: bytes, found: list[tuple[int, int]], *, cut: int, covered: int
 ) -> tuple[bytes, int]:
     """Return `data` up to `cut`, with secrets replaced, and the replaced bytes after `cut`.
@@ -290,7 +290,7 @@ def _unquoted(text: bytes) -> bytes:
 def _spellings(text: bytes) -> Iterator[bytes]:
     yield text
     yield from _escaped(text)
-    yield from _wholly_escaped(text)
+    yield from _fully_escaped(text)
     for core in _base64_cores(text):
         yield core
         yield from _escaped(core)
@@ -324,7 +324,7 @@ def _escaped(text: bytes) -> Iterator[bytes]:
     yield quote(plain, safe=" ").replace(" ", "+").encode()
 
 
-def _wholly_escaped(text: bytes) -> Iterator[bytes]:
+def _fully_escaped(text: bytes) -> Iterator[bytes]:
     """Yield `text` as written by encoders that change every character."""
     digits = text.hex()
     pairs = [digits[at : at + 2] for at in range(0, len(digits), 2)]
@@ -514,7 +514,7 @@ def chosen(
     one with fewer methods. A revoked binding still counts: a less specific one never replaces it.
     """
     best: dict[str, SecretBinding] = {}
-    for binding in sorted(bindings, key=_particular):
+    for binding in sorted(bindings, key=_specificity):
         if binding.covers(agent, url, method):
             best[binding.header.lower()] = binding
     return tuple(best.values())
@@ -554,7 +554,7 @@ def _pair(value: str, format_: str) -> str | None:
         return None
 
 
-def _particular(binding: SecretBinding) -> tuple[bool, int, int, str]:
+def _specificity(binding: SecretBinding) -> tuple[bool, int, int, str]:
     rule = binding.endpoint
     depth = 0 if rule.path == "/" else len(segments(rule.path))
     return (binding.agent is not None, depth, -len(rule.methods), binding.name)

@@ -227,7 +227,9 @@ class NativeWorker:
                             if image.a2a_port:
                                 client = A2AClient(sockets.way_in, image.a2a_port, output.share)
                                 nursery.start_soon(self._ask, client)
-                            code = await output.converse(program, text_of(task["message"]["parts"]))
+                            code = await output.communicate(
+                                program, text_of(task["message"]["parts"])
+                            )
                             nursery.cancel_scope.cancel()
         except ProgramNotStarted as failure:
             return Faulted(FaultKind.REFUSED, failure.why)
@@ -281,10 +283,10 @@ class ProgramOutput:
         self._stdout = bytearray()
         log.last_line = ""
 
-    async def converse(self, program: Program, text: str) -> int:
+    async def communicate(self, program: Program, text: str) -> int:
         """Give the program `text`, read all that it writes, and return its exit code."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._tell, program, text.encode())
+            nursery.start_soon(self._write_stdin, program, text.encode())
             nursery.start_soon(self._read_answer, program)
             nursery.start_soon(self._read_errors, program)
             code = await program.wait()
@@ -312,7 +314,7 @@ class ProgramOutput:
             why += f": {self._log.last_line}"
         return GuestReturned(ok=False, text=why, fuel_used=0)
 
-    async def _tell(self, program: Program, text: bytes) -> None:
+    async def _write_stdin(self, program: Program, text: bytes) -> None:
         try:
             await program.stdin.send_all(text)
             await program.stdin.aclose()

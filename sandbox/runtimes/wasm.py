@@ -66,7 +66,7 @@ UNUSED_S_MAX: Final = 30 * 24 * 3600.0  # compiled code is kept so long after it
 _MAC_BYTES: Final = 32
 # A text may be as long as the guest's memory: twice as bytes, and as characters of 4 bytes.
 _TEXT_COPIES: Final = 6
-_BESIDES_BYTES: Final = 64 << 20  # for wasmtime and the interpreter
+_OVERHEAD_BYTES: Final = 64 << 20  # for wasmtime and the interpreter
 _ZYGOTE_PAUSE_S: Final = 0.05  # a new zygote needs about this time
 
 
@@ -190,7 +190,7 @@ async def start_worker(
 
 def worker_bytes(limits: AttemptLimits) -> int:
     """Return the memory that a worker may map besides its code, for any guest."""
-    return (limits.memories + _TEXT_COPIES) * limits.memory_bytes + _BESIDES_BYTES
+    return (limits.memories + _TEXT_COPIES) * limits.memory_bytes + _OVERHEAD_BYTES
 
 
 class CodeCache:

@@ -84,14 +84,14 @@ def _run_jailed(parameters: ChildParameters, serve: Callable[[Channel, bytes], N
         code = EXIT_NODE_GONE
     except ContractBroken as refused:
         code = EXIT_REFUSED
-        _say(channel, Faulted(FaultKind.REFUSED, str(refused)))
+        _send_fault(channel, Faulted(FaultKind.REFUSED, str(refused)))
     except BaseException as bug:  # reported in one frame, then the process ends
-        _say(channel, Faulted(FaultKind.WORKER, f"{type(bug).__name__}: {bug}"))
+        _send_fault(channel, Faulted(FaultKind.WORKER, f"{type(bug).__name__}: {bug}"))
     finally:
         os._exit(code)
 
 
-def _say(channel: Channel, fault: Faulted) -> None:
+def _send_fault(channel: Channel, fault: Faulted) -> None:
     try:
         channel.send(fault)
     except NodeGone:

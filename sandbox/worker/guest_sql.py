@@ -187,33 +187,33 @@ class GuestSql:
     @property
     def version(self) -> int:
         """A number that changes when another connection has committed."""
-        return int(self._say("PRAGMA data_version")[0][0])
+        return int(self._execute_own("PRAGMA data_version")[0][0])
 
     def begin(self) -> None:
         """Begin the transaction for the staged changes of a task."""
-        self._say("BEGIN IMMEDIATE")
+        self._execute_own("BEGIN IMMEDIATE")
 
     def commit(self, task_id: bytes, result: bytes) -> None:
         """Commit the changes of the task together with its result."""
-        self._say(_PUT, (task_id, result))
-        self._say("COMMIT")
+        self._execute_own(_PUT, (task_id, result))
+        self._execute_own("COMMIT")
 
     def ended(self) -> dict[bytes, bytes]:
         """Return the tasks that ended here, with their results; node.db may not know them yet."""
-        return dict(self._say(_GET))
+        return dict(self._execute_own(_GET))
 
     def has_ended(self, task_id: bytes) -> bool:
         """Return whether the changes of this task were committed."""
-        return bool(self._say(f"{_GET} WHERE task = ?", (task_id,)))
+        return bool(self._execute_own(f"{_GET} WHERE task = ?", (task_id,)))
 
     def forget(self, task_id: bytes) -> None:
         """Delete the hidden row of a task, because node.db knows its end."""
-        self._say(_DROP, (task_id,))
+        self._execute_own(_DROP, (task_id,))
 
     def check(self) -> list[str]:
         """Check every page, and return the damages in SQLite's words."""
         try:
-            found = self._say(f"PRAGMA integrity_check({FINDINGS_MAX})")
+            found = self._execute_own(f"PRAGMA integrity_check({FINDINGS_MAX})")
         except ChangesLost as damage:
             found = [(self._stopped.why if self._stopped else damage.reason,)]
         return [text[:FINDING_CHARACTERS_MAX] for (text,) in found if text != "ok"]
@@ -232,12 +232,12 @@ class GuestSql:
 
     def roll_back(self) -> None:
         if self.in_transaction:
-            self._say("ROLLBACK")
+            self._execute_own("ROLLBACK")
 
     def close(self) -> None:
         self._db.close()
 
-    def _say(self, sql: str, values: tuple[bytes, ...] = ()) -> list[Any]:
+    def _execute_own(self, sql: str, values: tuple[bytes, ...] = ()) -> list[Any]:
         was_open, self._stopped = self.in_transaction, None
         try:
             with self._fence.alone():

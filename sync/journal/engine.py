@@ -65,8 +65,8 @@ from sync.journal.sharing import (
     digest,
     parts,
     remember,
+    rows_to_send,
     tag,
-    to_tell,
 )
 from sync.journal.store import Batch, JournalStore, Log, Staged
 from sync.journal.wants import Wants
@@ -546,7 +546,7 @@ class JournalEngine(Writer):
             mine = self._sharing.rows_within(link, *have.bounds)
             link.looked += len(mine)
             same = set(have.rows).intersection(mine)
-            ahead = tuple(to_tell(mine, have))
+            ahead = tuple(rows_to_send(mine, have))
             if ahead:
                 effects.append(self._sharing.send(link, messages.Have(ahead, None)))
         for row in have.rows:
@@ -569,7 +569,7 @@ class JournalEngine(Writer):
             return []
         effects: list[Effect] = []
         if log.frozen_at is not None:
-            effects.append(self._sharing.tell_proof(link, log))
+            effects.append(self._sharing.send_proof(link, log))
         common = min(row.size, log.size)
         if common and (log.disputed or (row.size == log.size and log.frozen_at is None)):
             probe = self._search.begin(link.peer, log, size=common, accuses=False, now_s=now.mono_s)
@@ -591,7 +591,7 @@ class JournalEngine(Writer):
         link.note_size(want.log, want.start)
         stretch = self._store.stretch(log, want.start)
         if stretch is None:  # of a forked log, this node may have nothing but the proof
-            return [] if log.frozen_at is None else [self._sharing.tell_proof(link, log)]
+            return [] if log.frozen_at is None else [self._sharing.send_proof(link, log)]
         vouched = self._sharing.vouch(link, log.name.author, again=want.needs_attestation)
         entries = messages.Entries(
             log.id, want.start, stretch.entries, stretch.checkpoint, stretch.proof, vouched
@@ -680,7 +680,11 @@ class JournalEngine(Writer):
 
     def _on_probe(self, link: JournalLink, log_id: bytes, index: int) -> list[Effect]:
         log = self._store.log(log_id)
-        if log is None or not self._sharing.is_shared(link, log.name) or not link.may_tell_leaf():
+        if (
+            log is None
+            or not self._sharing.is_shared(link, log.name)
+            or not link.may_answer_probe()
+        ):
             return []
         leaf = leaf_at(self._store, log, index)
         return [] if leaf is None else [self._sharing.send(link, leaf)]

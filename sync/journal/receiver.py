@@ -122,23 +122,25 @@ class Admission:
                 its time of validity is ignored.
         """
         try:
-            heard = open_attestation(attestation, network=self._network, now_ms=now.wall_ms)
+            attested = open_attestation(attestation, network=self._network, now_ms=now.wall_ms)
         except (Expired, FromTheFuture):
             return
-        if heard.agent != log.author or not heard.is_mutual:
+        if attested.agent != log.author or not attested.is_mutual:
             return  # without the agent's signature, a node could claim another node's agent
         before = self._store.vouched_by(log.author)
         # If an agent has signed for two nodes, the first one keeps it while it is admitted.
         is_free = (
-            before in (None, heard.node)
+            before in (None, attested.node)
             or not self._store.is_mutual(log.author)
             or not self.admits(log.journal, log.author)
         )
-        is_of_use = heard.node == self._me or self._policy.author_admitted(log.journal, heard.node)
+        is_of_use = attested.node == self._me or self._policy.author_admitted(
+            log.journal, attested.node
+        )
         if not is_of_use and len(self.claims) < CLAIMS_MAX:
-            self.claims[log.author] = heard.node
+            self.claims[log.author] = attested.node
         if is_free and is_of_use:
-            self._store.keep_attestation(log.author, heard.node, attestation, is_mutual=True)
+            self._store.keep_attestation(log.author, attested.node, attestation, is_mutual=True)
             if before is None:
                 self._new_author = log.author
 

@@ -109,7 +109,7 @@ class Sharing:
             name.journal in link.shared and key not in link.refused and self.admission.admits(*key)
         )
 
-    def tell_proof(self, link: "JournalLink", log: Log) -> Effect:
+    def send_proof(self, link: "JournalLink", log: Log) -> Effect:
         proof = self._store.proof(log)
         assert proof is not None, "a frozen log has one"
         return self.send(link, self.proof_message(link, log, proof))
@@ -267,7 +267,7 @@ class JournalLink:
         count = self.served[log, start] = self.served.get((log, start), 0) + 1
         return count <= SERVED_MAX
 
-    def may_tell_leaf(self) -> bool:
+    def may_answer_probe(self) -> bool:
         self.probes += 1
         return self.probes <= PROBES_MAX
 
@@ -326,15 +326,15 @@ def parts(rows: Sequence[Row]) -> Iterator[Have]:
         first = (int.from_bytes(last) + 1).to_bytes(LOG_ID_BYTES + 1)[1:]
 
 
-def to_tell(mine: Sequence[Row], theirs: Have) -> list[Row]:
+def rows_to_send(mine: Sequence[Row], theirs: Have) -> list[Row]:
     """Return our rows that the sender of `theirs` needs; `theirs` is complete within its bounds."""
     assert theirs.bounds is not None
     first, last = theirs.bounds
     known = {row.log: row for row in theirs.rows}
-    tell = []
+    needed = []
     for row in mine:
         if first <= row.log <= last:
             other = known.get(row.log)
             if other is None or (other != row and row.size >= other.size):
-                tell.append(row)
-    return tell[:ROWS_MAX]
+                needed.append(row)
+    return needed[:ROWS_MAX]

@@ -30,10 +30,10 @@ from sync.tasks.events import (
     AgentStopped,
     AttemptEnded,
     AttemptLost,
-    CameEarly,
     Effect,
     EndFound,
     EnvelopeArrived,
+    EnvelopeFromFuture,
     Event,
     LinkFull,
     PeerHello,
@@ -43,8 +43,8 @@ from sync.tasks.events import (
     TaskLimits,
     TaskObserver,
     TaskPolicy,
+    TaskRefusal,
     TaskResumed,
-    TaskTurnedAway,
     TrustLost,
 )
 from sync.tasks.messages import CLOCK_AHEAD, Disposition, JsonBody, ReceiptBody
@@ -107,8 +107,8 @@ class TaskEngine:
     @property
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due."""
-        spoken = (p.next_at for p in self._progress.values() if p.text is not None)
-        return min(self._outbox.deadline, self._sweep_at, min(spoken, default=math.inf))
+        due = (p.next_at for p in self._progress.values() if p.text is not None)
+        return min(self._outbox.deadline, self._sweep_at, min(due, default=math.inf))
 
     def load(self, now: Moment) -> list[Effect]:
         """Rebuild the memory of the engine: at the start, and after a failed transaction."""
@@ -134,10 +134,10 @@ class TaskEngine:
         match event:
             case EnvelopeArrived(peer, envelope):
                 return self._envelope(peer, envelope, now)
-            case CameEarly(peer, envelope_id, ahead_min):
+            case EnvelopeFromFuture(peer, envelope_id, ahead_min):
                 why = f"{CLOCK_AHEAD}the sender's is {ahead_min} min ahead of the receiver's"
                 self._outbox.receipts.note(peer, envelope_id, Disposition.BUSY, now.mono_s, why)
-                return [TaskTurnedAway(peer, why)]
+                return [TaskRefusal(peer, why)]
             case AttemptEnded(task_id, outcome):
                 self._progress.pop(task_id, None)  # the result replaces the progress
                 return self._receiver.attempt_ended(task_id, outcome, now)
@@ -185,7 +185,7 @@ class TaskEngine:
         effects = self._outbox.retry(now)
         for task_id, progress in list(self._progress.items()):
             if progress.text is not None and progress.next_at <= now.mono_s:
-                effects += self._say(task_id, now)
+                effects += self._send_progress(task_id, now)
         if self._sweep_at <= now.mono_s:
             effects += self._sender.sweep(now) + self._receiver.sweep(now)
             if self._purge_at <= now.mono_s:
@@ -220,7 +220,7 @@ class TaskEngine:
         """
         task_id, effects = self._sender.submit(order, now)
         expires_ms = order.expires_ms or now.wall_ms + self._limits.life_ms
-        self._look_at(expires_ms, now)
+        self._sweep_by(expires_ms, now)
         return task_id, effects
 
     def cancel(self, task_id: bytes, now: Moment) -> list[Effect]:
@@ -255,7 +255,7 @@ class TaskEngine:
             case Kind.TASK:
                 effects = self._receiver.task(envelope, now)
                 if envelope.expires_ms is not None:
-                    self._look_at(envelope.expires_ms, now)
+                    self._sweep_by(envelope.expires_ms, now)
                 return effects
             case Kind.RECEIPT:
                 return self._receipts(envelope, now)
@@ -283,7 +283,7 @@ class TaskEngine:
                     half = self._receiver if is_result else self._sender
                     effects += half.date_again(outgoing, now)
                 elif self._outbox.delivery.rest(peer, outgoing.id, now.mono_s, reason):
-                    effects.append(TaskTurnedAway(peer, f"not taken by the peer now: {reason}"))
+                    effects.append(TaskRefusal(peer, f"not taken by the peer now: {reason}"))
             elif is_result:
                 self._receiver.acknowledged(outgoing)
                 if line.disposition is Disposition.DONE:
@@ -300,9 +300,9 @@ class TaskEngine:
         progress = self._progress.setdefault(task_id, _Progress(now.mono_s))
         cut = text[: self._limits.progress_characters_max]
         progress.text = cut.encode(errors="replace").decode()
-        return self._say(task_id, now) if progress.next_at <= now.mono_s else []
+        return self._send_progress(task_id, now) if progress.next_at <= now.mono_s else []
 
-    def _say(self, task_id: bytes, now: Moment) -> list[Effect]:
+    def _send_progress(self, task_id: bytes, now: Moment) -> list[Effect]:
         """Send the latest progress of a task, unless it was sent already."""
         progress = self._progress.get(task_id)
         task = self._store.received.get(task_id)
@@ -315,7 +315,7 @@ class TaskEngine:
             Kind.PROGRESS, JsonBody(update).encode(), peer=task.peer, now=now, about=task_id
         )
 
-    def _look_at(self, expires_ms: int, now: Moment) -> None:
+    def _sweep_by(self, expires_ms: int, now: Moment) -> None:
         clock_ms = self._clock.ms(now)
         self._sweep_at = min(self._sweep_at, self._sweep_time(now, clock_ms, expires_ms))
 

@@ -44,7 +44,7 @@ class EnvelopeArrived:
 
 
 @dataclass(frozen=True, slots=True)
-class CameEarly:
+class EnvelopeFromFuture:
     """`peer` sent an envelope dated in the future by our clock. The peer may send it again."""
 
     peer: bytes
@@ -136,7 +136,7 @@ Event = (
     | LinkRoom
     | PeerHello
     | EnvelopeArrived
-    | CameEarly
+    | EnvelopeFromFuture
     | AttemptEnded
     | EndFound
     | AttemptLost
@@ -196,14 +196,14 @@ class DropStaged:
 
 
 @dataclass(frozen=True, slots=True)
-class TaskTurnedAway:
+class TaskRefusal:
     """A task was refused. Tell our operator; the peer is told separately."""
 
     peer: bytes
     why: str
 
 
-Effect = SendEnvelope | StartAttempt | CancelAttempt | Changed | DropStaged | TaskTurnedAway
+Effect = SendEnvelope | StartAttempt | CancelAttempt | Changed | DropStaged | TaskRefusal
 
 # --- what an engine is made with ------------------------------------------------------------------
 

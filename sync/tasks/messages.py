@@ -294,7 +294,7 @@ def state_of(text: str) -> TaskState:
     return _STATES[found[1] if found else json.loads(text)["status"]["state"]]
 
 
-def words_of(text: str) -> str:
+def status_text(text: str) -> str:
     """Return the plain text in the status of a checked Task or update, or an empty string."""
     message = json.loads(text)["status"].get("message")
     if message is None:

@@ -245,7 +245,7 @@ class Delivery:
             return
         link.full = True
         if id_ is not None and (attempt := link.attempts.get(id_)) is not None:
-            self._land(link, attempt)
+            self._end_flight(link, attempt)
             link.refused.add(id_)
             self._retry_at(peer, id_, attempt, now + self._limits.retry_s)
 
@@ -345,7 +345,7 @@ class Delivery:
             return False
         is_news = bool(reason) and link.reason != reason
         attempt.reason = link.reason = reason
-        self._land(link, attempt)
+        self._end_flight(link, attempt)
         self._retry_at(peer, id_, attempt, now + self._pause_s(attempt.failures))
         return is_news
 
@@ -365,7 +365,7 @@ class Delivery:
         return None if link is None else link.attempts.get(id_)
 
     @staticmethod
-    def _land(link: _Link, attempt: _Attempt) -> None:
+    def _end_flight(link: _Link, attempt: _Attempt) -> None:
         link.in_flight -= attempt.in_flight
         attempt.in_flight = False
 
@@ -379,7 +379,7 @@ class Delivery:
         return whole * (0.75 + 0.25 * self._random.random())
 
 
-_PATIENT = {Disposition.ACCEPTED, Disposition.DUPLICATE, Disposition.DONE}
+_DELAYABLE = {Disposition.ACCEPTED, Disposition.DUPLICATE, Disposition.DONE}
 _DELAYS_MAX = 8  # of an ACCEPTED: 240 ms, well before its sender tries again
 
 
@@ -419,7 +419,7 @@ class PendingReceipts:
             noted = self._noted[peer] = _Noted(now + self._delay_s)
         noted.lines[id_] = Receipt(id_, disposition, reason[:REASON_CHARACTERS_MAX])
         # Refusals are sent immediately, because a person may wait for them; so is a full envelope.
-        if disposition not in _PATIENT or len(noted.lines) >= RECEIPTS_MAX:
+        if disposition not in _DELAYABLE or len(noted.lines) >= RECEIPTS_MAX:
             noted.due_at = noted.latest_at[id_] = now
         else:
             delays = _DELAYS_MAX if disposition is Disposition.ACCEPTED else 1

@@ -24,7 +24,7 @@ from sync.tasks.events import (
     StartAttempt,
     TaskLimits,
     TaskPolicy,
-    TaskTurnedAway,
+    TaskRefusal,
 )
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
@@ -150,7 +150,7 @@ class TaskReceiver:
         if reason is not None:
             # Store the refusal. A repeat may arrive after the operator has allowed such tasks, but
             # its sender was already told that it was refused.
-            return self._turn_away(offer, Disposition.REFUSED, reason, now)
+            return self._refuse(offer, Disposition.REFUSED, reason, now)
         if not self._has_room(envelope.author, agent, is_of_agents=is_of_agents):
             self._acknowledge(envelope, Disposition.BUSY, "its queue is full", now)
             return []
@@ -367,7 +367,7 @@ class TaskReceiver:
         """Answer a new envelope with a message id that another task has."""
         if same.body_hash != offer.body_hash:
             reason = f"message id of task {same.id.hex()}, with other words"
-            return self._turn_away(offer, Disposition.CONFLICT, reason, now)
+            return self._refuse(offer, Disposition.CONFLICT, reason, now)
         if same.finished_ms is None:
             reason = f"the same message is being worked on as task {same.id.hex()}"
             self._acknowledge(offer.envelope, Disposition.BUSY, reason, now)
@@ -405,14 +405,14 @@ class TaskReceiver:
     def _sponsor(self, peer: bytes) -> bytes:
         return peer if peer == self._me else self._policy.sponsor_of(peer)
 
-    def _turn_away(
+    def _refuse(
         self, offer: "_Offer", disposition: Disposition, reason: str, now: Moment
     ) -> list[Effect]:
         """Refuse the task now and whenever it is repeated."""
         row = offer.row(now, copy=True)
         self._add(row._replace(finished_ms=now.wall_ms, disposition=disposition, reason=reason))
         self._acknowledge(offer.envelope, disposition, reason, now)
-        return [TaskTurnedAway(row.peer, reason)]
+        return [TaskRefusal(row.peer, reason)]
 
     def _add(self, task: ReceivedTask) -> None:
         self._store.received.add(task)

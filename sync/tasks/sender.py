@@ -31,7 +31,7 @@ from sync.tasks.messages import (
     TaskBody,
     check_task,
     is_begun_by_node,
-    words_of,
+    status_text,
 )
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.progress import ProgressUpdate
@@ -266,7 +266,7 @@ class TaskSender:
         if envelope.issued_ms < task.progress_ms:
             return []
         step, at_ms = task.progress_count + 2, max(task.created_ms, envelope.issued_ms)
-        self._store.recent_progress.add(task_id, ProgressUpdate(step, at_ms, words_of(update)))
+        self._store.recent_progress.add(task_id, ProgressUpdate(step, at_ms, status_text(update)))
         self._store.sent.set_progress(task_id, update, envelope.issued_ms)
         return [Changed(task_id)]
 

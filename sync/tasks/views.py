@@ -206,7 +206,7 @@ class TaskViews:
 def _view_sent(task: SentTask) -> TaskView:
     state, reason = task.state, task.reason
     if task.result is not None and not reason and state is not TaskState.COMPLETED:
-        reason = messages.words_of(task.result)
+        reason = messages.status_text(task.result)
     return TaskView(
         id=task.id,
         role="sent",

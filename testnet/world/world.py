@@ -186,7 +186,7 @@ class World:
         try:
             with mesh.transaction():
                 task_id, effects = mesh.tasks.submit(wanted, now)
-                mesh.say(effects)
+                mesh.after_commit(effects)
         except SubmitRefused as refused:
             self.trace.note(process.site.name, f"does not take {label}: {refused}")
             self.oracle.refused_jobs.add(label)
@@ -204,7 +204,7 @@ class World:
 
         def cancel() -> None:
             with process.mesh.transaction():
-                process.mesh.say(process.mesh.tasks.cancel(task_id, process.now()))
+                process.mesh.after_commit(process.mesh.tasks.cancel(task_id, process.now()))
 
         self.on(process, f"cancels {task_id.hex()[:8]}", cancel)
 
@@ -215,7 +215,7 @@ class World:
                 mesh.journals.append(
                     NOTES, site.me, tag="note", text=note.text, originator=site.did, now=now
                 )
-                mesh.say(mesh.journals.flush(now))
+                mesh.after_commit(mesh.journals.flush(now))
         self.oracle.notes[note.text] = site
 
     def fork_site(self, site: Site, forked_copy: Site, process: Process) -> None:

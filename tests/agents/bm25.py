@@ -18,7 +18,7 @@ class Passage(NamedTuple):
     words: Counter[str]
 
 
-def words_of(text: str) -> list[str]:
+def status_text(text: str) -> list[str]:
     return [word.lower() for word in _WORD.findall(text)]
 
 
@@ -31,7 +31,7 @@ def passages_of(file: str, text: str) -> list[Passage]:
             start = number if start is None else start
         elif start is not None:
             paragraph = "\n".join(lines[start:number]).strip(" \t\r\n")
-            passages.append(Passage(file, start + 1, paragraph, Counter(words_of(paragraph))))
+            passages.append(Passage(file, start + 1, paragraph, Counter(status_text(paragraph))))
             start = None
     return passages
 
@@ -39,7 +39,7 @@ def passages_of(file: str, text: str) -> list[Passage]:
 def rank(files: Mapping[str, str], question: str, k: int) -> list[tuple[str, int, float, str]]:
     """(file, line, score, text) of the best `k` passages that hold a word of the question."""
     passages = [passage for file, text in files.items() for passage in passages_of(file, text)]
-    terms = list(dict.fromkeys(words_of(question)))
+    terms = list(dict.fromkeys(status_text(question)))
     mean = sum(passage.words.total() for passage in passages) / max(1, len(passages))
     idf = {}
     for term in terms:

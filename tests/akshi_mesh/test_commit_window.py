@@ -42,7 +42,7 @@ def submission(node: Node, text: str = "hello") -> Callable[[], bytes]:
     def submit() -> bytes:
         order = NewTask(peer=ALICE.public_key, agent="echo", parts=text_parts(text))
         task_id, effects = node.mesh.tasks.submit(order, NOW)
-        node.mesh.say(effects)
+        node.mesh.after_commit(effects)
         return task_id
 
     return submit

@@ -38,7 +38,7 @@ def loaded(directory: Path, config: str, *, task: str | None) -> set[str]:
         node.stop()
         assert node.listener is not None
         node.listener.join(WAIT_S)
-    (told,) = [line for line in node.said if line.startswith("loaded ")]
+    (told,) = [line for line in node.stderr_lines if line.startswith("loaded ")]
     return set(json.loads(told.removeprefix("loaded ")))
 
 

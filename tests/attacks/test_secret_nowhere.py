@@ -150,7 +150,7 @@ def test_no_secret_in_the_memory_of_agent_and_zygote(setup: SecretSetup) -> None
 
 def test_no_secret_in_the_log_and_command_output(setup: SecretSetup) -> None:
     setup.fetch()
-    said = [*setup.typed, *setup.node.process.said]
+    said = [*setup.typed, *setup.node.process.stderr_lines]
     for words in (
         ("secrets", "list"),
         ("status",),
@@ -267,7 +267,7 @@ def test_a_refused_value_is_not_repeated_even_by_a_traceback(
     done = setup.node.type(*arguments, "--debug", stdin=value.encode())
     assert done.code not in {0, 1}, done
     assert_nowhere(done.out + done.err)
-    assert_nowhere("\n".join(setup.node.process.said))
+    assert_nowhere("\n".join(setup.node.process.stderr_lines))
 
 
 def test_a_value_on_the_command_line_is_no_way_to_set_it(setup: SecretSetup) -> None:

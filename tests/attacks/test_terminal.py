@@ -203,7 +203,7 @@ class HostileNode:
 def answered(session: Session, result: Any, tell: Callable[[Any], None]) -> None:
     """Print the result of an operation as the command does that is made of it."""
     if session.as_json:
-        output.say_json_lines(result)
+        output.print_json_lines(result)
     else:
         tell(result)
 
@@ -214,7 +214,7 @@ COMMANDS: dict[str, Callable[[Session], object]] = {
     "audit tail": audit.tail,
     "approvals list": approvals.list_approvals,
     "approvals show": lambda session: answered(
-        session, session.call(asked.show, "apr-1"), approvals._tell
+        session, session.call(asked.show, "apr-1"), approvals._print_approval
     ),
     "agents logs": lambda session: agents.logs(session, "clerk"),
     "task get": lambda session: task.get(session, TASK_ID),

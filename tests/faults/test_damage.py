@@ -81,8 +81,8 @@ def test_damage_found_while_running_ends_the_node(tmp_path: Path) -> None:
         assert refused.value.hint.endswith(" fsck")
         assert node.process is not None
         assert node.process.wait(LIMIT_S) == 5
-        wait_until(lambda: _hints_at_fsck(node.said), LIMIT_S, "hint")
-        assert not any("Traceback" in line for line in node.said)
+        wait_until(lambda: _hints_at_fsck(node.stderr_lines), LIMIT_S, "hint")
+        assert not any("Traceback" in line for line in node.stderr_lines)
     finally:
         node.stop()
 
@@ -156,7 +156,7 @@ def test_an_operator_is_told_of_an_agents_database_that_is_gone(tmp_path: Path) 
         assert not path.exists()
         (warning,) = node.client.call(node_api.status)["warnings"]
         assert "agent caller: its file is missing or empty" in warning
-        assert any("database.unreadable" in line for line in node.said)
+        assert any("database.unreadable" in line for line in node.stderr_lines)
         records = node.client.call(audit.tail, limit=MANY)
         assert any(record["code"] == "database" for record in records)
         code, said = _akshi(node, "fsck")

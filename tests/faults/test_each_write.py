@@ -85,7 +85,7 @@ class Node:
             output=self.heard,
             clock=lambda: NOW,
         )
-        self.mesh.tell_tasks(AgentReady("echo"))
+        self.mesh.handle_task_event(AgentReady("echo"))
 
     def fails(self, act: Callable[[Self], None], write: int, *, undoes: bool) -> bool:
         """Whether `act` has that many writes; the last of them failed then."""
@@ -111,7 +111,7 @@ class Node:
         mesh = self.mesh
         with mesh.transaction():
             mesh.journals.append("notes", mesh.me, tag="", text="entry", originator="me", now=NOW)
-            mesh.say(mesh.journals.flush(NOW))
+            mesh.after_commit(mesh.journals.flush(NOW))
 
 
 def offer() -> bytes:
@@ -183,9 +183,9 @@ def test_each_write_of_a_tasks_end(tmp_path: Path, undoes: bool) -> None:
         (task_id,) = node.heard.started
         with mesh.transaction():
             mesh.journals.commit_staged(task_id)
-            mesh.say(mesh.journals.flush(NOW))
+            mesh.after_commit(mesh.journals.flush(NOW))
             outcome = Completed(text_parts("done"))
-            mesh.say(mesh.tasks.handle(AttemptEnded(task_id, outcome), NOW))
+            mesh.after_commit(mesh.tasks.handle(AttemptEnded(task_id, outcome), NOW))
 
     for write in range(1, WRITES_MAX):
         node = Node(tmp_path / f"{write}.db", BOB)

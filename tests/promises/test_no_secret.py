@@ -174,7 +174,7 @@ def found_in(pid: int, secrets: dict[str, bytes]) -> set[str]:
 def test_no_secret_is_in_the_output_of_the_node(host: Node) -> None:
     """Promise 2: neither logs nor `status` know the key or the token."""
     seed = load_node_key(host.home).seed
-    said = "\n".join(host.process.said) + host.must("status", "--json").out
+    said = "\n".join(host.process.stderr_lines) + host.must("status", "--json").out
     for secret in (seed.hex(), base64.b64encode(seed).decode().rstrip("=")):
         assert secret not in said
     assert host.process.home.api_token() not in said

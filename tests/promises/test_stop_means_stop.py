@@ -202,7 +202,7 @@ def a_loop_that_hangs(node: Node) -> Iterator[None]:
 
     asker = threading.Thread(target=ask, daemon=True)
     asker.start()
-    world.wait_until(lambda: "hangs" in node.process.said, "loop that hangs")
+    world.wait_until(lambda: "hangs" in node.process.stderr_lines, "loop that hangs")
     try:
         yield
     finally:

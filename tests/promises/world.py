@@ -154,7 +154,9 @@ class Node:
 
     def events(self, name: str, **facts: object) -> list[dict[str, Any]]:
         """What its log says under this name, with these facts."""
-        lines = [json.loads(line) for line in list(self.process.said) if line.startswith("{")]
+        lines = [
+            json.loads(line) for line in list(self.process.stderr_lines) if line.startswith("{")
+        ]
         return [
             line
             for line in lines

@@ -16,11 +16,11 @@ from sync.tasks.engine import TaskEngine
 from sync.tasks.events import (
     AgentReady,
     AttemptEnded,
-    CameEarly,
     CancelAttempt,
     Changed,
     Effect,
     EnvelopeArrived,
+    EnvelopeFromFuture,
     Event,
     PeerHello,
     SendEnvelope,
@@ -180,7 +180,7 @@ class Node:
             return  # as good as lost
         except FromTheFuture as early:
             id_, ahead_ms = envelope_id(data, network=NETWORK), early.issued_ms - now.wall_ms
-            self.handle(CameEarly(peer.me, id_, ahead_ms // 60_000))
+            self.handle(EnvelopeFromFuture(peer.me, id_, ahead_ms // 60_000))
             return
         self.handle(EnvelopeArrived(peer.me, envelope))
 

@@ -134,7 +134,7 @@ class Node:
         """Submit a task in the open transaction."""
         order = NewTask(peer=peer.public_key, agent="echo", parts=text_parts("hello"))
         task_id, effects = self.mesh.tasks.submit(order, NOW)
-        self.mesh.say(effects)
+        self.mesh.after_commit(effects)
         return task_id
 
     def submit_on_a_full_disk(self, peer: SigningKey) -> None:
@@ -197,7 +197,7 @@ def test_after_a_failed_transaction_the_next_one_works(alice: Node) -> None:
 def test_a_nested_failure_takes_back_only_its_own_words(alice: Node) -> None:
     with alice.mesh.transaction():
         order = NewTask(peer=BOB.public_key, agent="echo", parts=text_parts("kept"))
-        alice.mesh.say(alice.mesh.tasks.submit(order, NOW)[1])
+        alice.mesh.after_commit(alice.mesh.tasks.submit(order, NOW)[1])
         with pytest.raises(StoreFull):
             alice.submit_on_a_full_disk(BOB)
     assert len(alice.heard.sent) == 1
@@ -209,13 +209,13 @@ def test_a_task_crosses_and_comes_back_answered(alice: Node) -> None:
     from sync.tasks.messages import Completed
 
     bob = Node(BOB)
-    bob.mesh.tell_tasks(AgentReady("echo"))
+    bob.mesh.handle_task_event(AgentReady("echo"))
     bob.mesh.link_up(ALICE.public_key)
     task_id = alice.submit(BOB)
     for _, kind, body in alice.heard.sent:
         bob.mesh.message(ALICE.public_key, kind, body)
     assert bob.heard.started == [task_id]
-    bob.mesh.tell_tasks(AttemptEnded(task_id, Completed(text_parts("world"))))
+    bob.mesh.handle_task_event(AttemptEnded(task_id, Completed(text_parts("world"))))
     bob.mesh.flush()
     for _, kind, body in bob.heard.sent:
         if kind == ENVELOPE:

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from sync.journal.entry import Previous
 from sync.journal.messages import ROWS_MAX, Have, Row, encode, parse
-from sync.journal.sharing import digest, parts, tag, to_tell
+from sync.journal.sharing import digest, parts, rows_to_send, tag
 from sync.journal.store import LogState
 
 rows = st.lists(
@@ -53,13 +53,13 @@ def test_a_long_vector_is_parted_so_that_each_part_stands_alone() -> None:
         assert two is not None
         assert int.from_bytes(one[1]) + 1 == int.from_bytes(two[0])
     for message in messages:
-        assert to_tell(many, message) == []
+        assert rows_to_send(many, message) == []
     assert len(list(parts([]))) == 1
 
 
 @given(rows, rows)
 def test_only_peers_that_lack_entries_are_told(mine: list[Row], theirs: list[Row]) -> None:
-    told = to_tell(mine, Have(tuple(theirs), (bytes(16), b"\xff" * 16)))
+    told = rows_to_send(mine, Have(tuple(theirs), (bytes(16), b"\xff" * 16)))
     known = {row.log: row for row in theirs}
     for row in mine:
         other = known.get(row.log)

@@ -28,7 +28,7 @@ def test_staged_entries_of_a_killed_attempt_are_deleted() -> None:
             now=NOW,
         )
 
-    alice.mesh.tell_tasks(TrustLost(BOB.public_key))
+    alice.mesh.handle_task_event(TrustLost(BOB.public_key))
 
     assert alice.mesh.tasks.views.get(task_id, "received").is_ended
     assert journals.staged(task_id) == []

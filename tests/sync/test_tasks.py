@@ -14,7 +14,7 @@ from sync.tasks.events import (
     TrustLost,
 )
 from sync.tasks.lists import CLIENT_ROWS, MS_MAX, OfClient, TaskLists
-from sync.tasks.messages import Cancelled, Completed, Failed, words_of
+from sync.tasks.messages import Cancelled, Completed, Failed, status_text
 from sync.tasks.sender import Origin
 from sync.tasks.states import TaskState
 from sync.tasks.store import SentTable
@@ -194,7 +194,7 @@ def test_refusal_is_repeated_with_the_same_reason(ann: Node, bob: Node) -> None:
     deliver(ann, bob)
     view = ann.tasks.views.get(task_id)
     assert (view.state, view.reason) == (TaskState.REJECTED, "not allowed: a2a:echo")
-    assert words_of(view.result or "") == "not allowed: a2a:echo"
+    assert status_text(view.result or "") == "not allowed: a2a:echo"
     assert ann.tasks.views.ledger(bob.me).refused == 1
     bob.policy.refusals.clear()
     bob.receive(ann, copy.data)
@@ -264,9 +264,9 @@ def test_progress_reaches_the_sender_and_the_latest_wins(ann: Node, bob: Node) -
     for word in ("one", "two", "three"):
         bob.handle(ProgressMade(task_id, word))
     deliver(ann, bob)
-    assert words_of(ann.tasks.views.get(task_id).progress or "") == "one"
+    assert status_text(ann.tasks.views.get(task_id).progress or "") == "one"
     pass_time(0.1, ann, bob)
-    assert words_of(ann.tasks.views.get(task_id).progress or "") == "three", "two was overtaken"
+    assert status_text(ann.tasks.views.get(task_id).progress or "") == "three", "two was overtaken"
     assert state(ann, task_id) is TaskState.WORKING
     ann.changed.clear()
     bob.handle(ProgressMade(task_id, "four"))
@@ -304,7 +304,7 @@ def test_older_progress_is_ignored(ann: Node, bob: Node) -> None:
     bob.handle(ProgressMade(task_id, "new"))
     deliver(ann, bob)
     ann.receive(bob, old.data)
-    assert words_of(ann.tasks.views.get(task_id).progress or "") == "new"
+    assert status_text(ann.tasks.views.get(task_id).progress or "") == "new"
 
 
 def test_cancel_stops_a_running_task(ann: Node, bob: Node) -> None:

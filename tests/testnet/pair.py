@@ -105,7 +105,7 @@ class Pair:
             yield self
         except BaseException:
             for site in (self.a, self.b):
-                print(f"--- {site.node.name} said last:", *site.node.said, sep="\n")
+                print(f"--- {site.node.name} said last:", *site.node.stderr_lines, sep="\n")
             raise
         finally:
             for site in (self.a, self.b):

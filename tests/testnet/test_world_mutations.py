@@ -62,7 +62,7 @@ def spoken_before_the_commit(patch: pytest.MonkeyPatch) -> None:
             else:
                 self._perform(effect)
 
-    patch.setattr(SyncEngine, "say", say)
+    patch.setattr(SyncEngine, "after_commit", say)
 
 
 def acknowledged_without_a_row(patch: pytest.MonkeyPatch) -> None:
@@ -115,10 +115,10 @@ def effects_after_the_result(patch: pytest.MonkeyPatch) -> None:
         del self.attempts[task_id]
         with self.mesh.transaction():
             end = events.AttemptEnded(task_id, outcome)
-            self.mesh.say(self.mesh.tasks.handle(end, self.now()))
+            self.mesh.after_commit(self.mesh.tasks.handle(end, self.now()))
         with self.mesh.transaction():
             self.mesh.journals.commit_staged(task_id)
-            self.mesh.say(self.mesh.journals.flush(self.now()))
+            self.mesh.after_commit(self.mesh.journals.flush(self.now()))
 
     patch.setattr(Process, "_ended", ended)
 

@@ -96,13 +96,13 @@ def write_program(
     if folder.resolve().is_relative_to(session.home.path.resolve()):
         raise UsageError(f"no program may see the home of the node; move {folder} out of it")
     output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
-    what = "these files" if tell_outside(folder, project.command) else "this folder"
+    what = "these files" if warn_of_outside_files(folder, project.command) else "this folder"
     question = f"Run it in tier 2, as a jailed process that may read {what}?"
     if tier is None and not (sys.stdin.isatty() and click.confirm(question, err=True)):
         raise UsageError("it needs a jailed process instead of WebAssembly; to agree, add --tier 2")
     if project.requirements.strip():
         make_environment(folder, project.requirements)
-        tell_outside(folder, project.command)  # a wheel can replace the program
+        warn_of_outside_files(folder, project.command)  # a wheel can replace the program
     cid = ProgramFolder(folder).cid(project.command)
     allowed = _asked(folder, project.uses(), read_allowed(allow))
     command = ", ".join(map(_quoted, project.command))
@@ -110,7 +110,7 @@ def write_program(
     return cid
 
 
-def tell_outside(folder: Path, command: Sequence[str]) -> bool:
+def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
     """Name the files outside its folder that a native program may read; return True if any.
 
     Its author chooses these paths, by a link or by the interpreter of a script.

@@ -128,8 +128,8 @@ class Attempts:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Finish the tasks that ended before a crash, then run new ones until cancelled."""
         with contextlib.closing(self.databases):
-            await self._tell_what_had_ended()
-            self._hold_what_waits()
+            await self._recover_results()
+            self._hold_unsafe_tasks()
             async with trio.open_nursery() as nursery:
                 self._nursery = nursery
                 task_status.started()
@@ -168,14 +168,14 @@ class Attempts:
             self._cancelled.add(task_id)
         self.supervisor.cancel(task_id)
 
-    def _hold_what_waits(self) -> None:
+    def _hold_unsafe_tasks(self) -> None:
         """Hold the tasks that crashed the node repeatedly or were interrupted by the owner."""
         for task_id, why in self.running.load().items():
             hint = f"akshi-node task resume {task_id.hex()}"
             log.warning("task.held", id=task_id.hex(), why=why, hint=hint)
-            self.mesh.tell_tasks(TaskHeld(task_id))
+            self.mesh.handle_task_event(TaskHeld(task_id))
 
-    async def _tell_what_had_ended(self) -> None:
+    async def _recover_results(self) -> None:
         for agent in self.databases.agents():
             unfinished = self.mesh.tasks.unfinished(agent)
             if not unfinished:
@@ -184,12 +184,12 @@ class Attempts:
             try:
                 ended = await self.databases.ended(agent)
                 for task_id in ended.keys() & set(unfinished):
-                    self._tell_end(agent, task_id, ended[task_id])
+                    self._recover_result(agent, task_id, ended[task_id])
                 await self.databases.forget(agent, ended)
             except ActFailed as trouble:
                 log.error("task.end_unknown", agent=agent, why=trouble.why)
 
-    def _tell_end(self, agent: str, task_id: bytes, result: bytes) -> None:
+    def _recover_result(self, agent: str, task_id: bytes, result: bytes) -> None:
         """Complete a task whose result is in the agent's database, even if cancelled later."""
         now = self.clock()
         # The agent can write to this file, so a malformed result fails the task.
@@ -199,15 +199,15 @@ class Attempts:
             if effects:
                 log.info("task.end_found", id=task_id.hex(), agent=agent)
                 self.mesh.journals.commit_staged(task_id)
-                self.mesh.say(self.mesh.journals.flush(now))
-            self.mesh.say(effects)
+                self.mesh.after_commit(self.mesh.journals.flush(now))
+            self.mesh.after_commit(effects)
 
     async def _attempt_in_span(self, attempt: StartAttempt) -> None:
         """Run the task as a part of its sender's trace; the agent does not see that."""
         message, traceparent = messages.split_traceparent(attempt.message)
         CURRENT.set(SpanContext.read(traceparent) if traceparent else None)
         if not traceparent and not self.tracer.is_on:
-            await self._store_outcome(attempt, await self._outcome_on_a_well_disk(attempt))
+            await self._store_outcome(attempt, await self._run_with_writable_disk(attempt))
             return
         tracer, name, came_ns = self.tracer, attempt.agent, attempt.received_ms * 1_000_000
         about = {"task": attempt.task_id.hex(), "peer": str(Did(attempt.peer))}
@@ -218,7 +218,7 @@ class Attempts:
 
     async def _attempt(self, attempt: StartAttempt) -> None:
         with self.tracer.span(f"run {attempt.agent}") as span:
-            outcome = await self._outcome_on_a_well_disk(attempt)
+            outcome = await self._run_with_writable_disk(attempt)
             if span is not None and not isinstance(outcome, messages.Completed):
                 span.error = outcome.code if isinstance(outcome, messages.Failed) else "cancelled"
         await self._store_outcome(attempt, outcome)
@@ -262,7 +262,7 @@ class Attempts:
         except UnknownTask:
             return False
 
-    async def _outcome_on_a_well_disk(self, attempt: StartAttempt) -> messages.Outcome | None:
+    async def _run_with_writable_disk(self, attempt: StartAttempt) -> messages.Outcome | None:
         """Run the task; repeat it if it failed while the node could not write to its disk."""
         while True:
             before = self.mesh.failures
@@ -273,9 +273,9 @@ class Attempts:
             if not isinstance(outcome, messages.Failed) or self.mesh.failures == before:
                 return outcome
             self.databases.roll_back(attempt.task_id)
-            await self._wait_well(attempt)
+            await self._wait_writable(attempt)
 
-    async def _wait_well(self, attempt: StartAttempt) -> None:
+    async def _wait_writable(self, attempt: StartAttempt) -> None:
         while True:
             await trio.sleep(TROUBLE_PAUSE_S)
             try:
@@ -289,10 +289,10 @@ class Attempts:
         now = self.clock()
         if isinstance(outcome, messages.Completed):
             if self.mesh.journals.commit_staged(attempt.task_id):
-                self.mesh.say(self.mesh.journals.flush(now))
+                self.mesh.after_commit(self.mesh.journals.flush(now))
         else:
             self.mesh.journals.drop_staged(attempt.task_id)
-        self.mesh.say(self.mesh.tasks.handle(AttemptEnded(attempt.task_id, outcome), now))
+        self.mesh.after_commit(self.mesh.tasks.handle(AttemptEnded(attempt.task_id, outcome), now))
         trace = self._traced.get(attempt.task_id)
         if trace is not None:
             self.traces.keep(attempt.task_id, trace)
@@ -427,7 +427,7 @@ class DeadlockCheck:
         finally:
             del self._waiting[task_id]
 
-    def would_stand_still(self, agent: str, targets: Collection[str]) -> bool:
+    def would_deadlock(self, agent: str, targets: Collection[str]) -> bool:
         """Return True if the wait of `agent` for all of `targets` would complete a cycle."""
         if self._count(agent) + 1 < self._slots(agent):
             return False
@@ -541,7 +541,7 @@ class TaskAdapter:
                 FaultCode.INVALID if isinstance(refusal, MalformedTask) else FaultCode.NOT_ALLOWED
             )
             raise PortRefused(code, str(refusal)) from refusal
-        self.mesh.say(effects)
+        self.mesh.after_commit(effects)
         return made.hex()
 
     def _scope_of(self, task_id: bytes) -> Scope | None:
@@ -557,7 +557,7 @@ class TaskAdapter:
     ) -> EndedTask | None:
         wanted = [bytes.fromhex(text) for text in ids]
         agent, targets = self._who_waits(task_id, wanted)
-        if self.waits.would_stand_still(agent, targets):
+        if self.waits.would_deadlock(agent, targets):
             why = f"{', '.join(sorted(targets))} waits for {agent} itself"
             raise PortRefused(FaultCode.NOT_ALLOWED, why)
         with self.waits.under_way(task_id, agent, targets), trio.move_on_after(timeout_s):
@@ -583,13 +583,13 @@ class TaskAdapter:
     @refuse_without_storage()
     def cancel(self, *, task_id: bytes, id: str) -> None:  # noqa: ARG002 - as `wait`
         try:
-            self.mesh.say(self.mesh.tasks.cancel(bytes.fromhex(id), self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.cancel(bytes.fromhex(id), self.clock()))
         except UnknownTask as unknown:
             raise PortRefused(FaultCode.INVALID, str(unknown)) from unknown
 
     @refuse_without_storage()
     def progress(self, *, task_id: bytes, text: str) -> None:
-        self.mesh.say(self.mesh.tasks.handle(ProgressMade(task_id, text), self.clock()))
+        self.mesh.after_commit(self.mesh.tasks.handle(ProgressMade(task_id, text), self.clock()))
 
 
 class FoundEntries(Protocol):

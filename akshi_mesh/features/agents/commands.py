@@ -12,7 +12,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, operation_command
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.dev import AllowOption, NameOption, dev, tell_line
+from akshi_mesh.features.agents.dev import AllowOption, NameOption, dev, print_log_line
 from akshi_mesh.features.agents.operations import AgentCaps
 
 if TYPE_CHECKING:
@@ -25,14 +25,14 @@ FOLLOW_S = 60.0  # before the node is asked again
 
 def register(app: click.Group) -> None:
     command(app, "list")(list_agents)
-    operation_command(app, operations.show, _tell_use)
-    operation_command(app, operations.caps, _tell_caps)
-    operation_command(app, operations.start, _tell_state)
-    operation_command(app, operations.stop, _tell_state)
-    operation_command(app, operations.restart, _tell_state)
+    operation_command(app, operations.show, _print_usage)
+    operation_command(app, operations.caps, _print_caps)
+    operation_command(app, operations.start, _print_state)
+    operation_command(app, operations.stop, _print_state)
+    operation_command(app, operations.restart, _print_state)
     command(app, "reload")(reload)
     command(app, "add")(add)
-    operation_command(app, operations.accept_runtime, _tell_accepted)
+    operation_command(app, operations.accept_runtime, _print_accepted)
     command(app, "dev")(dev)
     command(app, "logs")(logs)
     command(app, "test")(run_pytest)
@@ -62,11 +62,11 @@ def list_agents(session: Session) -> None:
             output.hint(agent["hint"])
 
 
-def _tell_use(agent: AgentInfo) -> None:
+def _print_usage(agent: AgentInfo) -> None:
     calls = sum(agent["calls"].values())
     refused = sum(agent["calls_refused"].values())
     left_out = output.plural(agent["log_lines_left_out"], "line")
-    output.say_table(
+    output.print_table(
         [
             ("state", _state(agent)),
             ("module", agent["wasm_cid"] or "-"),
@@ -84,7 +84,7 @@ def _tell_use(agent: AgentInfo) -> None:
     )
 
 
-def _tell_caps(agent: AgentCaps) -> None:
+def _print_caps(agent: AgentCaps) -> None:
     rows = [
         (
             capability,
@@ -96,17 +96,19 @@ def _tell_caps(agent: AgentCaps) -> None:
         for capability, covers in sorted(agent.capabilities.items())
     ]
     denied = [(capability, "denied", "", "", "") for capability in agent.denied]
-    output.say_table(rows + denied)
+    output.print_table(rows + denied)
     if agent.budget:
-        output.say(f"spends {agent.budget}")
+        output.print_lines(f"spends {agent.budget}")
 
 
-def _tell_state(agent: AgentInfo) -> None:
-    output.say(f"{agent['name']} {_state(agent)}")
+def _print_state(agent: AgentInfo) -> None:
+    output.print_lines(f"{agent['name']} {_state(agent)}")
 
 
-def _tell_accepted(names: list[str]) -> None:
-    output.say(f"approved: {', '.join(names)}" if names else "no agent waits for a new runtime")
+def _print_accepted(names: list[str]) -> None:
+    output.print_lines(
+        f"approved: {', '.join(names)}" if names else "no agent waits for a new runtime"
+    )
 
 
 def _state(agent: AgentInfo) -> str:
@@ -141,9 +143,9 @@ def reload(
         cid = respelled(cid)
     for spec in session.last_config().agents if cid else ():
         if spec.name == agent and spec.command:
-            from akshi_mesh.features.agents.add import tell_outside
+            from akshi_mesh.features.agents.add import warn_of_outside_files
 
-            tell_outside(Path(spec.source), spec.command)
+            warn_of_outside_files(Path(spec.source), spec.command)
     _load(session, agent, cid)
 
 
@@ -253,9 +255,9 @@ def logs(
         for line in lines:
             after = line.number
             if session.as_json:
-                output.say_json(line)
+                output.print_json(line)
             else:
-                tell_line(line, about=f"{output.when(line.at_ms)} {line.task[:8]} ")
+                print_log_line(line, about=f"{output.when(line.at_ms)} {line.task[:8]} ")
         if not follow:
             return
         wait_s = FOLLOW_S
@@ -330,9 +332,9 @@ def build(
     made = look(project.output)
     assert made.sha256 == hashlib.sha256(component).digest(), "the file is complete"
     if session.as_json:
-        output.say_json(_facts(made))
+        output.print_json(_facts(made))
         return
-    output.say_table(_fact_rows(made))
+    output.print_table(_fact_rows(made))
     for problem in made.component.problems:
         output.note(f"no node will run it: {problem}")
     output.hint(f"akshi-node agents inspect {shlex.quote(str(project.output))} -c runtime.toml")
@@ -363,25 +365,25 @@ def inspect(
     made = look(file)
     verdict = judge(made, session.config() if session.config_path else None, agent, quick=quick)
     if session.as_json:
-        output.say_json({**_facts(made), **verdict.facts()})
+        output.print_json({**_facts(made), **verdict.facts()})
     else:
-        _tell(made, verdict)
+        _print_inspection(made, verdict)
     if verdict.refusals:
         raise BadNews(f"{file}: no node would run this")
 
 
-def _tell(made: "Inspected", verdict: "Verdict") -> None:
+def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:
     lines = [f"no: {line}" for line in verdict.refusals] or [
         "its imports and exports are valid; it was not compiled"
         if verdict.is_quick
         else "yes: compiled in a jailed child, as a node does"
     ]
     accepted = [("" if at else "accepted", line) for at, line in enumerate(lines)]
-    output.say_table([*_fact_rows(made), *accepted])
+    output.print_table([*_fact_rows(made), *accepted])
     if verdict.agent is None:
         return
-    output.say(f"as agent {verdict.agent}:")
-    output.say_table(
+    output.print_lines(f"as agent {verdict.agent}:")
+    output.print_table(
         [
             (
                 one.function,

@@ -170,7 +170,7 @@ class DevLoop:
                     raise
                 if self._watch.has_changed():  # while the node read it
                     continue
-                self._tell_refusal(refusal)
+                self._print_refusal(refusal)
             if once:
                 return
             self._watch.wait_changed()
@@ -207,7 +207,7 @@ class DevLoop:
             task = self._node.call(task_api.wait, task["id"], wait_s=LOOK_S)
             if task["final"]:
                 break
-            self._tell_log(task)
+            self._print_log(task)
             if task["why"] not in ("", last_reason):
                 last_reason = task["why"]
                 output.note(last_reason)
@@ -218,16 +218,16 @@ class DevLoop:
                 output.note("the file has changed: the task is cancelled")
                 return self._run_again()
         took_ms = (time.perf_counter() - began_s) * 1_000
-        self._tell_log(task)
-        self._tell_end(task, took_ms)
+        self._print_log(task)
+        self._print_end(task, took_ms)
 
     def _run_again(self) -> None:
         began_s = time.perf_counter()
         self._reload()
         self._run_task(began_s)
 
-    def _tell_log(self, task: Any) -> None:
-        """Print the new lines of the task, except its traceback, which `_tell_end` prints."""
+    def _print_log(self, task: Any) -> None:
+        """Print the new lines of the task, except its traceback, which `_print_end` prints."""
         trace = set(task["why"].splitlines()) if task["final"] else set()
         lines = self._node.call(operations.logs, self._name, after=self._line, task=task["id"])
         if not task["final"]:  # a traceback is logged right before the task ends
@@ -237,39 +237,39 @@ class DevLoop:
         for line in lines:
             self._line = line.number
             if self._session.as_json:
-                output.say_json(line)
+                output.print_json(line)
             elif line.kind != "error" or line.text not in trace:
-                tell_line(line)
+                print_log_line(line)
 
-    def _tell_end(self, task: Any, took_ms: float) -> None:
+    def _print_end(self, task: Any, took_ms: float) -> None:
         if self._session.as_json:
-            output.say_json({**task, "took_ms": round(took_ms, 1)})
+            output.print_json({**task, "took_ms": round(took_ms, 1)})
         elif task["state"] == TaskState.COMPLETED:
-            output.say(f"answer in {took_ms:.0f} ms:")
-            output.say_quoted(task["text"])
+            output.print_lines(f"answer in {took_ms:.0f} ms:")
+            output.print_quoted(task["text"])
         else:
             state = TaskState(task["state"]).word
-            self._tell_failure(f"{state} in {took_ms:.0f} ms", task["why"])
+            self._print_failure(f"{state} in {took_ms:.0f} ms", task["why"])
 
-    def _tell_refusal(self, refusal: ControlError | InvalidAgent) -> None:
+    def _print_refusal(self, refusal: ControlError | InvalidAgent) -> None:
         """Print why the node does not run the file as it is."""
         if self._session.as_json:
-            output.say_json({"error": str(refusal), "hint": refusal.hint})
+            output.print_json({"error": str(refusal), "hint": refusal.hint})
             return
-        self._tell_failure("not run", str(refusal))
+        self._print_failure("not run", str(refusal))
         if refusal.hint:
             output.hint(refusal.hint)
 
-    def _tell_failure(self, what: str, why: str) -> None:
-        output.say(f"{what}:")
-        output.say_quoted(why)
+    def _print_failure(self, what: str, why: str) -> None:
+        output.print_lines(f"{what}:")
+        output.print_quoted(why)
 
 
-def tell_line(line: LogLine, *, about: str = "") -> None:
+def print_log_line(line: LogLine, *, about: str = "") -> None:
     """Print one line of an agent's log. Its own words never begin a line."""
-    output.say_line(f"{about}{line.kind:<7} {line.text}")
+    output.print_wrapped(f"{about}{line.kind:<7} {line.text}")
     if line.remedy:
-        output.say_line(f"        to allow it: {line.remedy}")
+        output.print_wrapped(f"        to allow it: {line.remedy}")
 
 
 # --- saved files ----------------------------------------------------------------------------------
@@ -280,14 +280,14 @@ class FileWatch:
 
     def __init__(self, paths: Sequence[Path]) -> None:
         self._paths = paths
-        self._seen = self._look()
+        self._seen = self._snapshot()
 
     def has_changed(self) -> bool:
         """Return whether a file differs from the last call that returned True.
 
         A file that has just become empty does not count: an editor is about to write it.
         """
-        now, young_ns = self._look(), time.time_ns() - EMPTY_NS
+        now, young_ns = self._snapshot(), time.time_ns() - EMPTY_NS
         if now == self._seen:
             return False
         if any(size == 0 and saved_ns > young_ns for _, saved_ns, size, _ in now - self._seen):
@@ -303,7 +303,7 @@ class FileWatch:
                 return
             time.sleep(max(PAUSE_S, (time.perf_counter() - began) / SHARE))
 
-    def _look(self) -> frozenset[tuple[str, int, int, int]]:
+    def _snapshot(self) -> frozenset[tuple[str, int, int, int]]:
         return frozenset(state for path in self._paths for state in _states(path))
 
 

@@ -210,8 +210,8 @@ class AgentHost:
         node = self._node
 
         def on_stop(name: str) -> None:
-            for tell in node.agent_stopped:
-                tell(name)
+            for on_stopped in node.agent_stopped:
+                on_stopped(name)
 
         return AgentService(
             node.agents,
@@ -235,5 +235,5 @@ class AgentHost:
                 await self._start_zygote()
             self._node.add_agent(spec)
             await self.supervisor.add(spec)
-            self._node.mesh.tell_tasks(AgentReady(spec.name))
+            self._node.mesh.handle_task_event(AgentReady(spec.name))
             self._on_added()

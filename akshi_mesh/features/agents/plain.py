@@ -71,13 +71,13 @@ def _run_once(host: Any, source: Path, text: str) -> None:
     try:
         answer = host.ask(str(source), text)
     except host.Failed as failed:
-        output.say("failed:")
-        output.say_quoted(str(failed))
+        output.print_lines("failed:")
+        output.print_quoted(str(failed))
     except Exception as bug:
         output.error_trace(bug)
     else:
-        output.say(f"answer in {(time.perf_counter() - began_s) * 1_000:.0f} ms:")
-        output.say_quoted(answer)
+        output.print_lines(f"answer in {(time.perf_counter() - began_s) * 1_000:.0f} ms:")
+        output.print_quoted(answer)
 
 
 class NodeCalls:
@@ -102,7 +102,7 @@ class NodeCalls:
                     output.hint(task["hint"])
         code, answer = json.loads(task["text"]) if task["text"] else ("unavailable", task["why"])
         if not function.startswith("task."):
-            output.say_line(f"{'called ' if code == 'ok' else 'refused'} {function}")
+            output.print_wrapped(f"{'called ' if code == 'ok' else 'refused'} {function}")
         if code != "ok":
             refusal = self._host.Refusal(code.replace("_", "-").lower(), answer)
             raise self._host.Err(refusal)

@@ -126,7 +126,7 @@ def _former_cids(spec: AgentSpec, runtimes: Sequence[bytes]) -> set[str]:
         return set()
 
 
-def problems_at_rest(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
+def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, ModuleProblem]:
     """Return the agents whose files are not approved in the database at `path`."""
     approved: dict[str, str] = {}
     runtimes: list[bytes] = []
@@ -384,13 +384,13 @@ class AgentService(StoppedAgents):
 
         spec = await trio.to_thread.run_sync(self.configured, name)
         if spec is not None and spec != self.specs.get(name):
-            return await self._run_anew(spec, cid)
+            return await self._restart_agent(spec, cid)
         runner = self.supervisor.agent(name)
         taken = await runner.reload(approved=cid)
         self._note(name, "reloaded", detail=taken)
         return self._info(runner.status)
 
-    async def _run_anew(self, spec: AgentSpec, cid: str | None) -> AgentInfo:
+    async def _restart_agent(self, spec: AgentSpec, cid: str | None) -> AgentInfo:
         """Run an agent with other rights than before, or a new one.
 
         Raises:

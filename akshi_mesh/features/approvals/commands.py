@@ -35,7 +35,7 @@ NoteOption = Annotated[str | None, Option("--note", metavar="TEXT", help="Messag
 
 def register(app: click.Group) -> None:
     command(app, "list")(list_approvals)
-    operation_command(app, operations.show, _tell)
+    operation_command(app, operations.show, _print_approval)
     command(app, "approve")(approve)
     command(app, "always")(always)
     command(app, "deny")(deny)
@@ -65,7 +65,7 @@ def list_approvals(
         _print(brief(info, width))
 
 
-def _tell(info: ApprovalInfo) -> None:
+def _print_approval(info: ApprovalInfo) -> None:
     _print(page(info, columns()))
     if info["state"] == "pending":
         output.hint(f"akshi-node approvals approve {info['id']}")
@@ -85,7 +85,7 @@ def approve(
 
     Example: akshi-node approvals approve apr-3f0c
     """
-    questions = _meant(session, ids, agent, capability, everything=everything)
+    questions = _selected(session, ids, agent, capability, everything=everything)
     _answer(session, questions, "approve", note, ask=not (ids or yes))
 
 
@@ -128,7 +128,7 @@ def deny(
 
     Example: akshi-node approvals deny apr-3f0c --note "not now"
     """
-    questions = _meant(session, ids, agent, capability, everything=everything)
+    questions = _selected(session, ids, agent, capability, everything=everything)
     _answer(session, questions, "deny", note, ask=not (ids or yes))
 
 
@@ -140,7 +140,7 @@ def watch(session: Session) -> None:
     for change in session.call(operations.watch):
         info = change.question
         if session.as_json:
-            output.say_json(info)
+            output.print_json(info)
             continue
         _print(brief(info, columns()))
         if info["state"] == "pending" and info["answer"] is None:
@@ -152,7 +152,7 @@ def _print(lines: Iterable[str], *, file: TextIO | None = None) -> None:
         print(line, file=file, flush=True)
 
 
-def _meant(
+def _selected(
     session: Session,
     ids: list[str] | None,
     agent: str | None,
@@ -197,9 +197,9 @@ def _answer(
     failed = [one for one in answered if not one["ok"]]
     for one, question in zip(answered, questions, strict=True):
         if session.as_json:
-            output.say_json(one)
+            output.print_json(one)
         elif one["ok"]:
-            output.say(f"{question['id']} {one['state']}")
+            output.print_lines(f"{question['id']} {one['state']}")
         else:
             output.error(one["why"])
     done = output.plural(len(answered) - len(failed), "answer")
@@ -249,46 +249,48 @@ def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
     where = "" if info["name"] == "self" else f" on {info['name']}"
     risk = f"{info['tier']} {info['score']}"
     yield escape_text("  ".join((info["id"] + where, info["capability"], risk, _state(info))))
-    yield from _theirs("asks", f"{info['agent']}: {info['summary']}", width)
+    yield from _untrusted_lines("asks", f"{info['agent']}: {info['summary']}", width)
     yield from _answered(info, width)
 
 
 def page(info: ApprovalInfo, width: int) -> Iterator[str]:
     """Yield the lines of one question with all details."""
-    yield _ours("question", f"{info['id']} on {info['name']}")
-    yield _ours("state", _state(info))
+    yield _trusted_line("question", f"{info['id']} on {info['name']}")
+    yield _trusted_line("state", _state(info))
     yield from _answered(info, width)
-    yield from _theirs("agent", f"{info['agent']}, {info['agent_did']}", width)
-    yield from _theirs("does", f"{info['function']} ({info['capability']})", width)
-    yield from _theirs("target", info["target"] or info["summary"], width)
-    yield _ours("risk", f"{info['tier']}, score {info['score']}")
+    yield from _untrusted_lines("agent", f"{info['agent']}, {info['agent_did']}", width)
+    yield from _untrusted_lines("does", f"{info['function']} ({info['capability']})", width)
+    yield from _untrusted_lines("target", info["target"] or info["summary"], width)
+    yield _trusted_line("risk", f"{info['tier']}, score {info['score']}")
     for field in info["fields"]:
-        yield from _theirs("risk", field, width)
+        yield from _untrusted_lines("risk", field, width)
     if info["price"] or info["payee"]:
-        yield from _theirs("price", f"{info['price']} to {info['payee']}", width)
+        yield from _untrusted_lines("price", f"{info['price']} to {info['payee']}", width)
     if info["secrets"]:
-        yield from _theirs("secrets", ", ".join(info["secrets"]), width)
-    yield from _theirs("for", info["client"] or info["originator"], width)
+        yield from _untrusted_lines("secrets", ", ".join(info["secrets"]), width)
+    yield from _untrusted_lines("for", info["client"] or info["originator"], width)
     for hop in info["chain"]:
-        yield from _theirs("through", hop, width)
-    yield from _theirs("module", info["module_cid"], width)
-    yield _ours("task", f"{info['task_id']}, call {info['number']}")
-    yield _ours("request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}")
-    yield from _theirs("request", info["request"], width)
+        yield from _untrusted_lines("through", hop, width)
+    yield from _untrusted_lines("module", info["module_cid"], width)
+    yield _trusted_line("task", f"{info['task_id']}, call {info['number']}")
+    yield _trusted_line(
+        "request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}"
+    )
+    yield from _untrusted_lines("request", info["request"], width)
     for text in filter(None, map(operations.decoded, _texts(info["request"]))):
-        yield from _theirs("decoded", text, width)
+        yield from _untrusted_lines("decoded", text, width)
     if info["is_cut"]:
-        yield _ours("", "the request is too long to be shown, so it can only be denied")
+        yield _trusted_line("", "the request is too long to be shown, so it can only be denied")
     if info["body_sha256"]:
-        yield _ours("body", f"sha256 {info['body_sha256']}")
-    yield _ours("hash", f"{info['hash']} (what an answer binds to)")
+        yield _trusted_line("body", f"sha256 {info['body_sha256']}")
+    yield _trusted_line("hash", f"{info['hash']} (what an answer binds to)")
     for vote in info["votes"]:
         note = f": {vote['note']}" if vote["note"] else ""
-        yield from _theirs("vote", f"{vote['decision']} by {vote['name']}{note}", width)
+        yield from _untrusted_lines("vote", f"{vote['decision']} by {vote['name']}{note}", width)
     if info["quorum"] > 1:
-        yield _ours("needs", f"{info['quorum']} who say yes")
+        yield _trusted_line("needs", f"{info['quorum']} who say yes")
     if info["why"]:
-        yield from _theirs("why", info["why"], width)
+        yield from _untrusted_lines("why", info["why"], width)
 
 
 def _texts(request: str) -> Iterator[str]:
@@ -311,14 +313,14 @@ def _answered(info: ApprovalInfo, width: int) -> list[str]:
     """Return the line about this node's answer to a question of another node, if there is one."""
     if info["answer"] is None or info["name"] == "self":
         return []
-    return _theirs("answer", f"{info['answer']}, {info['answer_state']}", width)
+    return _untrusted_lines("answer", f"{info['answer']}, {info['answer_state']}", width)
 
 
-def _ours(label: str, text: str) -> str:
+def _trusted_line(label: str, text: str) -> str:
     return f"{label:<9} {escape_text(text)}"
 
 
-def _theirs(label: str, text: str, width: int) -> list[str]:
+def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
     """Return untrusted `text` in lines of at most `width` columns, each after `label` and a bar."""
     mark = f"{label:<8}| "
     return [mark + line for line in cut(readable(text), width - len(mark))]

@@ -483,7 +483,7 @@ class LocalApprovals:
         with self.database.transaction(fsync=durable):
             yield changed
         for approval in changed:
-            self._tell(approval)
+            self._notify(approval)
 
     def _keep(self, approval: Approval) -> Approval:
         """Save a row with the record of its step."""
@@ -499,7 +499,7 @@ class LocalApprovals:
         is_owners = subject.originator == self.me and not client_in(subject.chain)
         return subject.agent if is_owners else f"{subject.agent} for others"
 
-    def _tell(self, approval: Approval) -> None:
+    def _notify(self, approval: Approval) -> None:
         if approval.state is not ApprovalState.PENDING:
             waiting = self._waiting.pop(approval.id, None)
             if waiting is not None:

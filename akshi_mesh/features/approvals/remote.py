@@ -225,7 +225,7 @@ class RemoteApprovals:
                 what=approval.summary,
                 hint=f"akshi-node approvals show {approval.id}",
             )
-        self._tell()
+        self._notify()
         return None
 
     def answer(
@@ -252,7 +252,7 @@ class RemoteApprovals:
             )
         self.send(peer, data)
         self._answered.set()
-        self._tell()
+        self._notify()
         return RemoteApproval(peer, approval, "", approves, waits=True)
 
     def find(self, peer: bytes, id: str) -> RemoteApproval | None:
@@ -336,7 +336,7 @@ class RemoteApprovals:
             )
             self._change("DELETE FROM approvals_seen WHERE expires_ms <= ?", (now_ms - KEPT_MS,))
 
-    def _tell(self) -> None:
+    def _notify(self) -> None:
         for listener in self._listeners:
             listener()
 
@@ -479,7 +479,7 @@ class OperatorNotifier:
             return "an approval of a question that is not here"
         except ApprovalRefused as refusal:
             # Confirm a repeated answer, since its sender has not received the first confirmation.
-            is_repeat = before is not None and _has_said(before, operator, answer)
+            is_repeat = before is not None and _has_voted(before, operator, answer)
             why = "" if is_repeat else str(refusal)
             self._owed.setdefault(peer, {})[answer.approval] = why
             self.link_room(peer)
@@ -498,7 +498,7 @@ class OperatorNotifier:
         return self.post(peer, Kind.APPROVAL_REQUEST, news.encode(), expires_ms=end_ms)
 
 
-def _has_said(row: Approval, operator: str, answer: ApprovalAnswer) -> bool:
+def _has_voted(row: Approval, operator: str, answer: ApprovalAnswer) -> bool:
     return answer.subject == row.subject.hash and any(
         vote.operator == operator and vote.approves == answer.approves for vote in row.votes
     )

@@ -335,14 +335,14 @@ class ApprovalService:
         self._changed = trio.Event()  # replaced after each change
         self.local.listen(lambda _: self._has_changed())
         self.remote.listen(self._has_changed)
-        self._telling = OperatorNotifier(self.local, self._post, operators=self._entitled_keys)
+        self._notifier = OperatorNotifier(self.local, self._post, operators=self._entitled_keys)
 
     def change(self, config: ApprovalConfig) -> None:
         """Ask the operators of another configuration from now on."""
         added = _by_key(config).keys() - self._operators.keys()
         self._operators = _by_key(config)
         for operator in added:
-            self._telling.operator_added(operator)
+            self._notifier.operator_added(operator)
 
     def is_entitled(self, operator: str) -> bool:
         """Return True if this DID may answer now: this node, or a trusted, configured operator."""
@@ -401,16 +401,16 @@ class ApprovalService:
 
     def link_up(self, peer: bytes) -> None:
         """A link came up."""
-        self._telling.link_up(peer)
+        self._notifier.link_up(peer)
         self.remote.send_answers(peer)
 
     def link_down(self, peer: bytes) -> None:
         """Handle the end of the link to a peer."""
-        self._telling.link_down(peer)
+        self._notifier.link_down(peer)
 
     def link_room(self, peer: bytes) -> None:
         """Continue to send to a peer whose link was full."""
-        self._telling.link_room(peer)
+        self._notifier.link_room(peer)
         self.remote.send_answers(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
@@ -424,7 +424,7 @@ class ApprovalService:
             return self.remote.take(peer, envelope)
         assert envelope.kind is Kind.APPROVAL, "the mesh hands on these two kinds"
         try:
-            return self._telling.take(peer, envelope)
+            return self._notifier.take(peer, envelope)
         except AuditUnavailable:  # without a confirmation, the peer sends the message again
             return "an approval that could not be written down"
 

@@ -106,7 +106,7 @@ def verify(
         verify_bundle(session, path, did=did, checkpoint=checkpoint, program=program)
         return
     from akshi_mesh.cli.init import did_of
-    from akshi_mesh.cli.session import tell_report
+    from akshi_mesh.cli.session import print_report
 
     if did is not None:
         raise UsageError("--did is for an export or a bundle", hint="akshi-node audit verify PATH")
@@ -114,7 +114,7 @@ def verify(
         wrong = reader.check(did_of(session.home).public_key, against=_kept(checkpoint))
         why = f"{reader.size} records, {len(reader.checkpoints())} checkpoints"
     found = wrong or [why]
-    tell_report(
+    print_report(
         session,
         {
             "ok": not wrong,
@@ -167,7 +167,7 @@ def export(
         if note is None:
             lines = exported(reader, agent=agent, since_ms=since_ms, until_ms=until_ms)
             for line in lines:
-                output.say_json(line)
+                output.print_json(line)
             return
         assert directory is not None, "--format tiles needs a directory"
         files, size = export_directory(reader, note, directory), checkpoint_of(note).size
@@ -262,7 +262,7 @@ def prove(
         else:
             assert old is not None, "one of the two is there"
             proved = growth(reader, old, size)
-    output.say_json({**proved, "checkpoint": note.decode()})
+    output.print_json({**proved, "checkpoint": note.decode()})
 
 
 def reconcile(
@@ -278,12 +278,12 @@ def reconcile(
     """
     report = session.call(operations.reconcile, other)
     if session.as_json:
-        output.say_json(report)
+        output.print_json(report)
     else:
         sums = [f"{report['agreed']} agreed", f"{report['one_sided']} one-sided"]
-        output.say(", ".join([*sums, f"{report['contradictory']} contradictory"]))
+        output.print_lines(", ".join([*sums, f"{report['contradictory']} contradictory"]))
         if report["findings"]:
-            output.say_table(
+            output.print_table(
                 (output.when(one["at_ms"]), one["verdict"], one["task_id"], one["why"])
                 for one in report["findings"]
             )

@@ -434,9 +434,9 @@ class _Check:
         frontier, leaves, expected, pruned_by_records = Frontier(), list[bytes](), 1, 0
         for seq, leaf, salt, data in self._reader.rows(1, size):
             if seq != expected:
-                self._say(f"audit records {expected} to {seq - 1} are missing")
+                self._add_problem(f"audit records {expected} to {seq - 1} are missing")
             if (data or seq > pruned) and leaf_hash(salt + data) != leaf:
-                self._say(f"audit record {seq} was changed")
+                self._add_problem(f"audit record {seq} was changed")
             pruned_by_records = max(pruned_by_records, _pruned_by(data))
             leaves.append(leaf)
             expected = seq + 1
@@ -445,14 +445,16 @@ class _Check:
             frontier, leaves = frontier.extended(leaves), []
             for checkpoint in self._signed.pop(frontier.size, ()):
                 if checkpoint.root != frontier.root:
-                    self._say(f"the checkpoint of {checkpoint.size} records has another root")
+                    self._add_problem(
+                        f"the checkpoint of {checkpoint.size} records has another root"
+                    )
             if len(self._wrong) >= _WRONG_MAX:
                 return self._wrong
         if pruned > pruned_by_records:
-            self._say(f"records up to {pruned} were blotted out, and no record says so")
+            self._add_problem(f"records up to {pruned} were blotted out, and no record says so")
         self._signed.pop(0, None)
         for missing in sorted(self._signed):
-            self._say(f"a checkpoint of {missing} records was signed, and there are {size}")
+            self._add_problem(f"a checkpoint of {missing} records was signed, and there are {size}")
         self._check_tiles(size)
         return self._wrong
 
@@ -463,7 +465,7 @@ class _Check:
             else:
                 checkpoint = AuditCheckpoint.open(note, self._public_key)
         except BadNews as failure:
-            self._say(str(failure))
+            self._add_problem(str(failure))
         else:
             self._signed.setdefault(checkpoint.size, []).append(checkpoint)
 
@@ -474,9 +476,11 @@ class _Check:
                 below = self._reader.hashes(level - 1, position << TILE_BITS, TILE_WIDTH)
                 stored = self._reader.hashes(level, position, 1)
                 if len(below) != TILE_WIDTH or stored != [root(below)]:
-                    self._say(f"hash {position} of level {level} is not over what lies below it")
+                    self._add_problem(
+                        f"hash {position} of level {level} is not over what lies below it"
+                    )
             level, hashes = level + 1, hashes >> TILE_BITS
 
-    def _say(self, line: str) -> None:
+    def _add_problem(self, line: str) -> None:
         if len(self._wrong) < _WRONG_MAX:
             self._wrong.append(line)

@@ -177,7 +177,7 @@ class BlobExchange:
         for _ in range(TRIES):
             if request.task_id not in fetches.waiting:
                 raise Unreachable("the task was cancelled")
-            self._say(peer, request)
+            self._send_or_queue(peer, request)
             with trio.move_on_after(AGAIN_S):
                 await fetches.answered.wait()
                 return fetches.data
@@ -203,20 +203,20 @@ class BlobExchange:
             was_sent = got is not None and got.peer == peer and request.cid in (got.result or "")
         number = self.store.find(request.task_id, request.cid) if was_sent else None
         data = b"" if number is None else self.store.read(number, offset=request.offset)
-        self._say(peer, replace(request, data=data))
+        self._send_or_queue(peer, replace(request, data=data))
 
-    def _say(self, peer: bytes, piece: BlobPiece) -> None:
+    def _send_or_queue(self, peer: bytes, piece: BlobPiece) -> None:
         if not self.send(peer, BLOB, piece.encode()):
             self._unsent.setdefault(peer, {})[piece.data is None] = piece
 
     def link_room(self, peer: bytes) -> None:
         for piece in self._unsent.pop(peer, {}).values():
-            self._say(peer, piece)
+            self._send_or_queue(peer, piece)
 
     def link_up(self, peer: bytes) -> None:
         fetches = self._fetches.get(peer)
         if fetches is not None and fetches.asked is not None:
-            self._say(peer, fetches.asked)
+            self._send_or_queue(peer, fetches.asked)
 
     def link_down(self, peer: bytes) -> None:
         self._unsent.pop(peer, None)

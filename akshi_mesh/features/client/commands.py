@@ -17,7 +17,7 @@ def register(app: click.Group) -> None:
     command(app, "add")(add)
     empty = "no clients; add one: akshi-node client add NAME --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.remove, lambda done: output.say(done["note"]))
+    operation_command(app, operations.remove, lambda done: output.print_lines(done["note"]))
 
 
 def add(

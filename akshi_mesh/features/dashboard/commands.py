@@ -20,7 +20,7 @@ DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 
 def register(app: click.Group) -> None:
     command(app, None)(dashboard)
-    operation_command(app, operations.close, lambda done: output.say(done["note"]))
+    operation_command(app, operations.close, lambda done: output.print_lines(done["note"]))
 
 
 def dashboard(
@@ -38,14 +38,14 @@ def dashboard(
     """
     link = session.call(operations.open_)
     if session.as_json:
-        output.say_json(link)
+        output.print_json(link)
         return
     if link.port != link.wanted_port:
         output.note(f"port {link.wanted_port} is taken, so the dashboard is at port {link.port}")
     connection = os.environ.get("SSH_CONNECTION", "").split()
     if not only_print and not connection and _has_browser() and _open(session, link.url):
         output.note("opened in your browser; if it does not show the dashboard, open this link:")
-    output.say(link.url)
+    output.print_lines(link.url)
     if connection and link.is_local:
         output.note("this node runs on another machine; before you open the link, type there:")
         output.hint(_forwarding(link, connection))

@@ -71,13 +71,13 @@ def main(node_pid: int) -> None:
         if own is not None:
             # The name is a key, so nobody else can have it.
             lan.register_service(record(*own), cooperating_responders=True)
-        _say(None)
+        _print_json(None)
         for line in sys.stdin:
             name = f"{json.loads(line)}.{SERVICE}"
-            _say(answer_of(lan.get_service_info(SERVICE, name, ANSWER_MS)))
+            _print_json(answer_of(lan.get_service_info(SERVICE, name, ANSWER_MS)))
 
 
-def _say(value: Any) -> None:
+def _print_json(value: Any) -> None:
     print(json.dumps(value), flush=True)
 
 
@@ -85,5 +85,5 @@ if __name__ == "__main__":
     try:
         main(int(sys.argv[1]))
     except OSError as failure:  # no network yet, or another program keeps the port
-        _say({"failure": failure.strerror or str(failure)})
+        _print_json({"failure": failure.strerror or str(failure)})
         os._exit(1)

@@ -202,7 +202,7 @@ class AddressRecords:
         if wanted != self._asked:
             self._asked = wanted
             for peer in self._present():
-                self._tell(peer, AddressMessage(wanted=wanted))
+                self._send_or_queue(peer, AddressMessage(wanted=wanted))
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
         """Forget the records of nodes that are not trusted any more."""
@@ -221,7 +221,7 @@ class AddressRecords:
         own = self._kept.get(self._me)
         seen_at = _public(self._links.host_of(peer))
         record = own.data if own else None
-        self._tell(peer, AddressMessage(record, self._asked, seen_at))
+        self._send_or_queue(peer, AddressMessage(record, self._asked, seen_at))
 
     def link_room(self, peer: bytes) -> None:
         """Send what waits for a peer whose link was full."""
@@ -296,7 +296,7 @@ class AddressRecords:
         if author in (peer, self._me) or self._wanted[peer].isdisjoint(kept.record.readers):
             return
         if self._trusts(author) and kept.expires_ms > self._trust.now_ms():
-            self._tell(peer, AddressMessage(kept.data))
+            self._send_or_queue(peer, AddressMessage(kept.data))
 
     def _renew(self) -> None:
         """Sign another record and tell it, if something has changed or the last one is old."""
@@ -319,7 +319,7 @@ class AddressRecords:
         if before and before.record.addresses != record.addresses:
             self._links.probe()  # links over the old address die silently
         for peer in self._present():
-            self._tell(peer, AddressMessage(data))
+            self._send_or_queue(peer, AddressMessage(data))
 
     def _own_addresses(self) -> tuple[Address, ...]:
         """Return where this node listens, and the public addresses at which peers see it."""
@@ -386,7 +386,7 @@ class AddressRecords:
     def _present(self) -> Iterator[bytes]:
         return filter(self._trusts, list(self._linked))
 
-    def _tell(self, peer: bytes, message: AddressMessage) -> None:
+    def _send_or_queue(self, peer: bytes, message: AddressMessage) -> None:
         body = message.encode()
         waiting = self._waiting.get(peer)
         if waiting is None and self._send(peer, ADDRESS, body):

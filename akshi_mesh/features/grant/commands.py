@@ -25,8 +25,8 @@ def register(app: click.Group) -> None:
     command(app, "use")(use)
     empty = "no grants; give one: akshi-node grant make DID --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.show, _tell)
-    operation_command(app, operations.drop, lambda done: output.say(done["note"]))
+    operation_command(app, operations.show, _print_grant)
+    operation_command(app, operations.drop, lambda done: output.print_lines(done["note"]))
 
 
 def make(
@@ -115,8 +115,8 @@ def _row(grant: GrantInfo) -> Sequence[str]:
     )
 
 
-def _tell(grant: GrantInfo) -> None:
-    output.say_table(
+def _print_grant(grant: GrantInfo) -> None:
+    output.print_table(
         [
             ("id     ", grant.id),
             ("side   ", grant.side),

@@ -301,7 +301,7 @@ class Effects(Protocol):
 
     def shown(self, holder: bytes, *, is_new: bool) -> None: ...
 
-    def show_anew(self, issuer: bytes) -> None: ...
+    def present_grant_again(self, issuer: bytes) -> None: ...
 
     def expire(self) -> None: ...
 
@@ -434,7 +434,7 @@ class GrantService:
         )
         self._note("grant-held", grant)
         self.store.keep("held", grant)
-        self.effects().show_anew(grant.issuer)
+        self.effects().present_grant_again(grant.issuer)
         return _info(StoredGrant("held", grant, None))
 
     def withdraw_key(self, key: bytes) -> bool:
@@ -467,7 +467,7 @@ class GrantService:
             self.store.withdraw([grant.id], grant.until_ms)
         self.store.drop(side, grant)
         if side == "held":
-            self.effects().show_anew(grant.issuer)
+            self.effects().present_grant_again(grant.issuer)
         self.effects().expire()
         return "deleted" if side == "held" else "withdrawn, with all grants that derive from it"
 

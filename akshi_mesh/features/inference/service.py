@@ -64,10 +64,10 @@ REFUSAL_BYTES_MAX: Final = 16 << 10
 WORDS_CHARS_MAX: Final = 300
 LOOK_S: Final = 0.02  # between two checks of the kill switch during a wait
 STREAM_BYTES_MAX: Final = 8 << 20  # about 200 bytes for each token
-LAST_WORDS_S: Final = 5.0  # the time to wait for token counts after the end of the text
+USAGE_WAIT_S: Final = 5.0  # the time to wait for token counts after the end of the text
 # By which a cost may exceed the ceiling. A tokenizer that normalises the text (NFKC) makes at most
 # 11 tokens of a byte.
-CREDIBLE_FACTOR: Final = 16
+PLAUSIBLE_FACTOR: Final = 16
 NO_PROFILES: Final[Mapping[str, RouteProfile]] = {}
 HTTP_OK: Final = 200
 HTTP_LOADING: Final = 503  # what llama.cpp answers until it has read the model
@@ -130,7 +130,9 @@ class Router:
         self.change(spec)
         self._secrets = secrets
         # By agent and route, so that the refused prompts of one agent block no other agent.
-        self._rests: dict[tuple[str, str], float] = {}  # until when a route counts as unavailable
+        self._unavailable_until: dict[
+            tuple[str, str], float
+        ] = {}  # until when a route counts as unavailable
         self._latencies: dict[str, tuple[float, float]] = {}  # of each route, and when measured
         self._breakers: defaultdict[tuple[str, str], Breaker] = defaultdict(Breaker)
         self._shares: dict[str, LoopShare] = {}  # the share of the event loop for each provider
@@ -183,7 +185,7 @@ class Router:
         now_s = trio.current_time()
         if why is None or profile.fallback is None:
             return replace(preferred, why="preferred")
-        if self._rests.get((agent, profile.fallback), now_s) > now_s:
+        if self._unavailable_until.get((agent, profile.fallback), now_s) > now_s:
             return replace(preferred, why=f"preferred, as {profile.fallback} is unavailable, too")
         other = self.route(agent, replace(prompt, model=profile.fallback))
         return replace(other, why=f"{preferred.name} {why}")
@@ -191,7 +193,7 @@ class Router:
     def _why_not(self, agent: str, profile: RouteProfile, preferred: Route) -> str | None:
         """Return why a prompt should go to the fallback, or None."""
         now_s, name, cost = trio.current_time(), preferred.name, preferred.ceiling
-        if self._rests.get((agent, name), now_s) > now_s:
+        if self._unavailable_until.get((agent, name), now_s) > now_s:
             return "is unavailable"
         latency_s, measured_s = self._latencies.get(name, (0.0, now_s))
         latency_ms = 1_000 * latency_s if now_s - measured_s < PAUSE_S else 0.0
@@ -217,14 +219,14 @@ class Router:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt holds the secret {found}")
         breaker = self._breakers[agent, route.name]
         if breaker.is_open(trio.current_time()):
-            self._rests[agent, route.name] = trio.current_time() + PAUSE_S
+            self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             raise ActFailed(FaultCode.UNAVAILABLE, f"model {route.name} did not answer of late")
         began_s = trio.current_time()
         try:
             heard = await self._ask(agent, spec, route, prompt, still_allowed)
         except ActFailed as failure:
             if failure.code is FaultCode.UNAVAILABLE:
-                self._rests[agent, route.name] = trio.current_time() + PAUSE_S
+                self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID}:
                 breaker.failed(trio.current_time())
             raise
@@ -278,10 +280,12 @@ class Router:
             await trio.sleep(pause_s)
 
     def _listener(self, agent: str, spec: RouteSpec) -> TextStream | None:
-        tell = on_text.get()
-        if tell is None:
+        on_piece = on_text.get()
+        if on_piece is None:
             return None
-        return TextStream((self._secrets.redactor(u, spec.url) for u in (agent, spec.user)), tell)
+        return TextStream(
+            (self._secrets.redactor(u, spec.url) for u in (agent, spec.user)), on_piece
+        )
 
     async def _try(
         self, spec: RouteSpec, request: "_Request", still_allowed: StillAllowed
@@ -354,13 +358,13 @@ def _cost(spec: RouteSpec, route: Route, heard: PartialAnswer) -> Money | None:
     cost = spec.price.of(tokens_in=tokens_in, tokens_out=tokens_out)
     if route.ceiling is not None and cost > route.ceiling:
         log.warning("inference.over_ceiling", model=route.name, cost=str(cost))
-        cost = min(cost, _most_credible(route.ceiling))
+        cost = min(cost, _plausible_cost_max(route.ceiling))
     return cost
 
 
-def _most_credible(ceiling: Money) -> Money:
+def _plausible_cost_max(ceiling: Money) -> Money:
     """Return the highest cost that counts: one false answer must not use up everybody's budget."""
-    return Money(min(CREDIBLE_FACTOR * ceiling.micro, MICRO_MAX), ceiling.currency)
+    return Money(min(PLAUSIBLE_FACTOR * ceiling.micro, MICRO_MAX), ceiling.currency)
 
 
 async def _clean_call(call: AskedCall, clean: Callable[[str], Awaitable[str]]) -> AskedCall:
@@ -403,7 +407,7 @@ async def _stream(
                 timeout_s=timeout_s,
             )
             await _check_status(spec, response)
-            await _hear(response, heard, request.listener)
+            await _read_answer(response, heard, request.listener)
 
 
 async def _check_status(spec: RouteSpec, response: HttpResponse) -> None:
@@ -417,10 +421,10 @@ async def _check_status(spec: RouteSpec, response: HttpResponse) -> None:
         raise ActFailed(FaultCode.UNKNOWN, why)
     if status != HTTP_OK:
         has_words = spec.is_local and status not in _ABOUT_KEYS
-        raise _ProviderRefused(status, await _words(response) if has_words else "")
+        raise _ProviderRefused(status, await _error_message(response) if has_words else "")
 
 
-async def _words(response: HttpResponse) -> str:
+async def _error_message(response: HttpResponse) -> str:
     """Return the message in the error of a provider, or nothing if there is none."""
     data = b""
     try:
@@ -435,7 +439,9 @@ async def _words(response: HttpResponse) -> str:
     return "".join(c if c.isprintable() else " " for c in words) if isinstance(words, str) else ""
 
 
-async def _hear(response: HttpResponse, heard: PartialAnswer, listener: TextStream | None) -> None:
+async def _read_answer(
+    response: HttpResponse, heard: PartialAnswer, listener: TextStream | None
+) -> None:
     """Read until the answer says that it is done, or ends.
 
     Raises:
@@ -452,7 +458,7 @@ async def _hear(response: HttpResponse, heard: PartialAnswer, listener: TextStre
                 if heard.is_done:
                     break
                 if heard.is_complete:  # the token counts may follow, but some providers send none
-                    patience.deadline = min(patience.deadline, trio.current_time() + LAST_WORDS_S)
+                    patience.deadline = min(patience.deadline, trio.current_time() + USAGE_WAIT_S)
             else:
                 await _take(heard, events, [lines.rest(), b""])
         except (RequestFailed, LineTooLong) as failure:
@@ -468,7 +474,7 @@ async def _take(heard: PartialAnswer, events: Events, lines: Iterable[bytes]) ->
             if event is None:
                 heard.is_done = True
                 return
-            heard.hear(event)
+            heard.feed(event)
         await settle()
 
 

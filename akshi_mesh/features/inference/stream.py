@@ -107,7 +107,7 @@ class PartialAnswer:
         """Return True if the text is complete; the token counts may still follow."""
         return self.is_done or bool(self.finish)
 
-    def hear(self, event: dict[str, Any]) -> None:
+    def feed(self, event: dict[str, Any]) -> None:
         """Add one object of the answer of any provider.
 
         Raises:
@@ -116,11 +116,11 @@ class PartialAnswer:
         if event.get("error"):
             raise RequestFailed("an error instead of the answer")
         if self.vectors_wanted:
-            self._hear_vectors(event)
+            self._feed_vectors(event)
             return
         kind = event.get("type")
         if isinstance(kind, str) and kind.startswith(("message", "content_block")):
-            self._hear_anthropic(kind, event)
+            self._feed_anthropic(kind, event)
             return
         choices = event.get("choices")
         for choice in choices[:1] if isinstance(choices, list) else ():
@@ -128,12 +128,12 @@ class PartialAnswer:
                 raise RequestFailed("a choice that is no object")
             delta = choice.get("delta")
             if isinstance(delta, dict):
-                self._hear_message(delta)
+                self._feed_message(delta)
                 self._end(delta.get("finish_reason"))
             if not self.chars:  # ignore a last event that repeats the whole answer
-                self._hear_message(choice.get("message"))
+                self._feed_message(choice.get("message"))
             self._end(choice.get("finish_reason"))
-        self._hear_message(event.get("message"))
+        self._feed_message(event.get("message"))
         usage = event.get("usage")
         if isinstance(usage, dict) and usage:
             self._count(usage.get("prompt_tokens"), usage.get("completion_tokens"))
@@ -142,7 +142,7 @@ class PartialAnswer:
             self._end(event.get("done_reason") or "stop")
             self.is_done = True
 
-    def _hear_vectors(self, event: dict[str, Any]) -> None:
+    def _feed_vectors(self, event: dict[str, Any]) -> None:
         found = event.get("embeddings")
         if found is None:
             items = event.get("data")
@@ -157,7 +157,7 @@ class PartialAnswer:
         usage = usage if isinstance(usage, dict) else {}
         self._count(usage.get("prompt_tokens", event.get("prompt_eval_count")), 0)
 
-    def _hear_message(self, message: object) -> None:
+    def _feed_message(self, message: object) -> None:
         """Add the text and the tool calls of a message, or of a part of one."""
         if not isinstance(message, dict):
             return
@@ -169,9 +169,9 @@ class PartialAnswer:
         for call in calls if isinstance(calls, list) else (calls,) if calls else ():
             if not isinstance(call, dict):
                 raise RequestFailed("a tool call that is no object")
-            self._hear_call(call)
+            self._feed_call(call)
 
-    def _hear_call(self, part: dict[str, Any]) -> None:
+    def _feed_call(self, part: dict[str, Any]) -> None:
         """Add a part of a tool call.
 
         Providers disagree on what marks a new call: another index, another id, or, where there is
@@ -195,7 +195,7 @@ class PartialAnswer:
             self._measure(_json(extra))
         self._add_arguments(call, function.get("arguments"))
 
-    def _hear_anthropic(self, kind: str, event: dict[str, Any]) -> None:
+    def _feed_anthropic(self, kind: str, event: dict[str, Any]) -> None:
         delta, message = event.get("delta"), event.get("message")
         delta = delta if isinstance(delta, dict) else {}
         if kind == "message":  # a whole answer, not a stream
@@ -203,11 +203,11 @@ class PartialAnswer:
         if isinstance(message, dict):
             blocks = message.get("content")
             for block in blocks if isinstance(blocks, list) else ():
-                self._hear_block(block)
+                self._feed_block(block)
             self._end(message.get("stop_reason"))
             self._count_anthropic(message.get("usage"))
         elif kind == "content_block_start":
-            self._hear_block(event.get("content_block"))
+            self._feed_block(event.get("content_block"))
         elif kind == "content_block_delta":
             self._add(delta.get("text"))
             if "partial_json" in delta:
@@ -220,7 +220,7 @@ class PartialAnswer:
         elif kind == "message_stop":
             self.is_done = True
 
-    def _hear_block(self, block: object) -> None:
+    def _feed_block(self, block: object) -> None:
         if not isinstance(block, dict):
             raise RequestFailed("a block that is no object")
         if block.get("type") == "text":
@@ -280,7 +280,7 @@ class PartialAnswer:
 
     def _count(self, tokens_in: object, tokens_out: object) -> None:
         """Store the latest token counts. Ignore a count of 0 that was made before the text."""
-        self.tokens_in, self.tokens_out = _credible(tokens_in), _credible(tokens_out)
+        self.tokens_in, self.tokens_out = _plausible(tokens_in), _plausible(tokens_out)
         if self.chars and not self.tokens_out:
             self.tokens_out = None
 
@@ -292,11 +292,11 @@ class TextStream:
     choose the text could find a secret letter by letter.
     """
 
-    def __init__(self, redactors: Iterable[Redactor], tell: Callable[[str], None]) -> None:
+    def __init__(self, redactors: Iterable[Redactor], on_text: Callable[[str], None]) -> None:
         self._redactors = tuple(redactors)
         for redactor in self._redactors:
             redactor.scan_bytes = SCAN_BYTES
-        self._tell = tell
+        self._on_text = on_text
         self._decoder = codecs.getincrementaldecoder("utf-8")()
         self._parts = 0  # that were handed on
         self._half = ""  # of an emoji
@@ -310,7 +310,7 @@ class TextStream:
         for redactor in self._redactors:
             data = redactor.feed(data)
         if clean := self._decoder.decode(data):
-            self._tell(clean)
+            self._on_text(clean)
 
 
 class Events:
@@ -409,5 +409,5 @@ def _json(value: object) -> str:
         raise RequestFailed("a tool call that is no JSON") from malformed
 
 
-def _credible(count: object) -> int | None:
+def _plausible(count: object) -> int | None:
     return count if type(count) is int and 0 <= count <= TOKENS_MAX else None

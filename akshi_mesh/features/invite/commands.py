@@ -22,7 +22,7 @@ def register(app: click.Group) -> None:
     command(app, None)(invite)
     empty = "no invitations; make one: akshi-node invite --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.undo, lambda done: output.say(done["note"]))
+    operation_command(app, operations.undo, lambda done: output.print_lines(done["note"]))
 
 
 def invite(
@@ -87,7 +87,7 @@ def join(session: Session, typed: Sequence[str] | None, name: str | None) -> Non
     ]
     session.answer(joined, text=text)
     if not session.as_json:
-        _tell_next(joined)
+        _print_next_steps(joined)
 
 
 def _pasted() -> str:
@@ -98,7 +98,7 @@ def _pasted() -> str:
     return sys.stdin.readline(LINE_CHARS_MAX)
 
 
-def _tell_next(joined: Joined) -> None:
+def _print_next_steps(joined: Joined) -> None:
     for right in joined.may:
         act, _, target = right.partition(":")
         if "*" in target:

@@ -16,7 +16,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
-from akshi_mesh.cli.session import Session, command, operation_command, tell_report
+from akshi_mesh.cli.session import Session, command, operation_command, print_report
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import load
 from akshi_mesh.features.journal import operations
@@ -39,7 +39,7 @@ def register(app: click.Group) -> None:
     command(app, "search")(search)
     command(app, "verify")(verify)
     operation_command(app, operations.writers, output.table_of(_writer, empty="no entries"))
-    operation_command(app, operations.list_, _tell)
+    operation_command(app, operations.list_, _print_journals)
     command(app, "share")(share)
     command(app, "accept")(accept)
     command(app, "unshare")(unshare)
@@ -54,7 +54,7 @@ def share(session: Session, journal: Name, *, peer: With) -> None:
 
     Example: akshi-node journal share notes --with bob
     """
-    _tell_shared(session, session.call(operations.share, journal, peer))
+    _print_shared(session, session.call(operations.share, journal, peer))
 
 
 def accept(
@@ -70,7 +70,7 @@ def accept(
 
     Example: akshi-node journal accept diary --from bob
     """
-    _tell_shared(session, session.call(operations.accept, journal, peer=peer))
+    _print_shared(session, session.call(operations.accept, journal, peer=peer))
 
 
 def unshare(session: Session, journal: Name, *, peer: With) -> None:
@@ -82,7 +82,7 @@ def unshare(session: Session, journal: Name, *, peer: With) -> None:
     session.answer(done, text=done["note"])
 
 
-def _tell_shared(session: Session, shared: SharedJournal) -> None:
+def _print_shared(session: Session, shared: SharedJournal) -> None:
     entries = output.plural(shared.entries, "entry")
     text = f"{shared.journal} ({entries}) is shared with {shared.peer}"
     if shared.state != "shared":
@@ -186,10 +186,10 @@ def verify(session: Session, journal: Annotated[str | None, Argument("JOURNAL")]
     """
     with progress("recomputing every root"):
         report = session.call(operations.verify, journal)
-    tell_report(session, report, what="verify")
+    print_report(session, report, what="verify")
 
 
-def _tell(journals: Sequence[JournalInfo]) -> None:
+def _print_journals(journals: Sequence[JournalInfo]) -> None:
     output.table_of(_row, empty="no journals")(journals)
     for journal in journals:
         if journal["offered_by"] and not journal["shared_with"]:

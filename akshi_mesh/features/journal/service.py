@@ -638,7 +638,7 @@ class JournalService:
             mesh.journals.append(
                 journal, mesh.me, tag=tag, text=text, originator=str(Did(mesh.me)), now=now
             )
-            mesh.say(mesh.journals.flush(now))
+            mesh.after_commit(mesh.journals.flush(now))
         return self.reader().entry(journal, JournalView(self.database).last_of(journal, mesh.me))
 
     async def read(self, journal: str, *, after: str | None, limit: int) -> EntryPage:

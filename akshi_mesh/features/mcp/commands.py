@@ -62,7 +62,7 @@ def show(
         return
     info = session.call(operations.show, agent, name, tool)
     if session.as_json:
-        output.say_json(info)
+        output.print_json(info)
     else:
         _print(info)
 
@@ -125,7 +125,7 @@ def install(
         caps=tuple(cap or ()),
     )
     if program == "-":
-        output.say_json({NAME: entry(made.mcp_url, made.token)})
+        output.print_json({NAME: entry(made.mcp_url, made.token)})
         return
     path = Path.home() / PROGRAMS[program].path
     assistant.install(path, PROGRAMS[program], made.mcp_url, made.token)
@@ -159,8 +159,8 @@ def _split(text: str) -> tuple[str, str]:
 
 def _print(info: McpToolInfo) -> None:
     """Print both definitions whole: what a person approves is what they could read."""
-    output.say_line(f"{info.agent}/{info.server} {info.tool}: {info.state}")
+    output.print_wrapped(f"{info.agent}/{info.server} {info.tool}: {info.state}")
     for title, text in (("approved", info.approved), ("offered now", info.offered)):
         if text is not None:
-            output.say_line(f"{title}:")
-            output.say_quoted(json.dumps(json.loads(text), indent=2, ensure_ascii=False))
+            output.print_wrapped(f"{title}:")
+            output.print_quoted(json.dumps(json.loads(text), indent=2, ensure_ascii=False))

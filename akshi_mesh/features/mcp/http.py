@@ -60,14 +60,14 @@ async def over_http(
         yield link
     finally:
         with trio.move_on_after(GOODBYE_S, shield=True):
-            await link.say_goodbye()
+            await link.end_session()
         link.close()
 
 
 class RemoteServer:
     """The link to one server: requests to its address and what is below it, and to nothing else."""
 
-    brings_news = False  # a request would have to be kept open for them all the time
+    has_notifications = False  # a request would have to be kept open for them all the time
 
     def __init__(
         self, secrets: SecretsPort | None, agent: str, spec: McpServerSpec, session: Listener
@@ -125,13 +125,13 @@ class RemoteServer:
     async def _refuse(self, response: HttpResponse, answer: "_AnswerReader") -> None:
         """Have the reason heard for which a server refuses a request."""
         if response.status == 404 and self._session_id:
-            await answer.hear({"error": {"message": "it has forgotten the session"}})
+            await answer.handle_message({"error": {"message": "it has forgotten the session"}})
             self._session.lose("has forgotten the session")
             return
         errors = [one for one in messages_in(await _whole(response)) if "error" in one]
         if not errors and response.status >= 500:
             raise self._failed(f"it answers with HTTP status {response.status}")
-        await answer.hear(
+        await answer.handle_message(
             errors[0] if errors else {"error": {"message": f"HTTP {response.status}"}}
         )
 
@@ -177,7 +177,7 @@ class RemoteServer:
     def _failed(self, why: str) -> AkshiError:
         return server_failed(self._spec.name, why=why)
 
-    async def say_goodbye(self) -> None:
+    async def end_session(self) -> None:
         """Let the server forget the session."""
         if self._session_id:
             with suppress(PortRefused):
@@ -198,12 +198,12 @@ class _AnswerReader:
         self.last_event = ""  # from which on a stream is taken up again
         self.again_s = AGAIN_S[0]
 
-    async def hear(self, message: Message) -> None:
+    async def handle_message(self, message: Message) -> None:
         """Pass a message on. An answer is that to this request, whatever its number says."""
         if "method" not in message:
             message["id"] = self._number
             self.has_come = True
-        await self._session.hear(message)
+        await self._session.handle_message(message)
         await settle()
 
     async def read(self, response: HttpResponse) -> None:
@@ -241,7 +241,7 @@ class _AnswerReader:
             raise RequestFailed(f"a message of {excess}")
         messages = messages_in(text)
         for message in messages:
-            await self.hear(message)
+            await self.handle_message(message)
         if not messages:
             self._session.pass_over()
 

@@ -224,7 +224,7 @@ class McpService:
         listed = bounded({"tools": tools, "refused": refused}, FaultCode.UNAVAILABLE)
         return await self._without_secrets(server, listed)
 
-    def _words(self, server: Server, failure: Exception) -> str:
+    def _failure_line(self, server: Server, failure: Exception) -> str:
         """One line of a failure: a server that was shown a credential may have put it there."""
         return shown(failure, partial(self._redacted, server))
 
@@ -301,12 +301,12 @@ class McpService:
                 return answer
         except ToolRefused as refused:
             is_answered = True
-            reason = self._words(server, refused)
+            reason = self._failure_line(server, refused)
             raise ActFailed(FaultCode.UNAVAILABLE, f"the server says: {reason}") from refused
         except (AuditUnavailable, StoreError) as trouble:
             raise ActFailed(FaultCode.UNAVAILABLE, str(trouble)) from trouble
         except Exception as failure:  # see `_live`
-            raise ActFailed(lost, self._words(server, failure)) from failure
+            raise ActFailed(lost, self._failure_line(server, failure)) from failure
         finally:
             watch.is_over = True
             if not is_answered:
@@ -387,7 +387,7 @@ class McpService:
         with trio.CancelScope(deadline=trio.current_time() + START_S_MAX) as server.scope:
             try:
                 async with AsyncExitStack() as stack:
-                    connect = await self._way_to(server)
+                    connect = await self._transport_to(server)
                     opened = await stack.enter_async_context(
                         open_session(server.spec.name, connect, end.come)
                     )
@@ -403,7 +403,7 @@ class McpService:
             # A server that is broken or hostile in a way that nobody thought of is closed; it must
             # not close the node.
             except* Exception as failures:
-                trouble = self._words(server, first_of(failures))
+                trouble = self._failure_line(server, first_of(failures))
             finally:
                 server.session, server.tools = None, {}
         if server.scope.cancelled_caught and trio.current_time() >= server.scope.deadline:
@@ -412,7 +412,7 @@ class McpService:
         log.info("mcp.down", why=trouble, **who)
         return session
 
-    async def _way_to(self, server: Server) -> Connect:
+    async def _transport_to(self, server: Server) -> Connect:
         spec = server.spec
         if spec.url is not None:
             return partial(over_http, self._secrets, server.agent, spec)
@@ -422,8 +422,8 @@ class McpService:
                 log.warning("mcp.weaker_jail", why=self._jail.why, hint="akshi-node doctor")
         level = require(self._jail)
         policy = policy_of(spec, hidden=self._hidden, trusted=self._trusted, environ=self._environ)
-        heard = StderrLog(server.agent, spec.name)
-        return partial(over_pipes, spec, policy, level, heard, command=self._command)
+        stderr_log = StderrLog(server.agent, spec.name)
+        return partial(over_pipes, spec, policy, level, stderr_log, command=self._command)
 
     def _note_end(self, server: Server, trouble: str) -> None:
         lasted_s = trio.current_time() - server.began_s if server.began_s else 0.0

@@ -59,7 +59,7 @@ _PLAIN: Final = re.compile(r"(?! |=\?)[ -~]*(?<! )")  # as a header may have it
 
 
 class McpSession:
-    """A session from `open_session`; its transport calls `hear`, `pass_over` and `lose`."""
+    """An open session; its transport calls `handle_message`, `pass_over` and `lose`."""
 
     def __init__(self, name: str, ended: Ended) -> None:
         self._name = name
@@ -77,7 +77,7 @@ class McpSession:
 
     # --- what the server says ------------------------------------------------------------------
 
-    async def hear(self, message: Message) -> None:
+    async def handle_message(self, message: Message) -> None:
         """Take one message of the server: an answer, a question or a note."""
         number = message.get("id")
         if "method" not in message:
@@ -189,7 +189,7 @@ class McpSession:
                 else:
                     refused[name] = why
                 await settle()
-            self._believe(page)
+            self._set_listing_lifetime(page)
             params = {"cursor": page.get("nextCursor")}
             if not params["cursor"] or len(found) > TOOLS_MAX or size > LISTING_CHARS_MAX:
                 break
@@ -212,14 +212,14 @@ class McpSession:
                 return f"its definition is invalid: {malformed}"
         return None
 
-    def _believe(self, page: Message) -> None:
+    def _set_listing_lifetime(self, page: Message) -> None:
         """Decide how long the listing that has `page` counts."""
         assert self._link is not None, "it has listed its tools"
         fresh_s = FRESH_S_MAX
         if self._version == WITHOUT_HELLO:
             ttl_ms = page.get("ttlMs")
             fresh_s = min(ttl_ms / 1_000, FRESH_S_MAX) if isinstance(ttl_ms, int | float) else 0.0
-        elif self._link.brings_news:
+        elif self._link.has_notifications:
             fresh_s = math.inf
         self._fresh_until_s = trio.current_time() + max(0.0, fresh_s)
 

@@ -45,7 +45,7 @@ Message = dict[str, Any]
 class Listener(Protocol):
     """The session that hears a server."""
 
-    async def hear(self, message: Message) -> None:
+    async def handle_message(self, message: Message) -> None:
         """Take one message."""
 
     def pass_over(self) -> None:
@@ -59,7 +59,7 @@ class ServerLink(Protocol):
     """The way to a server. What it answers, the `Listener` hears."""
 
     @property
-    def brings_news(self) -> bool:
+    def has_notifications(self) -> bool:
         """Return True if the server can send messages that are no answers."""
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
@@ -158,14 +158,14 @@ async def over_pipes(
     spec: McpServerSpec,
     policy: JailPolicy,
     level: Level,
-    heard: StderrLog,
+    stderr_log: StderrLog,
     session: Listener,
     *,
     command: Sequence[str] = COMMAND,
 ) -> AsyncIterator[ServerLink]:
     """Start the program of `policy` and speak to it, one message a line.
 
-    `heard` gets what it says beside its messages.
+    `stderr_log` gets what it says beside its messages.
 
     Raises:
         AkshiError: it was not started.
@@ -173,8 +173,8 @@ async def over_pipes(
     try:
         async with running(policy, level, command=command) as program:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_read_messages, program, session, heard.noise)
-                nursery.start_soon(_read_stderr, program, heard.log_stderr)
+                nursery.start_soon(_read_messages, program, session, stderr_log.noise)
+                nursery.start_soon(_read_stderr, program, stderr_log.log_stderr)
                 yield _Pipes(program)
                 nursery.cancel_scope.cancel()
     except ProgramNotStarted as failure:
@@ -184,7 +184,7 @@ async def over_pipes(
 class _Pipes:
     """The standard input of a program."""
 
-    brings_news = True
+    has_notifications = True
 
     def __init__(self, program: Program) -> None:
         self._program = program
@@ -212,7 +212,7 @@ async def _read_messages(program: Program, session: Listener, noise: OnLine) -> 
                     return
                 messages = messages_in(text)
                 for message in messages:
-                    await session.hear(message)
+                    await session.handle_message(message)
                     await settle()
                 if line.strip() and not messages:
                     noise(_shown(line))

@@ -19,7 +19,7 @@ from akshi_mesh.cli.session import (
     Session,
     command,
     operation_command,
-    tell_report,
+    print_report,
 )
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.feature import has, load
@@ -46,7 +46,7 @@ _FOUND_BY = {"lan": "found on the local network", "peers": "told by peers"}
 def register(app: click.Group) -> None:
     command(app, "stop")(stop)
     command(app, "status")(status)
-    operation_command(app, operations.reload, _tell_changes)
+    operation_command(app, operations.reload, _print_changes)
     command(app, "doctor")(doctor)
     command(app, "microvm")(microvm)
     command(app, "logs")(logs)
@@ -71,22 +71,22 @@ def status(
         return
     now = session.call(operations.status)
     if session.as_json:
-        output.say_json(now)
+        output.print_json(now)
         return
-    output.say_table(_facts(now))
+    output.print_table(_facts(now))
     for peer in now["peers"]:
-        output.say_table([peer_row(peer)], indent="peer     ")
+        output.print_table([peer_row(peer)], indent="peer     ")
     for agent in now["agents"]:
         state = f"{agent['state']}: {agent['why']}" if agent["why"] else agent["state"]
         waiting = f"{agent['tasks_running']} running, {agent['tasks_waiting']} waiting"
         row = (agent["name"], state, waiting, _used(agent))
-        output.say_table([row], indent="agent    ")
+        output.print_table([row], indent="agent    ")
     for journal in now["journals"]:
         entries = output.plural(journal["entries"], "entry")
         frozen = f", {journal['frozen']} frozen by a fork" if journal["frozen"] else ""
         offered = f", offered by {', '.join(offers)}" if (offers := journal["offered_by"]) else ""
         has = entries + frozen + offered
-        output.say_table([(journal["name"], journal["scope"], has)], indent="journal  ")
+        output.print_table([(journal["name"], journal["scope"], has)], indent="journal  ")
     for warning in now["warnings"]:
         output.note(warning)
 
@@ -166,11 +166,11 @@ def _counts(counts: "TaskCounts") -> str:
     )
 
 
-def _tell_changes(reloaded: Reloaded) -> None:
+def _print_changes(reloaded: Reloaded) -> None:
     for note in reloaded.notes:
         output.note(note)
     if reloaded.changes:
-        output.say_table(map(_change_row, reloaded.changes))
+        output.print_table(map(_change_row, reloaded.changes))
     else:
         output.note("nothing has changed in the configuration")
 
@@ -217,7 +217,7 @@ def stop(session: Session) -> None:
             killed = _end(busy, signal.SIGKILL)  # for certain, zygote and workers with it
         time.sleep(POLL_S)
     if not note:  # it did not hear that its owner stops it
-        _hold_what_ran(session.home)
+        _hold_interrupted_tasks(session.home)
     how = "killed a node that did not answer" if killed else (note or "stopped")
     session.answer({"stopped": True, "killed": killed, "note": note}, text=how)
 
@@ -231,7 +231,7 @@ def _busy(home: Home) -> HomeBusy | None:
         return busy
 
 
-def _hold_what_ran(home: Home) -> None:
+def _hold_interrupted_tasks(home: Home) -> None:
     """Hold the tasks that a killed node was running, until its owner resumes them.
 
     Where that cannot be written, it is said: the node has ended all the same.
@@ -327,7 +327,7 @@ def fsck(
     Example: akshi-node fsck
     """
     from akshi_mesh.features.node.fsck import (
-        check_databases_at_rest,
+        check_databases_offline,
         check_store,
         repair_store,
         report_of,
@@ -346,9 +346,9 @@ def fsck(
                 report = repair_store(session.home.database_path, network=network, now_ms=now_ms)
             else:
                 report = check_store(session.home.database_path, network=network)
-            found = check_databases_at_rest(session.home, minimum=config.sandbox.for_workers)
+            found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
             report = report_of([*report["findings"], *found])
-    tell_report(session, report, what="fsck")
+    print_report(session, report, what="fsck")
 
 
 def backup(

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated
 
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
-from akshi_mesh.cli.session import Session, tell_report
+from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.node import operations
 from akshi_mesh.process.home import shared_cache
@@ -41,7 +41,7 @@ def doctor(session: Session) -> None:
     """
     findings = list(_findings(session))
     report: CheckReport = {"ok": all(found["ok"] for found in findings), "findings": findings}
-    tell_report(session, report, what="doctor")
+    print_report(session, report, what="doctor")
 
 
 def microvm(
@@ -67,9 +67,9 @@ def microvm(
         found = trio.run(partial(host.probe, again=True))
     note = "; agents need allow_emulation = true under [sandbox]" * (found.accelerator == "tcg")
     works = found.accelerator is not None
-    tried = _good("guest", found.why + note) if works else _bad("guest", found.why, found.remedy)
-    findings = [_good("image", str(host.image)), tried]
-    tell_report(session, {"ok": works, "findings": findings}, what="microvm")
+    tried = _passed("guest", found.why + note) if works else _bad("guest", found.why, found.remedy)
+    findings = [_passed("image", str(host.image)), tried]
+    print_report(session, {"ok": works, "findings": findings}, what="microvm")
 
 
 def _findings(session: Session) -> "Iterator[Finding]":
@@ -117,13 +117,15 @@ def _tiers(
 def _program() -> "Iterator[Finding]":
     from importlib import metadata  # loads 40 modules
 
-    yield _good("python", f"{sys.version.split()[0]}, akshi-mesh {metadata.version('akshi-mesh')}")
+    yield _passed(
+        "python", f"{sys.version.split()[0]}, akshi-mesh {metadata.version('akshi-mesh')}"
+    )
     yield _clock()
 
 
 def _configured(config: "Config") -> "Finding":
     notes = f", {len(config.notes)} to know: akshi-node config check" if config.notes else ""
-    return _good("configuration", (config.source or "none, all defaults") + notes)
+    return _passed("configuration", (config.source or "none, all defaults") + notes)
 
 
 def _home(home: "Home") -> "Iterator[Finding]":
@@ -136,10 +138,10 @@ def _home(home: "Home") -> "Iterator[Finding]":
     free = shutil.disk_usage(home.path).free
     enough = free >= DISK_FREE_BYTES_MIN
     text = f"{free >> 20} MiB free"
-    yield _good("disk", text) if enough else _bad("disk", text, "free some disk space")
+    yield _passed("disk", text) if enough else _bad("disk", text, "free some disk space")
     writable = os.access(home.path, os.W_OK)
     yield (
-        _good("writable", "yes")
+        _passed("writable", "yes")
         if writable
         else _bad("writable", f"{home.path} is read-only", "make the home writable")
     )
@@ -154,7 +156,7 @@ def _clock() -> "Finding":
     now_ms = time.time_ns() // 1_000_000
     if now_ms < CLOCK_MS_MIN:
         return _bad("clock", "it shows a time before this program existed", "set the clock")
-    return _good("clock", time.strftime("%Y-%m-%d %H:%M:%S %Z"))
+    return _passed("clock", time.strftime("%Y-%m-%d %H:%M:%S %Z"))
 
 
 def _isolation(config: "Config | None") -> "Iterator[Finding]":
@@ -165,7 +167,7 @@ def _isolation(config: "Config | None") -> "Iterator[Finding]":
     for what, one in zip(("isolation", "programs", "microvms"), tiers, strict=True):
         text = f"{one['level'] or 'none'}: {one['why']}"
         more = f"; to get more: {one['remedy']}" if one["remedy"] else ""
-        yield _good(what, text + more) if one["ok"] else _bad(what, text, one["remedy"])
+        yield _passed(what, text + more) if one["ok"] else _bad(what, text, one["remedy"])
 
 
 def _host() -> "Finding":
@@ -175,7 +177,7 @@ def _host() -> "Finding":
     spaces = "yes" if host.user_namespaces else "no"
     kvm = "yes" if host.kvm else "no"
     system = f"{host.system} {host.kernel} {host.machine}"
-    return _good(
+    return _passed(
         "system", f"{system}, wasmtime {host.wasmtime}, namespaces {spaces}, /dev/kvm {kvm}"
     )
 
@@ -259,7 +261,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     try:
         status = session.call(operations.status)
     except NoNode:
-        yield _good("node", "does not run")
+        yield _passed("node", "does not run")
         if config is not None and config.mesh.listen is not None:
             yield _port(config.mesh.listen.host, config.mesh.listen.port)
         return
@@ -267,11 +269,11 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         yield _bad("node", str(failure), failure.hint)
         return
     listens = f"listens on {status['listen']}" if status["listen"] else "does not listen"
-    yield _good("node", f"runs as process {status['pid']}, {listens}")
+    yield _passed("node", f"runs as process {status['pid']}, {listens}")
     for peer in status["peers"]:
         name = peer["name"] or peer["did"]
         if peer["state"] == "linked" or not peer["why"]:
-            yield _good(f"peer {name}", peer["state"])
+            yield _passed(f"peer {name}", peer["state"])
         else:
             yield _bad(
                 f"peer {name}",
@@ -283,7 +285,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
             why = f"{agent['state']}: {agent['why']}"
             yield _bad(f"agent {agent['name']}", why, agent["hint"] or "akshi-node agents list")
         else:
-            yield _good(f"agent {agent['name']}", agent["state"])
+            yield _passed(f"agent {agent['name']}", agent["state"])
 
 
 def _port(host: str, port: int) -> "Finding":
@@ -296,19 +298,19 @@ def _port(host: str, port: int) -> "Finding":
         except OSError as failure:
             why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
             return _bad("port", why, "akshi-node run --listen HOST:PORT")
-    return _good("port", f"{host}:{port} is free")
+    return _passed("port", f"{host}:{port} is free")
 
 
 def _try(what: str, check: Callable[[], str]) -> "Finding":
     from identity.errors import AkshiError
 
     try:
-        return _good(what, check())
+        return _passed(what, check())
     except (OperatorError, OSError, AkshiError) as failure:
         return _bad(what, str(failure), getattr(failure, "hint", None) or "")
 
 
-def _good(what: str, why: str) -> "Finding":
+def _passed(what: str, why: str) -> "Finding":
     return {"what": what, "ok": True, "why": why, "remedy": ""}
 
 

@@ -42,7 +42,7 @@ def check_store(path: Path, *, network: str) -> CheckReport:
         StoreError: the file cannot be opened, for a reason that is not damage.
     """
     if not path.exists():
-        return report_of([_good("store", "none yet")])
+        return report_of([_passed("store", "none yet")])
     findings: list[Finding] = []
     try:
         with _opened(path) as database:
@@ -62,14 +62,14 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     pages = reader.check()
     yield from (_bad("pages", why) for why in pages[:PAGES_SHOWN_MAX])
     if not pages:
-        yield _good("pages", "every checksum holds")
+        yield _passed("pages", "every checksum holds")
     yield from map(_journal, check_journals(reader, network=network).logs)
     audit = load("audit", "reader").AuditReader(reader)
     wrong = audit.check() if audit.is_there else []
     # No repair brings a record back, and none may hide that it is gone.
     yield from (_bad("audit", why, remedy="") for why in wrong[:PAGES_SHOWN_MAX])
     if not wrong:
-        yield _good("audit", "every record holds")
+        yield _passed("audit", "every record holds")
     # An unreadable row approves nothing; the agent asks again.
     lost = load("approvals", "local").ApprovalStore(reader).check()
     yield from (_bad("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
@@ -82,7 +82,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
         What was found, and what became of it. `ok` is true: what is left now is sound.
     """
     if not path.exists():
-        return report_of([_good("store", "none yet")])
+        return report_of([_passed("store", "none yet")])
     for index in (path.parent / "cache").glob("search-*.db"):
         forget_index(index)  # the node rebuilds it from the intact entries
     try:
@@ -91,7 +91,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 with database.transaction(fsync=True):
                     found = repair_journals(database, network=network)
                 return report_of(
-                    [_finding_of(log) for log in found.logs] or [_good("store", "sound")]
+                    [_finding_of(log) for log in found.logs] or [_passed("store", "sound")]
                 )
     except DatabaseDamaged:
         pass  # then only copying helps
@@ -113,7 +113,7 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
                 found = salvage_journals(damaged, fresh, network=network)
                 findings += [_finding_of(log) for log in found.logs]
         except DatabaseDamaged as damage:
-            findings.append(_good("rest of the store", f"lost: {damage.why}"))
+            findings.append(_passed("rest of the store", f"lost: {damage.why}"))
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for old, kept in zip(_with_logs(path), _with_logs(aside), strict=True):
         if old.exists():
@@ -121,7 +121,7 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
     for new, place in zip(_with_logs(fresh_path), _with_logs(path), strict=True):
         if new.exists():
             new.rename(place)
-    findings.append(_good("damaged file", f"kept as {aside}"))
+    findings.append(_passed("damaged file", f"kept as {aside}"))
     return report_of(findings)
 
 
@@ -137,7 +137,7 @@ def _copied(damaged: Database, fresh: Database, table: str) -> Finding:
     there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
     columns = [one for one in fresh.rows(f"PRAGMA table_info({quoted})") if one[1] in there]
     if not columns:
-        return _good(f"table {table}", "lost")
+        return _passed(f"table {table}", "lost")
     key = [f'"{column[1]}"' for column in sorted(columns, key=lambda one: one[5]) if column[5]]
     names = ", ".join(f'"{column[1]}"' for column in columns)
     marks = ", ".join("?" * len(columns))
@@ -155,7 +155,9 @@ def _copied(damaged: Database, fresh: Database, table: str) -> Finding:
     kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
     if is_whole:  # skip a row that violates a constraint
         is_whole = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    return _good(f"table {table}", f"{kept} rows kept" + ("" if is_whole else ", others are lost"))
+    return _passed(
+        f"table {table}", f"{kept} rows kept" + ("" if is_whole else ", others are lost")
+    )
 
 
 def _refuse_cut_journals(damaged: Database, fresh: Database) -> None:
@@ -197,18 +199,20 @@ def _with_logs(path: Path) -> list[Path]:
 def _journal(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.why is None:
-        return _good(what, f"{log.proven} entries proven")
+        return _passed(what, f"{log.proven} entries proven")
     return _bad(what, f"{log.proven} of {log.size} entries proven: {log.why}")
 
 
 def _finding_of(log: LogCheck) -> Finding:
     what = f"journal {log.journal}, log of {Did(log.author)}"
     if log.lost:
-        return _good(what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them")
-    return _good(what, f"{log.proven} entries kept")
+        return _passed(
+            what, f"{log.proven} entries kept, {log.lost} lost here; peers may have them"
+        )
+    return _passed(what, f"{log.proven} entries kept")
 
 
-def _good(what: str, why: str) -> Finding:
+def _passed(what: str, why: str) -> Finding:
     return {"what": what, "ok": True, "why": why, "remedy": ""}
 
 
@@ -221,7 +225,7 @@ def report_of(findings: list[Finding]) -> CheckReport:
     return {"ok": all(finding["ok"] for finding in findings), "findings": findings}
 
 
-def check_databases_at_rest(home: Home, *, minimum: Level) -> list[Finding]:
+def check_databases_offline(home: Home, *, minimum: Level) -> list[Finding]:
     """Return a finding for each agent's database of a node that does not run."""
     if not agents_with_database(home.databases_path):
         return []

@@ -1,6 +1,6 @@
 """Send a message when a question of an agent waits for a person.
 
-    questions ──▶ `_collect` ──▶ waiting ──▶ `_tell` ──▶ webhook, desktop
+    questions ──▶ `_collect` ──▶ waiting ──▶ `_send_notifications` ──▶ webhook, desktop
 
 One message covers all questions that are new since the last one. What is answered before it was
 sent is left out. A message that fails is sent again, later and later.
@@ -80,7 +80,7 @@ class NotifyService:
             return
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._collect)
-            nursery.start_soon(self._tell)
+            nursery.start_soon(self._send_notifications)
 
     async def _collect(self) -> None:
         async with aclosing(self._changes()) as changes:
@@ -93,7 +93,7 @@ class NotifyService:
                     self._waiting[key] = one
                     self._is_new.set()
 
-    async def _tell(self) -> NoReturn:
+    async def _send_notifications(self) -> NoReturn:
         pause_s = PAUSE_S
         while True:
             await self._is_new.wait()

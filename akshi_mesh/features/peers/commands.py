@@ -20,7 +20,7 @@ def register(app: click.Group) -> None:
     empty = "no unknown node has tried to connect"
     operation_command(app, operations.pending, output.table_of(_row, empty=empty))
     command(app, "accept")(accept)
-    operation_command(app, operations.ignore, lambda done: output.say(done["note"]))
+    operation_command(app, operations.ignore, lambda done: output.print_lines(done["note"]))
 
 
 def peers(session: Session) -> None:

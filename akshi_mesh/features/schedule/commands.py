@@ -12,11 +12,11 @@ EMPTY = "no agent has a schedule; write [agents.schedule] below its [[agents]]"
 
 
 def register(app: click.Group) -> None:
-    operation_command(app, operations.list_, _tell)
-    operation_command(app, operations.run, _tell_started)
+    operation_command(app, operations.list_, _print_schedules)
+    operation_command(app, operations.run, _print_started)
 
 
-def _tell(schedules: list[ScheduleInfo]) -> None:
+def _print_schedules(schedules: list[ScheduleInfo]) -> None:
     output.table_of(_row, empty=EMPTY)(schedules)
     for schedule in schedules:
         if schedule.why and schedule.state and schedule.state not in FINAL_STATES:
@@ -40,6 +40,6 @@ def _last(schedule: ScheduleInfo) -> str:
     return f"last {output.when(schedule.last_ms)} task {schedule.task[:8]} {state}{why}"
 
 
-def _tell_started(schedule: ScheduleInfo) -> None:
-    output.say(schedule.task)
+def _print_started(schedule: ScheduleInfo) -> None:
+    output.print_lines(schedule.task)
     output.hint(f"akshi-node task watch {schedule.task[:8]}")

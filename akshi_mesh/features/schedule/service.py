@@ -243,7 +243,7 @@ class ScheduleService:
             text = f"{text}\n\n{entries} in journal {schedule.on_journal}"
         order = NewTask(peer=self.mesh.me, agent=agent, parts=text_parts(text))
         task_id, effects = self.mesh.tasks.submit(order, now)
-        self.mesh.say(effects)
+        self.mesh.after_commit(effects)
         self.database.execute(
             "UPDATE schedules SET done_ms = ?, task = ?, last_ms = ? WHERE agent = ?",
             (done_ms, task_id, now.wall_ms, agent),

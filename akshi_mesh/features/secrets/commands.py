@@ -24,11 +24,11 @@ Typed = Annotated[list[str] | None, Argument("")]
 
 def register(app: click.Group) -> None:
     command(app, "set")(set_secret)
-    operation_command(app, operations.list_, _tell_list)
+    operation_command(app, operations.list_, _print_list)
     command(app, "rotate")(rotate)
     command(app, "rm")(remove)
-    operation_command(app, operations.revoke, partial(_tell, what="revoked"))
-    operation_command(app, operations.restore, partial(_tell, what="restored"))
+    operation_command(app, operations.revoke, partial(_print_secret, what="revoked"))
+    operation_command(app, operations.restore, partial(_print_secret, what="restored"))
 
 
 def set_secret(
@@ -119,17 +119,19 @@ def remove(session: Session, name: Name) -> None:
 
 def _answer(session: Session, rows: Sequence[SecretInfo], what: str) -> None:
     if session.as_json:
-        output.say_json_lines(rows)
+        output.print_json_lines(rows)
     else:
-        _tell(rows, what=what)
+        _print_secret(rows, what=what)
 
 
-def _tell(rows: Sequence[SecretInfo], *, what: str) -> None:
+def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
     """Print where a secret goes, and what its owner may not expect."""
     for row in rows:
         state = "" if row.state == "ready" else f" ({row.state})"
         who = row.agent or "every agent"
-        output.say(f"{what}: {row.name} for {who} at {row.endpoint}, as {row.header}{state}")
+        output.print_lines(
+            f"{what}: {row.name} for {who} at {row.endpoint}, as {row.header}{state}"
+        )
         if row.state == "revoked" and what != "revoked":
             output.note(f"{row.name} is still revoked, so its requests are refused")
             output.hint(f"akshi-node secrets restore {row.name}")
@@ -137,7 +139,7 @@ def _tell(rows: Sequence[SecretInfo], *, what: str) -> None:
             output.note("the key of the secrets is a file: a copy of the home is not protected")
 
 
-def _tell_list(rows: Sequence[SecretInfo]) -> None:
+def _print_list(rows: Sequence[SecretInfo]) -> None:
     empty = "no secrets; keep one: akshi-node secrets set NAME --endpoint URL"
     output.table_of(_row, empty=empty)(rows)
     for why in sorted({row.why for row in rows if row.why}):

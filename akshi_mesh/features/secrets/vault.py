@@ -59,7 +59,7 @@ CREDENTIAL: Final = "akshi-secrets-key"
 SERVICE: Final = "akshi-mesh secrets"
 CREDENTIAL_BYTES_MAX: Final = 1_024
 # Keyring backends that store nothing, or store secrets in a readable file.
-_UNREAL: Final = ("keyring.backends.fail", "keyring.backends.null", "keyrings.alt")
+_INSECURE_BACKENDS: Final = ("keyring.backends.fail", "keyring.backends.null", "keyrings.alt")
 BOX_FILE: Final = "secrets.box"
 LIST: Final = "akshi-node secrets list"
 RETIRED_MS: Final = 24 * 3600 * 1000  # how long the last value may still come back from a server
@@ -422,7 +422,9 @@ def system_keyring() -> Keyring | None:
     try:
         found: Any = keyring.get_keyring()
         backends = getattr(found, "backends", [found])  # of one that asks several in turn
-        if any(type(b).__module__.startswith(_UNREAL) or b.priority < 1 for b in backends):
+        if any(
+            type(b).__module__.startswith(_INSECURE_BACKENDS) or b.priority < 1 for b in backends
+        ):
             return None
     except (KeyringError, RuntimeError):  # the backend cannot run on this machine
         return None

@@ -75,7 +75,7 @@ def install(
     config = session.config()  # a mistake is better found here than in the journal of systemd
     text = unit(session.home, config.source if session.config_path else None)
     if only_print:
-        output.say(*text.splitlines())
+        output.print_lines(*text.splitlines())
         return
     _require_systemd()
     if session.home.is_held() and not unit_path(session.home).exists():

@@ -42,8 +42,8 @@ def register(app: click.Group) -> None:
     command(app, "get")(get)
     command(app, "list")(list_tasks)
     command(app, "watch")(watch)
-    operation_command(app, operations.cancel, _tell_state)
-    operation_command(app, operations.resume, _tell_state)
+    operation_command(app, operations.cancel, _print_state)
+    operation_command(app, operations.resume, _print_state)
     command(app, "replay")(replay)
 
 
@@ -103,7 +103,7 @@ def send(
         task = _wait(session, task, wait_s=wait_s - FIRST_LOOK_S)
     if not task["final"]:
         raise _unanswered(session, task, timeout)
-    _tell_ended(session, task, save)
+    _print_result(session, task, save)
 
 
 def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
@@ -182,10 +182,10 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
     task = session.call(operations.get, task_id)
     _save_files(session, task, save)
     if session.as_json:
-        output.say_json(task)
+        output.print_json(task)
         return
     why, _, trace = task["why"].partition("\n")
-    output.say_table(
+    output.print_table(
         [
             ("id      ", task["id"]),
             ("text    ", task["title"] or "-"),
@@ -197,7 +197,7 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
         ]
     )
     for text in filter(None, (trace, _text(session, task))):
-        output.say_quoted(text)
+        output.print_quoted(text)
     if task["hint"]:
         output.hint(task["hint"])
 
@@ -235,18 +235,18 @@ def watch(session: Session, task_id: TaskId) -> None:
 
     Example: akshi-node task watch 9b1c02de
     """
-    is_told = False
+    has_events = False
     try:
         for step in session.call(operations.watch, task_id):
-            event, is_told = step.event, True
+            event, has_events = step.event, True
             if event["task"] is not None and event["final"]:
-                _tell_ended(session, event["task"])
+                _print_result(session, event["task"])
                 return
             session.answer(
                 event, text=f"{TaskState(event['state']).word}  {event['text']}".rstrip()
             )
     except Unreachable:
-        if not is_told:
+        if not has_events:
             raise
     raise Unreachable("the node ended before the task did", hint="akshi-node run")
 
@@ -268,30 +268,30 @@ def _agreement(replayed: TaskReplayed) -> str:
     return f"the same: {calls}, and the same answer, in a fresh worker of {replayed['agent']}"
 
 
-def _tell_state(task: TaskInfo) -> None:
-    output.say(f"{task['id']} is {_state(task)}")
+def _print_state(task: TaskInfo) -> None:
+    output.print_lines(f"{task['id']} is {_state(task)}")
 
 
 def why(session: Session, any_id: str) -> None:
     """Print where a task, envelope or entry is, or what refused it and what would allow it."""
     answer = session.call(operations.why, any_id)
     if session.as_json:
-        output.say_json(answer)
+        output.print_json(answer)
         return
     # Print line by line, so that a newline in a peer's text cannot forge another line.
     for line in (f"{answer['kind']} {answer['id']}", *answer["story"]):
-        output.say_line(line)
+        output.print_wrapped(line)
     if answer["hint"]:
         output.hint(answer["hint"])
 
 
-def _tell_ended(session: Session, task: TaskInfo, save: Path | None = None) -> None:
+def _print_result(session: Session, task: TaskInfo, save: Path | None = None) -> None:
     """Print the answer of a finished task, or raise an error if it was not completed."""
     if session.as_json:
-        output.say_json(task)
+        output.print_json(task)
     if task["state"] == TaskState.COMPLETED:
         if not session.as_json and (text := _text(session, task)):
-            output.say_quoted(text, is_alone=True)
+            output.print_quoted(text, is_alone=True)
         _save_files(session, task, save)
         return
     if task["state"] == TaskState.CANCELED:

@@ -71,7 +71,7 @@ from sync.tasks.lists import (
     find_offered,
     find_tasks,
 )
-from sync.tasks.messages import CLOCK_AHEAD, REFUSED_RIGHT, words_of
+from sync.tasks.messages import CLOCK_AHEAD, REFUSED_RIGHT, status_text
 from sync.tasks.receiver import WHY_CHARACTERS_MAX
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask
@@ -287,7 +287,7 @@ class TaskService:
             return refusal
         if blobs is not None:
             blobs.share(uploader(order.client), order.parts, task_id=task_id)
-        self.mesh.say(effects)
+        self.mesh.after_commit(effects)
         return task_id
 
     def _client_chain(self, client: str) -> tuple[str, str]:
@@ -382,7 +382,7 @@ class TaskService:
     def release(self, client: str) -> None:
         """Cancel the tasks of a client that is removed; what has ended belongs to the owner."""
         with self.mesh.transaction():
-            self.mesh.say(self.mesh.tasks.release(client, self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.release(client, self.clock()))
 
     def find(self, name: str) -> str | None:
         """Return an agent such as ``bob/reader`` as ``did:key:…/reader``; None for no address."""
@@ -486,7 +486,7 @@ class TaskService:
     def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
         view = self.view(caller, task_id)
         with self.mesh.transaction():
-            self.mesh.say(self.mesh.tasks.cancel(view.id, self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.cancel(view.id, self.clock()))
         return self._info(self.mesh.tasks.views.get(view.id))
 
     def resume(self, task_id: str) -> TaskInfo:
@@ -495,7 +495,7 @@ class TaskService:
             raise BadRequest(f"task {view.id.hex()[:8]} does not wait for `task resume`")
         with self.mesh.transaction():
             self.running.release(view.id)
-            self.mesh.say(self.mesh.tasks.handle(TaskResumed(view.id), self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.handle(TaskResumed(view.id), self.clock()))
         return self._info(self.mesh.tasks.views.get(view.id))
 
     async def replay(self, task_id: str) -> TaskReplayed:
@@ -521,7 +521,7 @@ class TaskService:
         """Return where the task is, or the steps since `after`, and then every step."""
         view = self.mesh.tasks.views.get(task_id)
         seen = int(after) if STEP_CURSOR.fullmatch(after) else view.step
-        shown = (view.state, _words(view.progress)) if after == str(view.step) else None
+        shown = (view.state, _progress_text(view.progress)) if after == str(view.step) else None
         while True:
             for step in self._steps(view, after=seen):
                 current = (TaskState(step.event["state"]), step.event["text"])
@@ -532,7 +532,7 @@ class TaskService:
                 return
             seen, view = view.step, self.mesh.tasks.views.get(view.id)
             # A slow reader may have missed a change, so look before each wait.
-            if view.step == seen and shown == (view.state, _words(view.progress)):
+            if view.step == seen and shown == (view.state, _progress_text(view.progress)):
                 await self.wait_changed([view.id])
                 view = self.mesh.tasks.views.get(view.id)
 
@@ -541,7 +541,7 @@ class TaskService:
         now: TaskEvent = {
             "id": view.id.hex(),
             "state": view.state.value,
-            "text": "" if view.is_ended else _words(view.progress),
+            "text": "" if view.is_ended else _progress_text(view.progress),
             "final": view.is_ended,
             "at_ms": view.updated_ms,
             "task": self._info(view) if view.is_ended else None,
@@ -720,17 +720,17 @@ class TaskService:
             raise NotKnown(str(unknown), hint="akshi-node task list") from unknown
         view = self.mesh.tasks.views.get(task_id)
         peer = self.name_of(view.peer)
-        tell = sent if view.role == "sent" else received
+        explain = sent if view.role == "sent" else received
         # Others' words are in the reason; whatever they are, a line of the story stays one line.
-        story = tell({**facts, "reason": self._why_of(view)}, peer)
-        story += [self._on_the_way(view), self._waits_here(view)[0]]
+        story = explain({**facts, "reason": self._why_of(view)}, peer)
+        story += [self._delivery_delay(view), self._waits_here(view)[0]]
         lines = [escape_text(line) for line in story if line]
         hint = self._info(view)["hint"] or remedy_here(view, agents=self.agents)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):
             hint = "compare the clocks of both machines: date"
         return {"id": task_id.hex(), "kind": "task", "story": lines, "hint": hint}
 
-    def _on_the_way(self, view: TaskView) -> str:
+    def _delivery_delay(self, view: TaskView) -> str:
         """Return why a task of ours has not reached its peer, as far as this node knows."""
         if view.is_ended or view.role == "received" or view.peer == self._me:
             return ""
@@ -800,8 +800,8 @@ def artifact_text(task: dict[str, Any] | None) -> str:
     return "\n".join(part["text"] for part in parts if "text" in part)
 
 
-def _words(update: str | None) -> str:
-    return words_of(update) if update else ""
+def _progress_text(update: str | None) -> str:
+    return status_text(update) if update else ""
 
 
 def build(

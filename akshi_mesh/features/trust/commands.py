@@ -23,7 +23,7 @@ def register(app: click.Group) -> None:
     command(app, "add")(add)
     empty = "nobody is trusted; add a node: akshi-node trust add DID"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
-    operation_command(app, operations.show, _tell)
+    operation_command(app, operations.show, _print_trusted)
     command(app, "remove")(remove)
     command(app, "revoked")(revoked)
     command(app, "accept-fork")(accept_fork)
@@ -67,10 +67,10 @@ def add(
     for missing in _unknown_agents(rights, agents):
         output.note(f"no agent named {missing!r} on this node; there are: {', '.join(agents)}")
     if not session.as_json:
-        _tell_next(trusted)
+        _print_next_steps(trusted)
 
 
-def _tell_next(trusted: TrustedInfo) -> None:
+def _print_next_steps(trusted: TrustedInfo) -> None:
     """Print the commands that give a node the rights that it lacks."""
     if not trusted.allow:
         output.hint(
@@ -122,8 +122,8 @@ def _row(trusted: TrustedInfo) -> Sequence[str]:
     )
 
 
-def _tell(trusted: TrustedInfo) -> None:
-    output.say_table(
+def _print_trusted(trusted: TrustedInfo) -> None:
+    output.print_table(
         [
             ("did    ", trusted.did),
             ("name   ", trusted.name or "-"),

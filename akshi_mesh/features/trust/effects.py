@@ -135,7 +135,7 @@ class TrustEffects:
 
     def journals_changed(self) -> None:
         """Tell peers which journals this node shares now."""
-        self._do(partial(self.mesh.tell_journals, PolicyChanged()))
+        self._do(partial(self.mesh.handle_journal_event, PolicyChanged()))
 
     def shown(self, holder: bytes, *, is_new: bool) -> None:
         """Allow a link to a peer that has shown a grant; if it `is_new`, share journals with it.
@@ -145,10 +145,10 @@ class TrustEffects:
         self.keep(holder, self._address_of(holder))
         if not is_new:
             return
-        self._do(partial(self.mesh.tell_tasks, RightsChanged(holder)))
+        self._do(partial(self.mesh.handle_task_event, RightsChanged(holder)))
         self.journals_changed()
 
-    def show_anew(self, issuer: bytes) -> None:
+    def present_grant_again(self, issuer: bytes) -> None:
         """Connect to `issuer` again, to show it a changed grant."""
         address = self._address_of(issuer)
         if self.trust.lookup(issuer) is not None:
@@ -192,7 +192,7 @@ class TrustEffects:
             if self.trust.lookup(grant.holder) is None:
                 self._lose(grant.holder)
             else:  # it is on file, or has shown another one
-                self._do(partial(self.mesh.tell_tasks, RightsChanged(grant.holder)))
+                self._do(partial(self.mesh.handle_task_event, RightsChanged(grant.holder)))
             self._do(partial(grants.drop, "shown", grant))
             self.journals_changed()
             log.info("grant.over", holder=str(Did(grant.holder)))
@@ -219,7 +219,7 @@ class TrustEffects:
     def _lose(self, key: bytes) -> None:
         self.addresses.suggest(key, None, source="trust")
         self.links.forget(key, "it is not trusted any more")
-        self._do(partial(self.mesh.tell_tasks, TrustLost(key)))
+        self._do(partial(self.mesh.handle_task_event, TrustLost(key)))
 
     def _accept_forks(self, before: TrustStore, after: TrustStore) -> None:
         """Store accepted forks now, or raise: no start reads them from the trust file."""
@@ -243,7 +243,7 @@ class Revocations:
     database: Database
     trust: TrustManager
     _: KW_ONLY
-    tell: Callable[[bytes, int, bytes], bool]  # False if the peer takes no message now
+    send: Callable[[bytes, int, bytes], bool]  # False if the peer takes no message now
     linked: set[bytes]  # changes with the links
     is_author: Callable[[bytes], bool]
 
@@ -270,7 +270,7 @@ class Revocations:
         keep(self.database, author, data)
         log.warning("trust.revoked", did=str(Did(author)))
         for peer in self.linked - {author}:
-            if not self.tell(peer, ENVELOPE, data):
+            if not self.send(peer, ENVELOPE, data):
                 self._last_sent.setdefault(peer, b"")  # from the start, when it has room
         return True
 
@@ -287,7 +287,7 @@ class Revocations:
                 (self._last_sent[peer], PAGE),
             )
             for author, data in page:
-                if not self.tell(peer, ENVELOPE, data):
+                if not self.send(peer, ENVELOPE, data):
                     return
                 self._last_sent[peer] = author
             if len(page) < PAGE:
@@ -326,7 +326,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
     revocations = Revocations(
         node.database,
         trust,
-        tell=node.router.send,
+        send=node.router.send,
         linked=node.router.is_linked,
         is_author=JournalView(node.database).is_author,
     )

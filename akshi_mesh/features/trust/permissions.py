@@ -351,7 +351,7 @@ class WorkPermissions:
             if claimed != self._me and claimed not in parties and self._is_on_file(claimed):
                 parties[claimed] = self._of(claimed)
         if proven in parties and parties[proven].spend_per_day is not None:
-            for giver in self._givers(proven, agent, parties[proven]):
+            for giver in self._grantors(proven, agent, parties[proven]):
                 parties.setdefault(giver.who, giver)
         if run.scope is None:
             return tuple(parties.values())
@@ -395,7 +395,7 @@ class WorkPermissions:
         self._made[did] = scope, permissions
         return permissions
 
-    def _givers(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
+    def _grantors(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
         """Yield the nodes that passed a daily amount on to `did`; its payments count for them.
 
         Else a holder would have its amount again for each key that it makes up.

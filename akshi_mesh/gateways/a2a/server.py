@@ -264,13 +264,17 @@ class A2AServer:
                     yield "", {"task": task_of(task)}
                     if task["final"]:
                         return
-                is_told = not after
+                is_task_sent = not after
                 async for step in steps:
-                    if not is_told or step.event["text"] or step.event["state"] != task["state"]:
+                    if (
+                        not is_task_sent
+                        or step.event["text"]
+                        or step.event["state"] != task["state"]
+                    ):
                         found = events_of(step, task["context_id"])
                         for event in _numbered(found, int(step.cursor), after=after):
                             yield event
-                    is_told = False
+                    is_task_sent = False
 
         return events()
 

@@ -116,10 +116,10 @@ def test_a_node_ends_as_it_is_told_by_signal(home: Home, number: signal.Signals)
 
 @pytest.mark.parametrize("words", ["\x1b[2J", "\ud800", "\u202e"])
 def test_error_message_is_escaped(words: str, capsys: pytest.CaptureFixture[str]) -> None:
-    output.say(words)
-    output.say_table([(words, words)])
+    output.print_lines(words)
+    output.print_table([(words, words)])
     output.error(words)
-    output.say_json({"text": words})
+    output.print_json({"text": words})
     captured = capsys.readouterr()
     assert words not in captured.out + captured.err
 

@@ -22,7 +22,7 @@ def over(descriptor: int) -> Iterator[QueuedStream]:
     """A queued stream that writes to `descriptor`, which is closed at the end."""
     with open(descriptor, "w", encoding="utf-8") as plain:
         stream = QueuedStream(plain)
-        stream.tell_dropped = "{} are missing\n".format
+        stream.describe_dropped = "{} are missing\n".format
         yield stream
 
 

@@ -188,14 +188,14 @@ async def test_a_process_that_dies_after_the_commit_changes_nothing(home: Databa
 DIES_IN_COMMIT = """
 import os, sys
 from sandbox.worker import guest_sql, zygote
-ours = guest_sql.GuestSql._say
+ours = guest_sql.GuestSql._execute_own
 def say(self, sql, values=()):
     if sql != "COMMIT":
         return ours(self, sql, values)
     if "after" in sys.argv:
         ours(self, sql, values)
     os._exit(70)
-guest_sql.GuestSql._say = say
+guest_sql.GuestSql._execute_own = say
 sys.exit(zygote.main())
 """
 

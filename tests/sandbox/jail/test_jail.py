@@ -150,7 +150,7 @@ async def database(zygote: Zygote, directory: Path) -> tuple[WorkerProcess, Data
     for descriptor in files:
         os.close(descriptor)
     process = DatabaseProcess(worker)
-    process.tell(Verb.OPEN, *SqlLimits(), "normal", False, 60)
+    process.send_one_way(Verb.OPEN, *SqlLimits(), "normal", False, 60)
     while "Seccomp_filters:\t2" not in status_of(worker):
         await trio.sleep(0.001)
     return worker, process

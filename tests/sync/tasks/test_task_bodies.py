@@ -193,7 +193,7 @@ def test_own_messages_are_valid(text: str, message_id: str, context: str | None)
         state = messages.check_result(result, TASK_ID)
         assert state is messages.state_of(result)
         if not isinstance(outcome, Completed):
-            assert messages.words_of(result) == text
+            assert messages.status_text(result) == text
         moved = messages.readdressed(result, "cd" * 32)
         assert messages.check_result(moved, "cd" * 32) is state
     update = messages.status_update(TASK_ID, context, text, 1_700_000_000_123)

@@ -19,10 +19,10 @@ from akshi_mesh.features.agents.service import (
     ACCEPT_RUNTIME,
     StoppedAgents,
     file_cid,
-    problems_at_rest,
+    problems_offline,
 )
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_at_rest
+from akshi_mesh.stopped_node import call_offline
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ModuleRefused, UnknownAgent
 from sandbox.runtimes.python import source
@@ -45,18 +45,18 @@ def test_approve_on_a_stopped_node_takes_the_file_as_it_is_and_no_other(tmp_path
     config: Any = SimpleNamespace(agents=[spec])
 
     def call(**arguments: str) -> ApprovedAgent:
-        return call_at_rest(home, lambda: config, approve, arguments)
+        return call_offline(home, lambda: config, approve, arguments)
 
     before = file_cid(spec)
     assert call(agent="reader", cid=before) == ApprovedAgent("reader", before)
     file.write_bytes(b"two")
-    assert "has changed" in problems_at_rest(home.database_path, [spec])["reader"].why
+    assert "has changed" in problems_offline(home.database_path, [spec])["reader"].why
     with pytest.raises(ModuleRefused, match="and not"):
         call(agent="reader", cid=before)
     with pytest.raises(UnknownAgent):
         call(agent="nobody", cid=before)
     call(agent="reader", cid=file_cid(spec))
-    assert not problems_at_rest(home.database_path, [spec])
+    assert not problems_offline(home.database_path, [spec])
 
 
 async def test_a_changed_file_is_seen_beside_the_one_that_runs(tmp_path: Path) -> None:

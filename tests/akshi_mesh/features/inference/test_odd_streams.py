@@ -134,7 +134,7 @@ async def test_a_connection_that_stays_open_after_the_end_is_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """No `[DONE]`, and no end of the body: the text is there, and nobody waits for a time-out."""
-    monkeypatch.setattr(module, "LAST_WORDS_S", 0.05)
+    monkeypatch.setattr(module, "USAGE_WAIT_S", 0.05)
     body = TEXT + sse(delta("", "stop"))
     head = b"HTTP/1.1 200 OK\r\nContent-Length: 9999\r\n\r\n"
 
@@ -157,7 +157,7 @@ def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> PartialAnswer:
         for line in lines.feed(piece):
             for event in events.read(line):
                 if event is not None:
-                    heard.hear(event)
+                    heard.feed(event)
     return heard
 
 
@@ -179,7 +179,7 @@ def test_any_bytes_are_heard_or_malformed_however_they_are_cut(
 
 def test_parts_within_parts_are_no_text() -> None:
     heard = PartialAnswer()
-    heard.hear(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
+    heard.feed(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
     assert heard.text == "hello"
     with pytest.raises(RequestFailed):
-        heard.hear(delta([["no"]]))  # type: ignore[arg-type]
+        heard.feed(delta([["no"]]))  # type: ignore[arg-type]

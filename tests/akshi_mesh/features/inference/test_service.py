@@ -399,7 +399,7 @@ async def test_a_false_count_of_tokens_uses_up_no_more_than_a_few_prompts() -> N
         ceiling = router.route("ann", HI).ceiling
         assert ceiling is not None
         cost = (await ask(router)).cost
-    assert cost == Money(module.CREDIBLE_FACTOR * ceiling.micro, "USD")
+    assert cost == Money(module.PLAUSIBLE_FACTOR * ceiling.micro, "USD")
 
 
 class Withholding(NoSecrets):

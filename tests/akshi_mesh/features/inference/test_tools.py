@@ -399,7 +399,7 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
         for event in events:
             for read in Events().read(json.dumps(event).encode()):
                 assert read is not None
-                heard.hear(read)
+                heard.feed(read)
     except RequestFailed:
         return
     said = json.loads(
@@ -423,9 +423,9 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
 def test_tool_calls_are_limited() -> None:
     heard = PartialAnswer()
     for number in range(CALLS_MAX):
-        heard.hear(part(index=number, id=str(number)))
+        heard.feed(part(index=number, id=str(number)))
     with pytest.raises(RequestFailed, match="tool calls"):
-        heard.hear(part(index=CALLS_MAX, id="x"))
+        heard.feed(part(index=CALLS_MAX, id="x"))
 
 
 def test_tool_calls_with_deep_values_are_refused() -> None:
@@ -434,4 +434,4 @@ def test_tool_calls_with_deep_values_are_refused() -> None:
         deep = {"a": deep}
     for call in ({"extra_content": deep}, {"function": {"arguments": deep}}):
         with pytest.raises(RequestFailed):
-            PartialAnswer().hear(part(**call))
+            PartialAnswer().feed(part(**call))

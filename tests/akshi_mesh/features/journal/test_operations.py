@@ -13,7 +13,7 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_at_rest
+from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.world import journal_service, journal_with
 
@@ -118,7 +118,7 @@ def test_a_store_in_which_no_node_ran_has_no_journals(tmp_path: Path, has_store:
         Database.open(str(home.database_path), schemas=()).close()
 
     def ask(operation: Operation[..., Any], **arguments: object) -> Any:
-        return call_at_rest(home, lambda: load_config(None, home=tmp_path), operation, arguments)
+        return call_offline(home, lambda: load_config(None, home=tmp_path), operation, arguments)
 
     assert ask(operations.list_) == []
     assert ask(operations.read, journal="notes")["entries"] == []

@@ -25,17 +25,17 @@ async def test_unexpected_answers_end_the_session() -> None:
     stopped: list[str] = []
     session = McpSession("far", stopped.append)
     for _ in range(UNASKED_AT_ONCE):
-        await session.hear(dict(UNEXPECTED))
+        await session.handle_message(dict(UNEXPECTED))
     assert stopped == []
     for _ in range(10):
-        await session.hear(dict(UNEXPECTED))
+        await session.handle_message(dict(UNEXPECTED))
     assert stopped
 
 
 class Newest:
     """A server that knows only the newest revision, and notes what it is asked."""
 
-    brings_news = False
+    has_notifications = False
 
     def __init__(self, session: McpSession, schema: Message) -> None:
         self._session = session
@@ -53,7 +53,7 @@ class Newest:
                 said = {"result": {"tools": tools, "ttlMs": 5_000}}
             case "tools/call":
                 said = {"result": {"content": []}}
-        await self._session.hear({"jsonrpc": "2.0", "id": message["id"], **said})
+        await self._session.handle_message({"jsonrpc": "2.0", "id": message["id"], **said})
 
 
 def schema(**marks: object) -> Message:
@@ -106,11 +106,11 @@ def test_a_header_arrives_as_it_was_meant(text: str) -> None:
 
 async def test_an_older_server_says_hello_in_a_revision_that_is_known() -> None:
     class Unknown:
-        brings_news = True
+        has_notifications = True
 
         async def send(self, message: Message, headers: Mapping[str, str]) -> None:
             result = {"protocolVersion": "1999-01-01"}
-            await session.hear({"jsonrpc": "2.0", "id": message["id"], "result": result})
+            await session.handle_message({"jsonrpc": "2.0", "id": message["id"], "result": result})
 
     session = McpSession("far", lambda _: None)
     with raises_exactly(AkshiError, match="another version"):

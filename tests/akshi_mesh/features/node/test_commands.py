@@ -15,7 +15,7 @@ def test_node_stops_although_the_store_cannot_be_written(
     home = Home(tmp_path / "home")
     home.create()
     home.database_path.write_bytes(b"no database" * 1_000)
-    commands._hold_what_ran(home)
+    commands._hold_interrupted_tasks(home)
     assert "continue at the next start" in capsys.readouterr().err
 
 

@@ -312,7 +312,7 @@ def test_schedule_waits_for_a_held_task(capsys: pytest.CaptureFixture[str]) -> N
     assert node.tasks() == [task]
     (info,) = node.service.all()
     assert info.why == "the node crashed"
-    commands._tell([info])
+    commands._print_schedules([info])
     shown = capsys.readouterr()
     assert "submitted: the node crashed" in shown.out
     assert f" task resume {task.hex()[:8]}\n" in shown.err

@@ -148,14 +148,14 @@ class Node:
     def end_tasks(self) -> None:
         for task_id in self.open_tasks():
             with self.mesh.transaction():
-                self.mesh.say(self.mesh.tasks.cancel(task_id, self.now()))
+                self.mesh.after_commit(self.mesh.tasks.cancel(task_id, self.now()))
 
     def write(self, journal: str, author: SigningKey = NODE) -> None:
         with self.mesh.transaction():
             self.mesh.journals.append(
                 journal, author.public_key, tag="", text="entry", originator="me", now=self.now()
             )
-            self.mesh.say(self.mesh.journals.flush(self.now()))
+            self.mesh.after_commit(self.mesh.journals.flush(self.now()))
 
     def named_entries(self) -> int:
         """The number of entries that all tasks together have named."""

@@ -112,7 +112,7 @@ async def test_a_message_that_is_sent_again_is_one_span(monkeypatch: pytest.Monk
         return bytes(32), []
 
     tasks = SimpleNamespace(submit=submit, views=SimpleNamespace(get=lambda *_: None))
-    mesh: Any = SimpleNamespace(transaction=nullcontext, say=lambda _: None, tasks=tasks)
+    mesh: Any = SimpleNamespace(transaction=nullcontext, after_commit=lambda _: None, tasks=tasks)
     others = SERVICES | {
         "agents": (),
         "clock": lambda: None,

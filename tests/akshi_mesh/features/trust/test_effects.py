@@ -65,7 +65,7 @@ def revocations(book: TrustManager, database: Database, links: LimitedLinks) -> 
     def is_author(key: bytes) -> bool:
         return key == AUTHOR
 
-    return Revocations(database, book, tell=links.tell, linked={PEER, OTHER}, is_author=is_author)
+    return Revocations(database, book, send=links.tell, linked={PEER, OTHER}, is_author=is_author)
 
 
 def key_of(number: int) -> bytes:
@@ -107,7 +107,7 @@ def test_revocation_holds_although_the_trust_file_cannot_be_written(
     later = TrustManager(tmp_path, now_ms=lambda: 0)
     assert later.lookup(LOST) is not None, "the file does not know it"
     Revocations(
-        database, later, tell=revocations.tell, linked=set(), is_author=lambda _: False
+        database, later, send=revocations.send, linked=set(), is_author=lambda _: False
     ).restore()
     assert later.lookup(LOST) is None
     assert LOST in TrustManager(tmp_path, now_ms=lambda: 0).store.revoked
@@ -207,7 +207,7 @@ def test_a_fork_is_accepted_only_when_the_disk_has_it(
     parts: Any = SimpleNamespace(
         transaction=database.transaction,
         journals=SimpleNamespace(accept_fork=accept_fork),
-        tell_journals=lambda _: None,
+        handle_journal_event=lambda _: None,
     )
     effects = TrustEffects(
         me=PEER, mesh=parts, links=parts, addresses=parts, trust=book, settled_ms=int

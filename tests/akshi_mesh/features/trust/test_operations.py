@@ -16,7 +16,7 @@ from akshi_mesh.features.trust.effects import Revocations
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.service import TrustService
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_at_rest
+from akshi_mesh.stopped_node import call_offline
 from identity.attestation import seal_revocation
 from identity.files import load_trust
 from identity.grants import make_grant
@@ -47,7 +47,7 @@ def ask(trust: TrustService, operation: Operation[..., Any], *args: Any, **kwarg
 
 
 def at_rest(home: Home, operation: Operation[..., Any], *args: Any, **kwargs: Any) -> Any:
-    return call_at_rest(home, Config, operation, operation.bind(*args, **kwargs))
+    return call_offline(home, Config, operation, operation.bind(*args, **kwargs))
 
 
 def test_add_keeps_existing_rights(trust: TrustService) -> None:
@@ -127,7 +127,7 @@ def test_revocation_is_sent_at_the_next_start(home: Home) -> None:
 
     database = Database.open(str(home.database_path), schemas=())
     trust = service_at(home.path)
-    revocations = Revocations(database, trust, tell=tell, linked=set(), is_author=lambda _: False)
+    revocations = Revocations(database, trust, send=tell, linked=set(), is_author=lambda _: False)
     revocations.link_up(b"p")
     database.close()
     assert heard == [proof]

@@ -432,7 +432,7 @@ def test_one_holder_cannot_use_all_places_for_grants(
 def test_a_revocation_of_who_is_known_by_a_grant_only_is_believed(world: World) -> None:
     database = Database.open(":memory:", schemas=REVOCATIONS)
     revocations = Revocations(
-        database, world.trust, tell=lambda *_: True, linked=set(), is_author=lambda _key: False
+        database, world.trust, send=lambda *_: True, linked=set(), is_author=lambda _key: False
     )
     root = granted()
     assert not revocations.take(ANN.public_key, b"proof")
@@ -449,7 +449,7 @@ def test_revoked_keys_of_grant_holders_do_not_fill_the_trust_file(
     monkeypatch.setattr("akshi_mesh.features.trust.effects.INDIRECT_REVOCATIONS_MAX", 1)
     database = Database.open(":memory:", schemas=REVOCATIONS)
     revocations = Revocations(
-        database, world.trust, tell=lambda *_: True, linked=set(), is_author=lambda _key: False
+        database, world.trust, send=lambda *_: True, linked=set(), is_author=lambda _key: False
     )
     root = granted()
     world.grants.keep("shown", root)
