@@ -312,3 +312,9 @@ def test_old_trust_file_without_caps_allows_none() -> None:
     found = TrustStore.from_json(text).get(ALICE)
     assert found is not None
     assert found.scope == Scope()
+
+
+@pytest.mark.parametrize(("field", "name"), [("rights", "a right"), ("caps", "a capability")])
+def test_from_json_names_its_format_once(field: str, name: str) -> None:
+    with raises_malformed("trust", match=f"^trust: {name}: want text$"):
+        TrustStore.from_json(entry_with(**{field: [5]}))

@@ -8,6 +8,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.audit_log import SALT_BYTES
+from akshi_mesh.errors import BadNews
 from akshi_mesh.features.audit import operations, service
 from akshi_mesh.features.audit.reader import AuditCheckpoint, AuditReader, LogChanged
 from akshi_mesh.features.audit.service import (
@@ -25,6 +26,7 @@ from sync.errors import StoreFull
 from sync.journal.messages import ForkFound
 from tests.akshi_mesh.features.audit.history import service_with_history
 from tests.akshi_mesh.features.audit.logs import KEY, SmallLog, record
+from tests.raising import raises_exactly
 
 
 async def test_tail_refuses_an_unknown_agent() -> None:
@@ -131,7 +133,7 @@ def test_a_changed_log_is_reported_and_not_signed_again(sql: str, why: str) -> N
     wrong = log.book.check(KEY.public_key)
     assert any(why.split(",", maxsplit=1)[0] in line for line in wrong) or "signed" in wrong[-1]
     if "audit_tiles" not in sql and "x''" not in sql:
-        with pytest.raises((LogChanged, ValueError)):
+        with raises_exactly(BadNews if why == "not a checkpoint" else LogChanged):
             log.checkpoint_signer.checkpoint()
 
 
