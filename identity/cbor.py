@@ -36,15 +36,18 @@ The type of a field says how it is written:
     frozenset[X]            an array in order, each item once
 
 A field that may be None, or is `OPTIONAL`, is left out exactly when it has its default value.
-Undeclared fields are refused. So each record has one encoding.
+With `NULLABLE`, None is written as null instead. Undeclared fields are refused. So each record has
+one encoding.
 
-A record of six fields takes about 2 µs more to decode, and 1 µs more to encode, than code written
-by hand. Still written by hand are
+A record is slower than code written by hand, so three formats that every task uses stay by hand.
+Measured in processor time, by hand and as a record:
 
-    envelopes, journal entries    every message has them; a record would add 10 % to an entry's cost
-    audit records                 encoding cuts long texts; facts are a map of texts
-    handshake answers, receipts   each has one of several forms
-    the box of secrets            the ciphertext is bound to other parts of the file
+    payload of an envelope   read 11 and 14 µs; checked and written 9 and 14 µs
+    journal entry            a record adds 2 µs to the 23 µs that an entry costs two nodes
+    audit record             written 8.7 and 10 µs; also, its facts are a map of texts
+
+Two more do not fit, because each has one of several forms: the answer of a handshake, and the
+messages that compare receipts. The rows of these write a flag and a status as numbers.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -83,6 +86,7 @@ _UINT_MAX: Final = (1 << 64) - 1
 _INT_MIN: Final = -(1 << 64)
 OPTIONAL: Final = object()
 AS_BYTES: Final = object()
+NULLABLE: Final = object()
 _Convert = Callable[[Any], Any]
 
 
@@ -364,9 +368,11 @@ def _field(name: str, hint: Any, default: Any) -> _Field:
     key = next((note for note in notes if type(note) is int), None)
     is_optional = OPTIONAL in notes
     if get_origin(kind) in {Union, UnionType}:
-        is_optional = True
+        is_optional = NULLABLE not in notes
         kind = next(arm for arm in get_args(kind) if arm is not NoneType)
     read, write = _codec(name, kind, notes)
+    if NULLABLE in notes:
+        return _Field(name, key, False, None, _or_null(read), _or_null(write))
     if not is_optional:
         return _Field(name, key, False, None, read, write)
 
@@ -379,6 +385,10 @@ def _field(name: str, hint: Any, default: Any) -> _Field:
         return found
 
     return _Field(name, key, True, default, read_optional, write)
+
+
+def _or_null(convert: _Convert) -> _Convert:
+    return lambda value: None if value is None else convert(value)
 
 
 def _split(hint: Any) -> tuple[Any, list[Any]]:

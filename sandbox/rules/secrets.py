@@ -28,12 +28,12 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import takewhile
-from typing import Any, Final, Self
+from typing import Annotated, Final, Self
 from urllib.parse import quote
 
 from ahocorasick_rs import BytesAhoCorasick
 
-from identity import cbor
+from identity.cbor import NULLABLE, Record
 from sandbox.agent_spec import NAME_PATTERN
 from sandbox.endpoint import METHODS, EndpointRule, Url, segments
 from sandbox.errors import MalformedInput
@@ -430,44 +430,37 @@ class SecretBinding:
             return self.format.replace(BASE64, _base64(value))
         return self.format.replace(PLAIN, value)
 
-    def to_value(self) -> dict[int, cbor.Value]:
-        """Return the binding as stored in `secrets.box`, without its name."""
-        rule = self.endpoint
-        return {
-            1: rule.scheme,
-            2: rule.host,
-            3: rule.port,
-            4: rule.path,
-            5: list(rule.methods),
-            6: self.agent,
-            7: self.header,
-            8: self.format,
-        }
+
+@dataclass(frozen=True, slots=True)
+class StoredBinding(Record):
+    """A binding as it stands in `secrets.box`, without the name of its secret."""
+
+    scheme: Annotated[str, 1]
+    host: Annotated[str, 2]
+    port: Annotated[int, 3]
+    path: Annotated[str, 4]
+    methods: Annotated[tuple[str, ...], 5]
+    agent: Annotated[str | None, 6, NULLABLE]
+    header: Annotated[str, 7]
+    format: Annotated[str, 8]
 
     @classmethod
-    def from_value(cls, name: str, value: Any) -> Self:
-        """Return the binding that `value` represents.
+    def of(cls, binding: SecretBinding) -> Self:
+        rule = binding.endpoint
+        place = (rule.scheme, rule.host, rule.port, rule.path, rule.methods)
+        return cls(*place, binding.agent, binding.header, binding.format)
+
+    def binding(self, name: str) -> SecretBinding:
+        """Return the binding for the secret `name`.
 
         Raises:
-            MalformedInput: not a result of `to_value`.
+            MalformedInput: the fields make no valid binding.
         """
-        if type(value) is not dict or list(value) != list(range(1, 9)):
-            raise MalformedInput("a binding wants the keys 1 to 8", what="secret", text=name)
-        scheme, host, port, path, methods, agent, header, format_ = value.values()
-        texts = (scheme, host, path, header, format_, *(methods if type(methods) is list else [0]))
-        if not all(type(text) is str for text in texts) or type(port) is not int:
-            raise MalformedInput(
-                "a field of a binding has the wrong type", what="secret", text=name
-            )
-        if agent is not None and type(agent) is not str:
-            raise MalformedInput(
-                "a field of a binding has the wrong type", what="secret", text=name
-            )
         try:
-            rule = EndpointRule(host, scheme, port, path, tuple(methods))
+            rule = EndpointRule(self.host, self.scheme, self.port, self.path, self.methods)
         except MalformedInput as malformed:
             raise MalformedInput(str(malformed), what="secret", text=name) from malformed
-        return cls(name, rule, agent, header, format_)
+        return SecretBinding(name, rule, self.agent, self.header, self.format)
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
-from typing import Any, Final, Protocol, Self
+from typing import Annotated, Any, ClassVar, Final, Protocol, Self
 
 import nacl.bindings as sodium
 from nacl.exceptions import CryptoError
@@ -37,11 +37,12 @@ from nacl.pwhash import argon2id
 from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotKnown, Unavailable
 from akshi_mesh.process.home import Home
 from identity import cbor
+from identity.cbor import NULLABLE, Between, Length, Record
 from identity.errors import FileExists, FileMissing, Malformed
-from identity.file_format import check_format
+from identity.file_format import check_format, format_of
 from identity.files import read_private, write_private
 from sandbox.errors import MalformedInput
-from sandbox.rules.secrets import SecretBinding, check_value
+from sandbox.rules.secrets import SecretBinding, StoredBinding, check_value
 
 KEY_BYTES: Final = 32
 SALT_BYTES: Final = 16
@@ -75,15 +76,19 @@ class KeyKind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Lock:
+class Lock(Record):
     """The kind of the key, with the salt of a passphrase."""
 
-    kind: KeyKind
-    salt: bytes | None = None
+    kind: Annotated[KeyKind, 1]
+    salt: Annotated[bytes | None, 2, NULLABLE, Length(SALT_BYTES)] = None
+
+    def check(self) -> None:
+        if (self.salt is not None) != (self.kind is KeyKind.PASSPHRASE):
+            raise ValueError("a salt that does not fit the kind of key")
 
 
 @dataclass(frozen=True, slots=True)
-class Retired:
+class Retired(Record):
     """An old value, with the time until which answers are searched for it."""
 
     value: str = field(repr=False)
@@ -101,26 +106,54 @@ class SecretEntry:
     retired: tuple[Retired, ...] = field(default=(), repr=False)
 
 
+@dataclass(frozen=True, slots=True)
+class _Values(Record):
+    """The encrypted part of an entry."""
+
+    value: str = field(repr=False)
+    retired: tuple[Retired, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class _SealedEntry(Record):
+    """One secret in the file."""
+
+    name: str
+    bindings: Annotated[tuple[StoredBinding, ...], Length(1, BINDINGS_MAX)]
+    set_ms: int
+    sealed: bytes
+
+    @property
+    def associated_data(self) -> cbor.Value:
+        return [_LABEL, self.name, [binding.to_value() for binding in self.bindings], self.set_ms]
+
+
+@dataclass(frozen=True, slots=True)
+class _Box(Record):
+    """The whole file."""
+
+    BYTES_MAX: ClassVar = BOX_BYTES_MAX
+    # A binding has 17 keys and values, and one more for each method.
+    VALUES_MAX: ClassVar = NAMES_MAX * BINDINGS_MAX * 32
+
+    version: Annotated[int, 1, Between(_VERSION, _VERSION)]
+    lock: Annotated[Lock, 2]
+    key_check: Annotated[bytes, 3]
+    entries: Annotated[tuple[_SealedEntry, ...], 4, Length(0, NAMES_MAX)]
+
+
 class BoxLocked(Denied):
-    """The key that decrypts the secrets is not available."""
+    """The key that decrypts the secrets is not available, or is the wrong one.
+
+    `Vault.open` catches it and leaves the box locked: names can be listed, but no value is used.
+    """
 
 
 def dump(entries: Iterable[SecretEntry], lock: Lock, key: bytes, *, draw: Draw) -> bytes:
     """Encrypt `entries` with `key`, and return the contents of the file."""
-    lock_value = _lock_value(lock)
-    rows: list[cbor.Value] = []
-    for entry in entries:
-        assert entry.value is not None, "what is locked cannot be sealed again"
-        bindings: list[cbor.Value] = [binding.to_value() for binding in entry.bindings]
-        content: list[cbor.Value] = [
-            entry.value,
-            [[old.value, old.until_ms] for old in entry.retired],
-        ]
-        sealed = _seal(content, [_LABEL, entry.name, bindings, entry.set_ms], key, draw)
-        rows.append([entry.name, bindings, entry.set_ms, sealed])
-    check = _seal(None, [_CHECK, lock_value], key, draw)
-    fields: dict[int, cbor.Value] = {1: _VERSION, 2: lock_value, 3: check, 4: rows}
-    return cbor.dumps(fields)
+    sealed = tuple(_seal_entry(entry, key, draw) for entry in entries)
+    key_check = _seal(None, [_CHECK, lock.to_value()], key, draw)
+    return _Box(_VERSION, lock, key_check, sealed).encode()
 
 
 def read_lock(data: bytes) -> Lock:
@@ -128,27 +161,28 @@ def read_lock(data: bytes) -> Lock:
 
     Raises:
         NewerFormat: a later release wrote it.
-        Malformed: it is none.
+        Malformed: `data` is no box.
     """
-    return _fields(data)[0]
+    return _read_box(data).lock
 
 
 def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
     """Return the entries of the box `data`; without `key` they have no values.
 
     Raises:
-        Malformed: it is none, or an entry was changed or moved.
-        BoxLocked: it is one, and sealed with another key.
+        Malformed: `data` is no box, or an entry was changed or moved.
+        BoxLocked: the box was sealed with another key.
     """
-    lock, check, rows = _fields(data)
+    box = _read_box(data)
     if key is not None:
         try:
-            _open(check, [_CHECK, _lock_value(lock)], key)
+            _open(box.key_check, [_CHECK, box.lock.to_value()], key)
         except CryptoError as failure:
-            raise BoxLocked(f"the {lock.kind} does not open the secrets", hint=LIST) from failure
+            why = f"the {box.lock.kind} does not open the secrets"
+            raise BoxLocked(why, hint=LIST) from failure
     entries: dict[str, SecretEntry] = {}
-    for row in rows:
-        entry = _entry(row, key)
+    for sealed in box.entries:
+        entry = _open_entry(sealed, key)
         if entry.name in entries:
             raise Malformed("secrets", f"secret {entry.name!r} is there twice")
         entries[entry.name] = entry
@@ -172,57 +206,35 @@ def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
     return box, _text(key).encode() + b"\n"
 
 
-def _fields(data: bytes) -> tuple[Lock, bytes, list[Any]]:
+def _read_box(data: bytes) -> _Box:
+    check_format("security/secrets.box", format_of(data), newest=_VERSION)
     try:
-        fields: Any = cbor.loads(data, size_max=BOX_BYTES_MAX)
+        return _Box.decode(data)
     except Malformed as malformed:
-        raise Malformed("secrets", "not a secrets box") from malformed
-    if type(fields) is dict and type(fields.get(1)) is int:
-        check_format("security/secrets.box", fields[1], newest=_VERSION)
-    if type(fields) is not dict or list(fields) != [1, 2, 3, 4] or fields[1] != _VERSION:
-        raise Malformed("secrets", "not a secrets box of this version")
-    _, lock, check, rows = fields.values()
-    if type(check) is not bytes or type(rows) is not list or len(rows) > NAMES_MAX:
-        raise Malformed("secrets", "a field has the wrong form")
-    return _read_lock(lock), check, rows
+        raise Malformed("secrets", f"not a secrets box: {malformed.why}") from malformed
 
 
-def _lock_value(lock: Lock) -> dict[int, cbor.Value]:
-    return {1: lock.kind.value, 2: lock.salt}
+def _seal_entry(entry: SecretEntry, key: bytes, draw: Draw) -> _SealedEntry:
+    assert entry.value is not None, "what is locked cannot be sealed again"
+    bindings = tuple(map(StoredBinding.of, entry.bindings))
+    stored = _SealedEntry(entry.name, bindings, entry.set_ms, sealed=b"")
+    values = _Values(entry.value, entry.retired).to_value()
+    return replace(stored, sealed=_seal(values, stored.associated_data, key, draw))
 
 
-def _read_lock(value: Any) -> Lock:
-    if type(value) is not dict or list(value) != [1, 2] or value[1] not in list(KeyKind):
-        raise Malformed("secrets", "a kind of key that is not known here")
-    kind, salt = KeyKind(value[1]), value[2]
-    if (type(salt) is bytes and len(salt) == SALT_BYTES) != (kind is KeyKind.PASSPHRASE):
-        raise Malformed("secrets", "a salt that does not fit the kind of key")
-    return Lock(kind, salt)
-
-
-def _entry(row: Any, key: bytes | None) -> SecretEntry:
-    if type(row) is not list or [type(item) for item in row] != [str, list, int, bytes]:
-        raise Malformed("secrets", "an entry has the wrong form")
-    name, bindings, set_ms, sealed = row
-    if not 0 < len(bindings) <= BINDINGS_MAX:
-        raise Malformed("secrets", "an entry with no or too many bindings")
+def _open_entry(stored: _SealedEntry, key: bytes | None) -> SecretEntry:
+    name = stored.name
     try:
-        bound = tuple(SecretBinding.from_value(name, value) for value in bindings)
+        bindings = tuple(binding.binding(name) for binding in stored.bindings)
         if key is None:
-            return SecretEntry(name, bound, set_ms, None)
-        value, retired = _content(_open(sealed, [_LABEL, name, bindings, set_ms], key))
-        check_value(name, value)
+            return SecretEntry(name, bindings, stored.set_ms, None)
+        values = _Values.from_value(_open(stored.sealed, stored.associated_data, key))
+        check_value(name, values.value)
     except CryptoError as failure:
         raise Malformed("secrets", f"the entry of {name!r} was changed or moved") from failure
     except MalformedInput as malformed:
         raise Malformed("secrets", str(malformed)) from malformed
-    return SecretEntry(name, bound, set_ms, value, retired)
-
-
-def _content(content: Any) -> tuple[str, tuple[Retired, ...]]:
-    """Return the value and the old values. The data is authentic, so it needs no checks."""
-    value, retired = content
-    return value, tuple(Retired(old, until_ms) for old, until_ms in retired)
+    return SecretEntry(name, bindings, stored.set_ms, values.value, values.retired)
 
 
 def _seal(content: cbor.Value, bound: cbor.Value, key: bytes, draw: Draw) -> bytes:

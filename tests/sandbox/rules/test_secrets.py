@@ -2,12 +2,12 @@
 
 import base64
 import contextlib
+from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from identity import cbor
 from sandbox.endpoint import METHODS, EndpointRule, Url
 from sandbox.errors import MalformedInput
 from sandbox.rules.secrets import (
@@ -16,10 +16,12 @@ from sandbox.rules.secrets import (
     VALUE_BYTES_MIN,
     Injection,
     SecretBinding,
+    StoredBinding,
     check_value,
     chosen,
     texts_of,
 )
+from tests.raising import raises_malformed, suppress_malformed
 
 BOUND = SecretBinding.parse(
     "weather", "https://api.example.com/v1", methods=("get", "POST"), agent="reader"
@@ -192,8 +194,13 @@ def test_an_injection_prints_no_value() -> None:
 
 def test_binding_is_read_as_it_was_stored() -> None:
     for binding in (BOUND, SecretBinding.parse("x", "http://[::1]:80", header="X", format="{}")):
-        stored = cbor.loads(cbor.dumps(binding.to_value()))
-        assert SecretBinding.from_value(binding.name, stored) == binding
+        stored = StoredBinding.decode(StoredBinding.of(binding).encode())
+        assert stored.binding(binding.name) == binding
+
+
+def stored_with(key: int, value: object) -> dict[int, object]:
+    fields: Any = StoredBinding.of(BOUND).to_value()
+    return {**fields, key: value}
 
 
 _scalars = st.one_of(
@@ -204,18 +211,15 @@ _scalars = st.one_of(
 
 @given(st.one_of(_scalars, st.lists(_scalars), st.dictionaries(st.integers(0, 9), _scalars)))
 def test_binding_from_cbor_takes_any_value(value: object) -> None:
-    with contextlib.suppress(MalformedInput):
-        SecretBinding.from_value("x", value)
+    with contextlib.suppress(MalformedInput), suppress_malformed("cbor"):
+        StoredBinding.from_value(value).binding("x")
 
 
 @given(st.integers(1, 8), _scalars)
 def test_binding_from_cbor_takes_one_changed_field(key: int, value: object) -> None:
-    changed = {**BOUND.to_value(), key: value}
-    try:
-        binding = SecretBinding.from_value("weather", changed)
-    except MalformedInput:
-        return
-    assert binding.to_value()[key] == value
+    with contextlib.suppress(MalformedInput), suppress_malformed("cbor"):
+        binding = StoredBinding.from_value(stored_with(key, value)).binding("weather")
+        assert StoredBinding.of(binding).to_value() == stored_with(key, value)
 
 
 @given(st.text(max_size=40), st.text(max_size=20), st.text(max_size=20))
@@ -240,5 +244,5 @@ def test_binding_parse_takes_any_text(endpoint: str, header: str, format_: str) 
     ],
 )
 def test_a_stored_field_of_another_type_is_malformed(key: int, value: object) -> None:
-    with pytest.raises(MalformedInput, match="wrong type"):
-        SecretBinding.from_value("x", {**BOUND.to_value(), key: value})
+    with raises_malformed("cbor", match="wants"):
+        StoredBinding.from_value(stored_with(key, value))

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.secrets.vault import (
+    BINDINGS_MAX,
     NAMES_MAX,
     BoxLocked,
     KeyKind,
@@ -48,6 +49,16 @@ def changed(edit: Any) -> bytes:
 def test_load_returns_what_dump_encrypted() -> None:
     assert read_lock(BOX) == FILE
     assert load(BOX, KEY) == {"one": ONE, "two": TWO}
+
+
+def test_load_reads_the_fullest_box() -> None:
+    methods = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
+    hosts = [f"host{number}.example" for number in range(BINDINGS_MAX)]
+    entries = {}
+    for name in (f"secret{number}" for number in range(NAMES_MAX)):
+        bindings = tuple(SecretBinding.parse(name, host, methods=methods) for host in hosts)
+        entries[name] = SecretEntry(name, bindings, 1_000, f"the-value-of-{name}")
+    assert load(dump(entries.values(), FILE, KEY, draw=secrets.token_bytes), KEY) == entries
 
 
 def test_load_without_the_key_returns_no_values() -> None:
@@ -149,6 +160,7 @@ def test_a_name_that_is_there_twice_is_no_box() -> None:
     [
         lambda fields: fields.__setitem__(1, 0),
         lambda fields: fields.pop(4),
+        lambda fields: fields[2].pop(2),
         lambda fields: fields.__setitem__(3, "x"),
         lambda fields: fields.__setitem__(2, {1: "tpm", 2: None}),
         lambda fields: fields.__setitem__(2, {1: "file", 2: b"s" * 16}),
