@@ -77,6 +77,7 @@ _REFUSED: Final = {
 # Headers that a guest may not use in a request with a credential. The answer is searched for the
 # credential, so it must be complete and in a known character set.
 _CUTTING = re.compile(r"range|^(?:a-im|im|accept-charset|want-.*digest)$")
+_CHARSET = re.compile(r"charset *=([^;,]*)")
 _PARTIAL = frozenset({206, 226})  # RFC 9110 §15.3.7, RFC 3229 §10.4.1
 
 # Headers of a single connection, and headers without use for a guest, such as cookies.
@@ -230,8 +231,13 @@ def _read_payment(value: object) -> str | None:
 
 
 def cutting_header(headers: Iterable[tuple[str, str]]) -> str | None:
-    """Return the first header that could make a server send a partial answer."""
-    return next((name for name, _ in headers if _CUTTING.search(name.lower())), None)
+    """Return the first header that asks for a partial answer, or for an odd character set."""
+    for name, value in headers:
+        charsets = map(_charset_name, _CHARSET.findall(value.lower()))
+        is_usual = all(one in _CHARSETS and _is_ascii_based(one) for one in charsets)
+        if not is_usual or _CUTTING.search(name.lower()):
+            return name
+    return None
 
 
 def is_searchable(status: int, headers: Iterable[tuple[str, str]]) -> bool:
@@ -241,13 +247,17 @@ def is_searchable(status: int, headers: Iterable[tuple[str, str]]) -> bool:
     is_whole = (
         status not in _PARTIAL and "content-range" not in visible and "byteranges" not in kind
     )
-    return is_whole and _is_ascii_based(kind.partition("charset=")[2])
+    return is_whole and _is_ascii_based(_charset_name(kind.partition("charset=")[2]))
 
 
-def _is_ascii_based(charset: str) -> bool:
-    """Return whether `charset` encodes ASCII as ASCII; UTF-16, UTF-7 and EBCDIC do not."""
+def _charset_name(charset: str) -> str:
+    """Return the name at the start of `charset`, as Python spells it."""
     name = charset.partition(";")[0].partition(",")[0].strip(" \"'")[:_CHARSET_CHARS_MAX]
-    name = encodings.normalize_encoding(name).replace(".", "_")
+    return encodings.normalize_encoding(name).replace(".", "_")
+
+
+def _is_ascii_based(name: str) -> bool:
+    """Return whether a character set encodes ASCII as ASCII; UTF-16, UTF-7 and EBCDIC do not."""
     # Python remembers every name that it was ever asked for, and a server invents a new one for
     # each answer. An unknown name is usually invented for a common character set.
     if name not in _CHARSETS:

@@ -6,8 +6,8 @@ An agent cannot see, name or request a secret: the node selects it by the reques
 
 Secrets in data are found by exact match, in the encodings that an honest server may use: raw, in
 base64 (all three alignments, both alphabets, with or without padding), percent-encoded (whole or
-only where needed), as JSON and HTML escape it, in hex, in UTF-16; base64 also as escaped in JSON
-and URLs. Case is ignored. Matches across the borders of chunks are found.
+only where needed), as JSON and HTML escape it, in JSON within JSON, in hex, in UTF-16; base64 also
+as escaped in JSON and URLs. Case is ignored. Matches across the borders of chunks are found.
 
     feed(chunk) ─▶ [ held back: one byte less than the longest encoding ] ─▶ clean bytes
 
@@ -308,17 +308,12 @@ def _escaped(text: bytes) -> Iterator[bytes]:
     """Yield `text` as written by encoders that escape only special characters."""
     plain = text.decode("ascii")
     in_json = json.dumps(plain)[1:-1]
-    yield from map(
-        str.encode,
-        (
-            in_json,
-            in_json.replace("/", "\\/"),
-            in_json.translate(_GO),
-            plain.translate(_DOT_NET),
-            html.escape(plain, quote=False),
-            html.escape(plain),
-        ),
-    )
+    slashed = in_json.replace("/", "\\/")
+    for escaped in (in_json, slashed, in_json.translate(_GO), plain.translate(_DOT_NET)):
+        yield escaped.encode()
+        yield json.dumps(escaped)[1:-1].encode()  # in JSON that is the text of an MCP answer
+    yield html.escape(plain, quote=False).encode()
+    yield html.escape(plain).encode()
     for safe in _SAFE:
         yield quote(plain, safe=safe).encode()
     yield quote(plain, safe=" ").replace(" ", "+").encode()

@@ -248,3 +248,10 @@ def test_any_value_is_found_in_base64_wherever_it_begins(rest: bytes, before: by
 def test_without_secrets_a_text_is_the_same_object() -> None:
     text = "nothing to see"
     assert Redactor(Search(())).text(text) is text
+
+
+@pytest.mark.parametrize("echo", ["7Hq2Zp9L\\/m4Xc8+Vb1Nr6", "7Hq2Zp9L/m4Xc8\\u002BVb1Nr6"])
+def test_a_secret_is_found_in_json_that_is_the_text_of_other_json(echo: str) -> None:
+    """The node itself writes the texts of an MCP server as JSON before it searches them."""
+    redactor = Redactor(Search([Watch.over("key", b"7Hq2Zp9L/m4Xc8+Vb1Nr6")]))
+    assert json.loads(redactor.text(json.dumps({"text": echo}))) == {"text": "[redacted]"}
