@@ -27,6 +27,12 @@ MARK: Final = "  | "  # begins each continuation line
 TRACEBACK: Final = "Traceback (most recent call last):"  # begins a text whose lines are kept
 MARKS_MAX: Final = 4  # combining marks per letter; Tibetan needs 4, more would cover other lines
 _BLANK_LETTERS: Final = "\u115f\u1160\u2800\u3164\uffa0"  # letters that look like a space
+# Joiners and variation selectors are invisible, and can spell any text.
+_UNSEEN: Final = re.compile(
+    r"[\u034f\u17b4\u17b5\u180b-\u180f\u200c\u200d\ufe00-\ufe0f\U000e0100-\U000e01ef]+"
+)
+# Scripts and emoji need one selector of presentation and one joiner, and none behind ASCII.
+_NEEDED: Final = re.compile(r"(?<=[^\x00-\x7f])[\ufe0e\ufe0f]?[\u200c\u200d]?")
 _DISPUTED: Final = frozenset({"So", "Sk", "No", "Cn", "Co"})
 _COMMAND: Final = re.compile(r"akshi-node(?: [^ ;,()\"]+)+")
 _JOINED: Final = "\0"  # replaces the spaces in a command; `readable` text never contains NUL
@@ -53,6 +59,17 @@ def _harmless(character: str) -> str:
 def escaped(character: str) -> str:
     """Return `character` as Python escapes it."""
     return character.encode("unicode_escape").decode("ascii")
+
+
+def unhidden(text: str) -> str:
+    """Return `text` with escapes for the joiners and variation selectors that no script needs."""
+
+    def shown(run: re.Match[str]) -> str:
+        needed = _NEEDED.match(text, run.start())
+        kept = needed[0] if needed else ""
+        return kept + escaped(run[0].removeprefix(kept))
+
+    return _UNSEEN.sub(shown, text)
 
 
 def columns(stream: TextIO | None = None) -> int:
@@ -85,7 +102,7 @@ def readable(text: str) -> str:
     """Return `text` with escapes for characters that are invisible or shown in another place."""
     shown: list[str] = []
     marks = 0
-    for character in escape_text(text):
+    for character in unhidden(escape_text(text)):
         kind = unicodedata.category(character)
         marks = marks + 1 if kind in {"Mn", "Me"} else 0
         is_blank = (kind == "Zs" and character != " ") or character in _BLANK_LETTERS

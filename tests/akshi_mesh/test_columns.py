@@ -63,3 +63,20 @@ def test_copyable_text_is_not_broken() -> None:
         f"{MARK}this node, there:",
         f"{MARK}{command}",
     ]
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("a\U000e0153", "a\\U000e0153"),
+        ("a\u200c\u200db\ufe0f", "a\\u200c\\u200db\\ufe0f"),
+        ("\u00e9\u200c\u200d\ufe01\u034f", "\u00e9\u200c\\u200d\\ufe01\\u034f"),
+    ],
+)
+def test_joiners_and_variation_selectors_hide_no_text(text: str, shown: str) -> None:
+    assert readable(text) == shown
+
+
+@pytest.mark.parametrize("text", ["\u2764\ufe0f\u200d\U0001f525", "\u06cc\u200c\u062e"])
+def test_emoji_and_persian_keep_their_joiners(text: str) -> None:
+    assert readable(text) == text

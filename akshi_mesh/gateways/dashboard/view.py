@@ -31,7 +31,7 @@ from starlette.responses import Response
 from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.escape import escape_text
+from akshi_mesh.escape import escape_text, unhidden
 from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.wording import capability, right, writer
@@ -163,7 +163,7 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
     def finalize(value: object) -> object:
         if isinstance(value, Markup) or not isinstance(value, str):
             return value
-        return escape_text(cleaned(value), lines=True)
+        return unhidden(escape_text(cleaned(value), lines=True))
 
     found = jinja2.Environment(
         loader=jinja2.FileSystemLoader(HERE / "templates"),

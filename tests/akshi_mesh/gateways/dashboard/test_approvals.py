@@ -17,7 +17,7 @@ from akshi_mesh.gateways.dashboard.wording import in_words
 from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
 
 HASH = "ab" * 32
-HOSTILE = "</code><script>alert(1)</script><b onclick='x'>\u202egnp.exe"
+HOSTILE = "</code><script>alert(1)</script><b onclick='x'>\u202egnp.exe\U000e0153"
 
 
 RULE = AlwaysRule("/home/me/runtime.toml", "clerk", "http_fetch = true", 'x = "high"', "high")
@@ -138,6 +138,7 @@ async def test_text_of_an_agent_or_a_peer_is_inert_in_every_field() -> None:
             assert "<script>alert" not in reply.text
             assert "<b onclick" not in reply.text
             assert "\u202e" not in reply.text, "it would reverse the line"
+            assert "\U000e0153" not in reply.text, "nobody would see it"
 
 
 async def test_an_answer_is_for_the_hash_that_was_shown() -> None:
