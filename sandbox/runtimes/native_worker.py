@@ -58,6 +58,7 @@ LINE_CHARS_MAX: Final = 2_000  # of the log; the rest of a line is left out
 LINES_AT_ONCE: Final = 500  # of the log, then `LINES_PER_S`
 LINES_PER_S: Final = 20
 _READ_BYTES: Final = 64 << 10
+_SPLIT_BYTES: Final = 2 << 10  # of the log in one turn of the loop: 1,024 lines take 1.5 ms
 _SIGNALS: Final = frozenset(signal.Signals)
 
 
@@ -322,13 +323,12 @@ class ProgramOutput:
             return  # it does not read
 
     async def _read_answer(self, program: Program) -> None:
-        lines = _LogLines(self._log)
+        lines = _LogLines(self._log, self.share)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._log_answer, lines)
             while piece := await _piece(program.stdout, self.share):
                 if self._queue.used.is_set():
-                    with self.share:
-                        lines.feed(piece)
+                    await lines.feed(piece)
                     continue
                 self._stdout += piece
                 if len(self._stdout) > TEXT_BYTES_MAX:
@@ -339,24 +339,33 @@ class ProgramOutput:
     async def _log_answer(self, lines: "_LogLines") -> None:
         """Log the output from before the program asked for its task, which is not an answer."""
         await self._queue.used.wait()
-        lines.feed(bytes(self._stdout))
+        await lines.feed(bytes(self._stdout))
 
     async def _read_errors(self, program: Program) -> None:
-        lines = _LogLines(self._log)
+        lines = _LogLines(self._log, self.share)
         while piece := await _piece(program.stderr, self.share):
-            with self.share:
-                lines.feed(piece)
-        lines.feed(b"\n")
+            await lines.feed(piece)
+        await lines.feed(b"\n")
 
 
 class _LogLines:
     """Splits what a program writes into lines of its log."""
 
-    def __init__(self, log: ProgramLog) -> None:
+    def __init__(self, log: ProgramLog, share: LoopShare) -> None:
         self._log = log
+        self._share = share
+        self._turn = trio.StrictFIFOLock()
         self._begun = b""
 
-    def feed(self, piece: bytes) -> None:
+    async def feed(self, data: bytes) -> None:
+        """Log the lines that `data` completes. Other tasks get their turns in between."""
+        async with self._turn:
+            for at in range(0, len(data), _SPLIT_BYTES):
+                await self._share.settle()
+                with self._share:
+                    self._split(data[at : at + _SPLIT_BYTES])
+
+    def _split(self, piece: bytes) -> None:
         *whole, begun = (self._begun + piece).split(b"\n")
         self._begun = begun[:LINE_CHARS_MAX]
         for line in whole:

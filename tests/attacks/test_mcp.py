@@ -262,6 +262,11 @@ async def test_an_endless_listing_ends() -> None:
         assert names(listed) == []  # the same tool on every page: all of them shadow it
 
 
+async def test_invalid_tools_count_against_the_limit_of_a_listing() -> None:
+    async with World(hostile("endless invalid pages", timeout_s=10.0)).running() as world:
+        assert len(refusals(await world.list())) == 600
+
+
 async def test_a_flood_of_tools_is_cut() -> None:
     async with World(hostile("many", timeout_s=10.0)).running() as world:
         assert len(names(await world.list())) == 512

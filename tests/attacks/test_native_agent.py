@@ -109,3 +109,12 @@ async def test_an_agent_in_the_folder_of_the_node_does_not_start(
     failed = await clerk.run()
     assert isinstance(failed, AttemptFailed)
     assert "belongs to the node" in failed.why
+
+
+async def test_lines_from_before_an_agent_asks_for_its_task_are_logged_in_turns(
+    clerk: Clerk, folder: Path
+) -> None:
+    """Until then its output may be its answer, so the node has kept a megabyte of it."""
+    program = "from akshi_agent import serve\nprint('a\\n' * 500_000)\nserve(lambda task: 'done')\n"
+    await clerk.start(native(folder, program))
+    assert isinstance(await clerk.run(), AttemptCompleted)

@@ -191,7 +191,8 @@ class McpSession:
                 await settle()
             self._set_listing_lifetime(page)
             params = {"cursor": page.get("nextCursor")}
-            if not params["cursor"] or len(found) > TOOLS_MAX or size > LISTING_CHARS_MAX:
+            is_full = len(found) + len(refused) > TOOLS_MAX or size > LISTING_CHARS_MAX
+            if is_full or not params["cursor"]:
                 break
         return found, refused
 

@@ -182,6 +182,10 @@ def main() -> None:
                 answer(number, {"tools": found, "nextCursor": str(page + 1)})
             case "tools/list" if MODE == "endless pages":
                 answer(number, {"tools": tools(), "nextCursor": "again"})
+            case "tools/list" if MODE == "endless invalid pages":
+                page = int(params.get("cursor", 0))
+                found = [{"name": f"t{page}_{number}"} for number in range(300)]
+                answer(number, {"tools": found, "nextCursor": str(page + 1)})
             case "tools/list" if MODE == "evil pattern":
                 schema = {
                     "type": "object",
