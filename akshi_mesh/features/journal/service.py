@@ -551,8 +551,7 @@ class JournalService:
 
         If it is private, its owner decides that with `journal share`.
         """
-        scope = self._scopes.get(journal)
-        return scope == "mesh" or (scope is None and not self.why_private(journal))
+        return self._scopes.get(journal) != "local" and not self.why_private(journal)
 
     def share(self, journal: str, who: str) -> SharedJournal:
         """Give a trusted node the right to share `journal`, and offer it.
