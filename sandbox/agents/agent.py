@@ -618,8 +618,9 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
 
 
 def _worker_owner(task: TaskRun) -> str:
-    """Return whom a worker is reserved for: sending node, originator, and program with a token."""
-    return f"{task.sender.partition('/')[0]} {task.originator} {client_in(task.chain)}"
+    """Return whom a worker is reserved for: all nodes on the way, originator, and client."""
+    nodes = sorted({hop.partition("/")[0] for hop in (*task.chain, task.sender)})
+    return " ".join((*nodes, task.originator, client_in(task.chain)))
 
 
 class Supervisor:

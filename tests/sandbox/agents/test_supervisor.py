@@ -138,6 +138,15 @@ async def test_a_program_with_a_token_shares_no_worker(start: ...) -> None:
     assert len(seen) == len(hops)
 
 
+async def test_work_that_a_peer_passes_on_gets_no_worker_of_the_peers_own(start: ...) -> None:
+    world = await start(echo())
+    relay, seen = f"{FRIEND}/relay", set[int]()
+    for number, chain in enumerate([(FRIEND, relay), (STRANGER, relay)]):
+        await world.run("hi", number, agent="echo", originator=relay, sender=relay, chain=chain)
+        seen |= {warm.worker.pid for warm in world.supervisor._runners["echo"]._pool._warm}
+    assert len(seen) == 2
+
+
 async def test_an_agent_may_share_its_worker_between_originators(start: ...) -> None:
     world = await start(echo(share_originators=True))
     for number, originator in enumerate([FRIEND, STRANGER, FRIEND]):
