@@ -13,6 +13,7 @@ import fcntl
 import json
 import os
 import platform
+import resource
 import signal
 import socket
 import sys
@@ -198,7 +199,7 @@ def bomb() -> dict[str, object]:
             time.sleep(60)
             os._exit(0)
         count += 1
-    return {"processes": count}
+    return {"processes": count, "limit": resource.getrlimit(resource.RLIMIT_NPROC)[1]}
 
 
 def daemon() -> dict[str, object]:

@@ -282,7 +282,13 @@ async def test_a_fork_bomb_is_small_and_stops_with_its_program(
     command, level = way
     async with running(policy("bomb", processes=20), level, command=command) as program:
         found = await answer_of(program)
-        assert 5 <= int(str(found["processes"])) <= 20
+        count, limit = int(str(found["processes"])), int(str(found["limit"]))
+        if level == "no-namespaces":
+            # The kernel counts all processes of the user, so the limit includes those that ran at
+            # the start. Other tests start and end some meanwhile.
+            assert count < limit < 1_000
+        else:
+            assert 5 <= count <= 20
         await program.stop()
     assert not _attackers()
 

@@ -35,4 +35,4 @@ def test_the_time_of_every_process_counts() -> None:
     finally:
         contestant.end()
     assert played.alone_s == 0.5
-    assert played.cpu_s * 320 >= 0.3
+    assert played.cpu_s * 320 >= 0.25  # Linux rounds each of the times down to 10 ms
