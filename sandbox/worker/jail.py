@@ -19,6 +19,9 @@ from sandbox.worker import landlock, libc, seccomp
 # The user "nobody" of Debian, Fedora and Alpine; mapped in every container.
 UNPRIVILEGED_ID = 65_534
 _CAPABILITY_VERSION_3 = 0x2008_0522
+_SYS_SCHED_SETATTR = {"x86_64": 314, "aarch64": 274}
+_SCHED_ATTR = struct.Struct("=IIQiIQQQ")  # sched_setattr(2)
+_SLICE_NS = 5_000_000  # longer than the default, which is at most 3 ms
 _SYS_CAPSET = {"x86_64": 126, "aarch64": 91}
 BEHIND: Final = 3  # gives a process about half of the node's share of a busy CPU
 _ENDED_FIRST: Final = "1000"  # the maximum of Linux; no permission is needed to set it
@@ -142,6 +145,8 @@ def go_behind(nice: int = BEHIND) -> None:
     When memory runs out, the kernel kills the largest of these processes instead of the node.
     """
     os.nice(nice)
+    if libc.LINUX:
+        _become_batch()
     with contextlib.suppress(OSError):  # not Linux, or no /proc
         Path("/proc/self/oom_score_adj").write_text(_ENDED_FIRST)
     if os.getsid(0) == os.getpid():
@@ -149,3 +154,16 @@ def go_behind(nice: int = BEHIND) -> None:
         # requests at the same time.
         with contextlib.suppress(OSError):
             Path("/proc/self/autogroup").write_text(str(nice))
+
+
+def _become_batch() -> None:
+    """Let other processes run at once when they wake, instead of after a time slice of this one.
+
+    A batch process does not take the processor from the process that wakes it, as a guest would
+    when it gets an answer. And since Linux 6.12, a process with a shorter slice preempts it.
+    """
+    number = _SYS_SCHED_SETATTR.get(os.uname().machine)
+    wanted = _SCHED_ATTR.pack(_SCHED_ATTR.size, os.SCHED_BATCH, 0, os.nice(0), 0, _SLICE_NS, 0, 0)
+    if number is not None:
+        with contextlib.suppress(OSError):  # a container may forbid it
+            libc.syscall(number, 0, wanted, 0)

@@ -61,6 +61,7 @@ def test_a_guest_goes_behind_the_node_on_a_busy_machine(node: Node) -> None:
     assert workers
     own = os.getpriority(os.PRIO_PROCESS, node.pid)
     assert all(os.getpriority(os.PRIO_PROCESS, worker) > own for worker in workers)
+    assert {os.sched_getscheduler(worker) for worker in workers} == {os.SCHED_BATCH}
 
 
 def test_a_guest_is_ended_before_the_node_when_memory_runs_out(node: Node) -> None:
