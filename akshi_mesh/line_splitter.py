@@ -31,7 +31,7 @@ class LineSplitter:
         if others:
             found = [b"".join(self._begun), *others[:-1]]
             self._begun, self._size = [others[-1]], len(others[-1])
-        if self._size > self._bytes_max or any(len(line) > self._bytes_max for line in found):
+        if max(self._size, max(map(len, found), default=0)) > self._bytes_max:
             raise LineTooLong
         return found
 

@@ -3,7 +3,7 @@
 Beyond what `identity.strict_json` refuses, a text may nest no deeper than 32.
 
 Two megabytes can hold a million values, and parsing them would block the loop for a quarter of a
-second. Counting them first takes 2 ms (`is_costly`).
+second. Counting them first takes 2 ms (`is_costly`); `sandbox.long_json` works in pieces instead.
 """
 
 import json

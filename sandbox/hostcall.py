@@ -14,7 +14,7 @@ to.
 
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Final, Self
 
@@ -139,6 +139,8 @@ class Call:
     arguments: tuple[Argument, ...]
     # Gets the text of a model while it arrives. Only a worker within the node can set it.
     on_text: Callable[[str], None] | None = None
+    # The arguments as they were in the frame, if there was one: to encode a megabyte takes 1 ms.
+    received: tuple[memoryview | int, ...] = field(default=(), compare=False, repr=False)
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:
@@ -154,9 +156,17 @@ class Call:
         return cls(number, function, read)
 
     @property
+    def encoded(self) -> tuple[bytes | memoryview | int, ...]:
+        """The arguments, with texts in UTF-8."""
+        return self.received or tuple(
+            argument.encode() if isinstance(argument, str) else argument
+            for argument in self.arguments
+        )
+
+    @property
     def size(self) -> int:
         """The number of bytes in the texts and JSON values of the guest."""
-        return sum(_bytes_in(argument) for argument in self.arguments)
+        return sum(len(data) for data in self.encoded if not isinstance(data, int))
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,11 +219,8 @@ def encode(frame: Frame) -> bytes:
                 limits.table_elements,
             )
             kind, body = FrameKind.RUN, fixed + task.encode()
-        case Call(number, function, arguments):
-            kind, body = (
-                FrameKind.CALL,
-                number.to_bytes(4, "little") + _call_body(function, arguments),
-            )
+        case Call():
+            kind, body = FrameKind.CALL, _call_body(frame)
         case Answer(number, Fault(code, why)):
             kind, body = FrameKind.ANSWER, _ANSWER.pack(number, 1 + _CODES.index(code)) + _cut(why)
         case Answer(number, str() as text):
@@ -234,24 +241,12 @@ def _cut(why: str) -> bytes:
     return why.encode("utf-8", "replace")[:WHY_BYTES_MAX].decode("utf-8", "ignore").encode()
 
 
-def _bytes_in(argument: Argument) -> int:
-    if isinstance(argument, int):
-        return 0
-    if isinstance(argument, bytes) or argument.isascii():
-        return len(argument)
-    return len(argument.encode())
-
-
-def _call_body(function: str, arguments: tuple[Argument, ...]) -> bytes:
-    kinds = FUNCTIONS[function]
-    assert len(kinds) == len(arguments), "a call with too few or too many arguments"
-    parts = [bytes([_NUMBERS[function]])]
-    for argument in arguments:
-        if isinstance(argument, int):
-            parts.append(_LENGTH.pack(argument))
-        else:
-            data = argument if isinstance(argument, bytes) else argument.encode()
-            parts += (_LENGTH.pack(len(data)), data)
+def _call_body(call: Call) -> bytes:
+    kinds = FUNCTIONS[call.function]
+    assert len(kinds) == len(call.arguments), "a call with too few or too many arguments"
+    parts: list[bytes | memoryview] = [_CALL.pack(call.number, _NUMBERS[call.function])]
+    for data in call.encoded:
+        parts += [_LENGTH.pack(data)] if isinstance(data, int) else [_LENGTH.pack(len(data)), data]
     return b"".join(parts)
 
 
@@ -263,7 +258,7 @@ def decode(payload: bytes) -> Frame:
     """
     if not payload:
         raise ProtocolBroken("frame", why="empty")
-    body = payload[1:]
+    body = memoryview(payload)[1:]
     try:
         match payload[0]:
             case FrameKind.READY:
@@ -283,7 +278,7 @@ def decode(payload: bytes) -> Frame:
             case FrameKind.FAULT:
                 frame = Faulted(_FAULT_KINDS[body[0]], _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.CHUNK:
-                frame = Chunk(body)
+                frame = Chunk(bytes(body))
             case unknown:
                 raise ProtocolBroken("frame", why=f"unknown type {unknown}")
     except (struct.error, IndexError) as malformed:
@@ -291,40 +286,43 @@ def decode(payload: bytes) -> Frame:
     return frame
 
 
-def _flag(body: bytes, *, exact: bool = False) -> bool:
+def _flag(body: memoryview, *, exact: bool = False) -> bool:
     if body[0] > 1 or (exact and len(body) != 1):
         raise ProtocolBroken("frame", why="a flag that is neither 0 nor 1")
     return bool(body[0])
 
 
-def _text(data: bytes, *, bytes_max: int | None = None) -> str:
+def _text(data: memoryview, *, bytes_max: int | None = None) -> str:
     if len(data) > (bytes_max or TEXT_BYTES_MAX):
         raise ProtocolBroken("frame", why="text over its limit")
     try:
-        return data.decode()
+        return str(data, "utf-8")
     except UnicodeDecodeError as malformed:
         raise ProtocolBroken("frame", why="text that is not UTF-8") from malformed
 
 
-def _decode_call(body: bytes) -> Call:
+def _decode_call(body: memoryview) -> Call:
     number, function_number = _CALL.unpack_from(body)
     function = _NAMES[function_number]
     arguments: list[Argument] = []
+    received: list[memoryview | int] = []
     at = _CALL.size
     for kind in FUNCTIONS[function]:
         (value,) = _LENGTH.unpack_from(body, at)
         at += _LENGTH.size
         if kind == "u":
             arguments.append(value)
+            received.append(value)
             continue
         data = body[at : at + value]
         if len(data) != value:
             raise ProtocolBroken("frame", why="an argument longer than its frame")
-        arguments.append(_text(data) if kind == "s" else data)
+        arguments.append(_text(data) if kind == "s" else bytes(data))
+        received.append(data)
         at += value
     if at != len(body):
         raise ProtocolBroken("frame", why="bytes after the last argument")
-    return Call(number, function, tuple(arguments))
+    return Call(number, function, tuple(arguments), received=tuple(received))
 
 
 class Parser:
@@ -362,6 +360,6 @@ class Parser:
         end = _LENGTH.size + length
         if len(buffer) < end:
             return None
-        payload = bytes(buffer[_LENGTH.size : end])
+        payload = bytes(memoryview(buffer)[_LENGTH.size : end])
         del buffer[:end]
         return decode(payload)

@@ -5,7 +5,7 @@ A `Rate` such as `60/min` is what an operator writes; a `TokenBucket` enforces i
 `LoopShare` limits the time on the event loop. Peers, servers and agents send data that the node
 must process, and its cost does not follow from its length. So the time is measured:
 
-    for piece in pieces:               # each takes a few milliseconds at most
+    for piece in pieces:               # each takes less than a millisecond
         with share:
             messages += parser.feed(piece)
         await share.settle()           # others run; wait if the share is overdrawn
@@ -43,7 +43,8 @@ IDLE_POLL_S: Final = 0.001  # pause between two checks whether other tasks have 
 # Checks in that time by all tasks of a share. A sender chooses the number of tasks, and the checks
 # of 256 would take the whole loop.
 IDLE_POLLS_MAX: Final = 4
-TURN_MS: Final = 2.0  # after this much work, yield to other tasks
+# After this much work, yield to other tasks. An idle node answers a command in about that time.
+TURN_MS: Final = 0.5
 
 
 class TokenBucket:
@@ -149,7 +150,7 @@ class LoopShare:
         clock_s: the clock that measures the work, in seconds.
     """
 
-    __slots__ = ("_began_s", "_budget", "_clock_s", "_takes_idle_time", "_unbroken_ms", "_waiting")
+    __slots__ = ("_began_s", "_budget", "_clock_s", "_unbroken_ms", "_waiting", "takes_idle_time")
 
     def __init__(
         self,
@@ -162,7 +163,7 @@ class LoopShare:
         import trio
 
         self._clock_s = clock_s
-        self._takes_idle_time = takes_idle_time
+        self.takes_idle_time = takes_idle_time
         self._budget = TokenBucket(burst=burst_ms, per_s=1_000 * share, now_s=trio.current_time())
         self._began_s = 0.0
         self._unbroken_ms = 0.0  # used since other tasks last ran
@@ -235,7 +236,7 @@ class LoopShare:
         pause_s = self._budget.wait_s(trio.current_time())
         if pause_s > 0 or self._unbroken_ms >= TURN_MS:
             self._unbroken_ms = 0.0
-            if pause_s > 0 and self._takes_idle_time():
+            if pause_s > 0 and self.takes_idle_time():
                 await self._sleep_until_idle(pause_s)
             else:
                 await trio.sleep(pause_s)

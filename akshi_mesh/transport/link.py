@@ -40,7 +40,7 @@ from akshi_mesh.transport.wire import (
     unpack_credit,
 )
 from sandbox.prompt_stream import PromptStream
-from sandbox.rate import LoopShare
+from sandbox.rate import TURN_MS, LoopShare
 
 PING_AFTER_S: Final = 20.0  # of silence until a ping is sent
 PINGS_KEPT: Final = 5
@@ -54,10 +54,11 @@ BYE_S: Final = 0.2
 NOW_AGAIN_S: Final = 0.000_1  # messages within this time share a record
 # Delivered in one call. Then other tasks run, so that credit is sent in between.
 _TURN_BYTES: Final = 16_384
-# The CPU time for one delivery. If it takes longer, the next deliveries are smaller.
-_TURN_S: Final = 0.002
+# The CPU time for one delivery. If it takes longer, the next deliveries are smaller. Messages in
+# one delivery share a transaction, so a peer that has work for this node gets the longer time.
+_TURN_S: Final = TURN_MS / 1_000
+_USEFUL_TURN_S: Final = 0.002
 _CHUNK_BYTES: Final = 65_536
-_CHUNK_BYTES_MIN: Final = 2_048
 # The share of the event loop that one peer may use while other tasks have work.
 SHARE: Final = 0.1
 CLOSED_THERE: Final = "the peer closed it: "
@@ -86,7 +87,6 @@ class Link:
         share: LoopShare | None = None,
     ) -> None:
         self._share = share or LoopShare(share=SHARE)
-        self._chunk_bytes = _CHUNK_BYTES
         self._stream = stream = connection.stream
         self._send_now = stream.send_now if isinstance(stream, PromptStream) else None
         self._writer = connection.writer
@@ -272,25 +272,24 @@ class Link:
 
     async def _read(self) -> None:
         await self._share.settle()  # nothing is read meanwhile, which slows the peer down
-        data = await self._stream.receive_some(self._chunk_bytes)
-        if not data:
-            raise LinkLost("the peer closed the connection")
+        reader, data = self._reader, b""
+        if not reader.has_record:
+            data = bytes(await self._stream.receive_some(_CHUNK_BYTES))
+            if not data:
+                raise LinkLost("the peer closed the connection")
         now = self._heard_at = trio.current_time()
         self._pinged = False
         self.bytes_received += len(data)
         began_s = time.thread_time()
-        reader = self._reader
-        messages = reader.feed(data)
+        # Small records cost more than their size suggests; to dispatch them takes as long again.
+        until_s = time.perf_counter() + _TURN_S / 2
+        messages = reader.feed(data, is_late=lambda: time.perf_counter() >= until_s)
         if not reader.is_partial:
             self._partial_since = None
         elif messages or self._partial_since is None:
             self._partial_since = now
         self._dispatch(messages)
-        used_s = time.thread_time() - began_s
-        self._share.charge(1_000 * used_s)
-        # Many small records need more CPU time than their size suggests: then read less at once.
-        more = self._chunk_bytes // 2 if used_s > _TURN_S else self._chunk_bytes * 2
-        self._chunk_bytes = min(max(more, _CHUNK_BYTES_MIN), _CHUNK_BYTES)
+        self._share.charge(1_000 * (time.thread_time() - began_s))
 
     def _dispatch(self, messages: list[tuple[int, bytes]]) -> None:
         arrived = self._inbox.arrived
@@ -333,7 +332,7 @@ class Link:
             self._share.charge(1_000 * used_s)
             if rest:
                 size -= inbox.put_back(lane, rest)
-            if used_s > _TURN_S:
+            if used_s > _TURN_S and (used_s > _USEFUL_TURN_S or not self._share.takes_idle_time()):
                 self._turn_bytes[lane] = max(size // 4, 1)
             else:
                 self._turn_bytes[lane] = min(self._turn_bytes[lane] * 2, _TURN_BYTES)

@@ -25,7 +25,7 @@ Spec: docs/spec/handshake.md §6.
 
 import struct
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from nacl.bindings import (
@@ -237,8 +237,18 @@ class RecordReader:
         """Return True if a part of a record has arrived."""
         return bool(self._buffer)
 
-    def feed(self, data: bytes | bytearray) -> list[tuple[int, bytes]]:
+    @property
+    def has_record(self) -> bool:
+        """Return True if `feed` has left a complete record for its next call."""
+        length = int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
+        return len(self._buffer) >= LENGTH_BYTES + length
+
+    def feed(
+        self, data: bytes | bytearray, *, is_late: Callable[[], bool] = lambda: False
+    ) -> list[tuple[int, bytes]]:
         """Return the messages of all records that `data` completes, and keep the rest of `data`.
+
+        Once `is_late` returns True after a record, the further records are kept, too.
 
         Raises:
             MalformedRecord: the link must end. Do not call `feed` again.
@@ -256,6 +266,8 @@ class RecordReader:
                 break
             start = begin + length
             messages += self._open(bytes(buffer[begin:start]))
+            if is_late():
+                break
         del buffer[:start]
         return messages
 

@@ -104,7 +104,7 @@ from sandbox.spans import SpanKind
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
 KEPT_BYTES_MAX = 16 << 20  # stored answers of one task
-STORED_AT_ONCE = 512  # answers; 2 ms
+STORED_AT_ONCE = 64  # answers; 0.5 ms
 _TOO_MUCH = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
@@ -168,6 +168,7 @@ class Attempt:
         if call.number != self._next:
             raise ProtocolBroken("worker", why=f"call {call.number} instead of {self._next}")
         self._next += 1
+        self._charge_frame(call.size)
         await self.agent_context.share.settle()
         with self.agent_context.share:
             function = function_of(call)
@@ -176,7 +177,6 @@ class Attempt:
         await self.agent_context.share.settle()  # reading takes up to 15 ms
         if request.function.effect is not Effect.NONE:
             await self._store_earlier_answers()
-        self._charge_frame(call.size)
         if call.number >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
             # Refused whether or not the log can take it.
             with contextlib.suppress(AuditUnavailable):

@@ -16,7 +16,6 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
 from identity.trust import Capability
-from sandbox import guest_json
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.host_call import (
     ARGUMENTS_BYTES_MAX,
@@ -280,24 +279,24 @@ def visible_headers(headers: Iterable[tuple[str, str]]) -> dict[str, str]:
     return visible
 
 
-def write_answer(
+def answer_of(
     status: int,
     headers: Mapping[str, str],
     body: bytes,
     url: str,
     *,
     payment_required: object = None,
-) -> str:
-    """Return the answer as JSON; a body that is not UTF-8 is encoded in base64."""
+) -> dict[str, object]:
+    """Return the guest's answer for `long_json.write`, which encodes other bytes than UTF-8."""
     answer: dict[str, object] = {"status": status, "headers": dict(headers)}
     try:
         answer["body"] = body.decode()
     except UnicodeDecodeError:
-        answer["body_base64"] = base64.b64encode(body).decode()
+        answer["body_base64"] = body
     answer["url"] = url
     if payment_required is not None:
         answer["payment_required"] = payment_required
-    return guest_json.write(answer)
+    return answer
 
 
 class HttpPort(Protocol):

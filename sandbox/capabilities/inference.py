@@ -16,7 +16,6 @@ model that wants to use a tool says so in its answer. The guest calls the tool, 
 """
 
 import binascii
-import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
@@ -494,7 +493,7 @@ class AskedCall:
     extra: Table | None = None
 
 
-def write_answer(
+def answer_of(
     *,
     text: str,
     route: Route,
@@ -504,7 +503,7 @@ def write_answer(
     cost: Money | None,
     tool_calls: Sequence[AskedCall] | None = None,
     reasoning: str = "",
-) -> str:
+) -> dict[str, Any]:
     """Return the answer of `inference.prompt`.
 
     Counts are None if the provider gave none, and `tool_calls` if the prompt had no tools.
@@ -520,23 +519,22 @@ def write_answer(
         answer["tool_calls"] = _written(tool_calls)
     if tool_calls and reasoning:
         answer["reasoning_content"] = reasoning
-    return json.dumps(answer, ensure_ascii=False, separators=(",", ":"))
+    return answer
 
 
-def write_vectors(
+def answer_of_vectors(
     vectors: Sequence[str], *, route: Route, tokens_in: int | None, cost: Money | None
-) -> str:
+) -> dict[str, Any]:
     """Return the answer to a prompt with `embed`.
 
     A vector is written as 32-bit floats, the lowest byte first, in base64.
     """
-    answer = {
+    return {
         "embeddings": vectors,
         "model": route.name,
         "usage": {"tokens_in": tokens_in, "tokens_out": 0},
         "cost": None if cost is None else str(cost),
     }
-    return json.dumps(answer, ensure_ascii=False, separators=(",", ":"))
 
 
 def _written(calls: Sequence[AskedCall]) -> list[dict[str, Any]]:

@@ -17,12 +17,13 @@ from urllib.parse import urljoin
 
 import trio
 
+from sandbox import long_json
 from sandbox.capabilities.http_fetch import (
     FetchOrder,
+    answer_of,
     cutting_header,
     is_searchable,
     visible_headers,
-    write_answer,
 )
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import ActFailed, AuditUnavailable, FaultCode, MalformedInput, PortRefused
@@ -211,16 +212,17 @@ class Fetcher:
             redactor.text(name): redactor.text(value)
             for name, value in visible_headers(answer.raw).items()
         }
-        text = write_answer(
+        shown = answer_of(
             answer.status,
             headers,
             body,
             redactor.text(str(url)),
             payment_required=self._challenge(order, url, answer, redactor),
         )
-        if len(text.encode()) > ANSWER_BYTES_MAX:
-            raise unusable(f"over {ANSWER_BYTES_MAX} bytes as JSON")
-        return text
+        try:
+            return await long_json.write(shown, bytes_max=ANSWER_BYTES_MAX)
+        except MalformedInput as malformed:
+            raise unusable(malformed.why) from malformed
 
     def _challenge(
         self, order: FetchOrder, url: Url, answer: _Answer, redactor: Redactor

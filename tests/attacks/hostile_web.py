@@ -70,6 +70,7 @@ WEB: dict[str, Answers] = {
     "a bomb": bomb,
     "a body without end": endless(OK + b"\r\n", b"x"),
     "a body of escapes": in_full(b"\x00%\\&" * (200 << 10)),
+    "a body that is no text": in_full(b"\xff" * 1_000_000),
 }
 
 HALVES = b'data: {"choices": [{"delta": {"content": "' + b"\\ud83d" * 250_000 + b'"}}]}\n\n'
@@ -82,6 +83,7 @@ MODEL: dict[str, Answers] = {
     "an event without end": endless(OK + b"\r\ndata: {\n", b"data: x\n"),
     "brackets": endless(OK + b"\r\n", b'data: {"a": ' + b"[" * 50_000 + b"\n\n"),
     "small values": in_full(b'{"choices": [' + b"{}," * 600_000 + b"{}]}"),
+    "as many values as allowed": in_full(b'{"a": [' + b"[]," * 30_000 + b"0]}"),
     "text in single letters": endless(
         OK + b"\r\n", b'data: {"choices": [{"delta": {"content": "x"}}]}\n\n'
     ),
@@ -101,6 +103,10 @@ TOOLS: dict[str, Answers] = {
     ),
     "an event without end": endless(EVENTS, b"data: x\n"),
     "small values": in_full(b"[" + b"[]," * 600_000 + b"0]", b"Content-Type: application/json"),
+    "an answer of escapes": in_full(
+        b'{"jsonrpc": "2.0", "id": 1, "result": {"a": "' + b"\\u0000" * 300_000 + b'"}}',
+        b"Content-Type: application/json",
+    ),
     "small values behind a quote": endless(EVENTS, b':"\ndata: ' + MANY_VALUES),
     "small values behind a quote and another line end": endless(
         EVENTS, b':"\rdata: ' + MANY_VALUES

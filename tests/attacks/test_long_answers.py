@@ -6,13 +6,14 @@ from typing import Any
 import pytest
 
 from identity.trust import Capability
+from sandbox import guest_json
 from sandbox.agents.attempt import Attempt
 from sandbox.capabilities.inference import (
     ANSWER_CHARS_MAX,
     ModelAnswer,
     Prompt,
     Route,
-    write_answer,
+    answer_of,
 )
 from sandbox.errors import Fault, FaultCode
 from sandbox.hostcall import Answer, Call, encode
@@ -35,7 +36,7 @@ class Models:
         self, agent: str, route: Route, prompt: Prompt, *, still_allowed: Any
     ) -> ModelAnswer:
         counts: dict[str, Any] = {"tokens_in": 1, "tokens_out": 1, "finish": "stop", "cost": None}
-        return ModelAnswer(write_answer(text=self.text, route=route, **counts), None)
+        return ModelAnswer(guest_json.write(answer_of(text=self.text, route=route, **counts)), None)
 
 
 @pytest.mark.parametrize(

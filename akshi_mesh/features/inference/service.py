@@ -10,7 +10,6 @@ connection, and after the answers 429, 503 and 529. Any other failure after the 
 on this machine: others might repeat an API key, also a part of one, which no search finds.
 """
 
-import json
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager, closing
@@ -31,22 +30,30 @@ from akshi_mesh.features.inference.stream import (
     Events,
     PartialAnswer,
     TextStream,
+    in_utf8,
 )
 from akshi_mesh.line_splitter import LineSplitter, LineTooLong
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
-from sandbox import guest_json
+from sandbox import guest_json, long_json
 from sandbox.capabilities.inference import (
     AskedCall,
     ModelAnswer,
     Prompt,
     Route,
+    answer_of,
+    answer_of_vectors,
     on_text,
-    write_answer,
-    write_vectors,
 )
 from sandbox.endpoint import Url
-from sandbox.errors import ActFailed, FaultCode, RequestFailed, SandboxError, after_the_act
+from sandbox.errors import (
+    ActFailed,
+    FaultCode,
+    MalformedInput,
+    RequestFailed,
+    SandboxError,
+    after_the_act,
+)
 from sandbox.http.client import HttpClient, HttpResponse, RequestContext
 from sandbox.http.fetcher import without_secrets
 from sandbox.ports import SecretsPort, StillAllowed
@@ -313,7 +320,11 @@ class Router:
         raise ActFailed(code, f"model {name} did not answer in {spec.timeout_s:g} s (timeout_secs)")
 
     async def _without_secrets(self, agent: str, spec: RouteSpec, text: str) -> str:
-        data = text.encode()
+        pieces = []
+        for piece in in_utf8(text):
+            pieces.append(piece)
+            await settle()
+        data = b"".join(pieces)
         for user in (agent, spec.user):
             data = await without_secrets(self._secrets.redactor(user, spec.url), data)
         return data.decode()
@@ -323,8 +334,8 @@ class Router:
     ) -> ModelAnswer:
         vectors = [await self._without_secrets(agent, spec, vector) for vector in heard.vectors]
         cost = _cost(spec, route, heard)
-        answer = write_vectors(vectors, route=route, tokens_in=heard.tokens_in, cost=cost)
-        return ModelAnswer(answer, cost)
+        answer = answer_of_vectors(vectors, route=route, tokens_in=heard.tokens_in, cost=cost)
+        return ModelAnswer(await long_json.write(answer), cost)
 
     async def _answer_without_secrets(
         self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, heard: PartialAnswer
@@ -335,19 +346,17 @@ class Router:
         if prompt.tools:
             calls = tuple([await _clean_call(call, clean) for call in heard.tool_calls])
         cost = _cost(spec, route, heard)
-        return ModelAnswer(
-            write_answer(
-                text=await clean(heard.text),
-                route=route,
-                tokens_in=heard.tokens_in,
-                tokens_out=heard.tokens_out,
-                finish=await clean(heard.finish),
-                cost=cost,
-                tool_calls=calls,
-                reasoning=await clean(heard.reasoning),
-            ),
-            cost,
+        answer = answer_of(
+            text=await clean(heard.text),
+            route=route,
+            tokens_in=heard.tokens_in,
+            tokens_out=heard.tokens_out,
+            finish=await clean(heard.finish),
+            cost=cost,
+            tool_calls=calls,
+            reasoning=await clean(heard.reasoning),
         )
+        return ModelAnswer(await long_json.write(answer), cost)
 
 
 def _cost(spec: RouteSpec, route: Route, heard: PartialAnswer) -> Money | None:
@@ -432,8 +441,8 @@ async def _error_message(response: HttpResponse) -> str:
             data += piece
             if len(data) > REFUSAL_BYTES_MAX:
                 return ""
-        error = None if guest_json.is_costly(data) else json.loads(data)["error"]
-    except (RequestFailed, ValueError, RecursionError, LookupError, TypeError):
+        error = (await long_json.read(data))["error"]
+    except (RequestFailed, MalformedInput, LookupError, TypeError):
         return ""
     words = error.get("message") if isinstance(error, dict) else error
     return "".join(c if c.isprintable() else " " for c in words) if isinstance(words, str) else ""
@@ -454,7 +463,7 @@ async def _read_answer(
             async for piece in response:
                 await _take(heard, events, lines.feed(piece))
                 if listener is not None:
-                    listener.advance(heard.parts)
+                    await listener.advance(heard.parts)
                 if heard.is_done:
                     break
                 if heard.is_complete:  # the token counts may follow, but some providers send none
@@ -470,12 +479,12 @@ async def _read_answer(
 
 async def _take(heard: PartialAnswer, events: Events, lines: Iterable[bytes]) -> None:
     for line in lines:
-        for event in events.read(line):
+        await settle()
+        for event in await events.read(line):
             if event is None:
                 heard.is_done = True
                 return
             heard.feed(event)
-        await settle()
 
 
 class _Halt:

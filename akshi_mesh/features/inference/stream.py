@@ -17,12 +17,13 @@ incomplete answer. Impossible token counts are ignored.
 import base64
 import codecs
 import json
+import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from sandbox import guest_json
+from sandbox import guest_json, long_json
 from sandbox.capabilities.inference import (
     ANSWER_CHARS_MAX,
     CALL_ID_CHARS_MAX,
@@ -30,6 +31,7 @@ from sandbox.capabilities.inference import (
     AskedCall,
 )
 from sandbox.errors import MalformedInput, RequestFailed
+from sandbox.rate import settle
 from sandbox.rules.secrets import Redactor
 
 EVENT_BYTES_MAX: Final = 2 << 20  # enough for a whole answer in one event, with escapes
@@ -37,14 +39,15 @@ TOKENS_MAX: Final = 10**9
 FINISH_CHARS_MAX: Final = 32
 REASONING_CHARS_MAX: Final = 128 * 1024
 SCAN_BYTES: Final = 64  # of an answer that somebody reads while it arrives
-VECTOR_VALUES_MAX: Final = 1 << 17  # numbers of all vectors: 10 ms to read
-HALVES_MAX: Final = 20_000  # of emoji, in one text: joining them takes 10 ms
+VECTOR_VALUES_MAX: Final = 1 << 17  # numbers of all vectors
+PIECE_CHARS: Final = 4_096  # of a text; 0.4 ms if all are halves of emoji
 # Tokens that were read from the provider's cache, or written to it, are not in the first one.
 _ANTHROPIC_TOKENS_IN: Final = (
     "input_tokens",
     "cache_creation_input_tokens",
     "cache_read_input_tokens",
 )
+_HALF: Final = re.compile("[\ud800-\udfff]")
 _BOM: Final = b"\xef\xbb\xbf"
 
 
@@ -60,7 +63,7 @@ class PartialToolCall:
 
 @dataclass(slots=True)
 class PartialAnswer:
-    """The received part of an answer.
+    """The received part of an answer. Its texts may contain halves of emoji: see `in_utf8`.
 
     Attributes:
         chars: of the text and of the tool calls.
@@ -70,7 +73,7 @@ class PartialAnswer:
         finish: the provider's word for the reason why the model stopped.
         is_done: True if the answer is complete.
         vectors_wanted: the number of vectors that the answer must have; 0 for a text.
-        vectors: as `write_vectors` wants them.
+        vectors: as `answer_of_vectors` wants them.
     """
 
     parts: list[str] = field(default_factory=list)
@@ -87,18 +90,18 @@ class PartialAnswer:
 
     @property
     def text(self) -> str:
-        return _joined(self.parts)
+        return "".join(self.parts)
 
     @property
     def reasoning(self) -> str:
         """Return the model's reasoning, or nothing if it is too long for a later prompt."""
         is_short = sum(map(len, self.thoughts)) <= REASONING_CHARS_MAX
-        return _joined(self.thoughts) if is_short else ""
+        return "".join(self.thoughts) if is_short else ""
 
     @property
     def tool_calls(self) -> tuple[AskedCall, ...]:
         return tuple(
-            AskedCall(_joined([call.id]), _joined([call.name]), _joined(call.arguments), call.extra)
+            AskedCall(call.id, call.name, "".join(call.arguments), call.extra)
             for call in self.calls
         )
 
@@ -301,16 +304,18 @@ class TextStream:
         self._parts = 0  # that were handed on
         self._half = ""  # of an emoji
 
-    def advance(self, parts: Sequence[str]) -> None:
+    async def advance(self, parts: Sequence[str]) -> None:
         """Hand on the new ones of all `parts` that have arrived."""
         text, self._parts = self._half + "".join(parts[self._parts :]), len(parts)
         self._half = text[-1:] if "\ud800" <= text[-1:] <= "\udbff" else ""
-        text = text.removesuffix(self._half)
-        data = text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace").encode()
-        for redactor in self._redactors:
-            data = redactor.feed(data)
-        if clean := self._decoder.decode(data):
-            self._on_text(clean)
+        clean = []
+        for data in in_utf8(text.removesuffix(self._half)):
+            for redactor in self._redactors:
+                data = redactor.feed(data)  # noqa: PLW2901 - each works on the result of the last
+            clean.append(self._decoder.decode(data))
+            await settle()
+        if any(clean):
+            self._on_text("".join(clean))
 
 
 class Events:
@@ -324,8 +329,8 @@ class Events:
         self._begun: list[bytes] = []  # the lines of an incomplete object
         self._size = 0
 
-    def read(self, line: bytes) -> Iterator[dict[str, Any] | None]:
-        """Yield the object that `line` completes, or None at the end of the answer.
+    async def read(self, line: bytes) -> list[dict[str, Any] | None]:
+        """Return the object that `line` completes, if any; None stands for the end of the answer.
 
         Raises:
             RequestFailed: the line begins like an object but is none.
@@ -334,39 +339,51 @@ class Events:
         is_data = text.startswith(b"data:")
         text = text.removeprefix(b"data:").strip()
         if text == b"[DONE]":
-            yield None
-        elif not text and not is_data:  # an empty line ends an event
-            yield from self.finish()
-        elif self._begun:
+            return [None]
+        if not text and not is_data:  # an empty line ends an event
+            lines, self._begun = self._begun, []
+            if not lines:
+                return []
+            if (event := await self._object(b"\n".join(lines))) is None:
+                raise RequestFailed("an event that is no JSON")
+            return [event]
+        if self._begun:
             self._begun.append(text)
             self._size += len(text) + 1
             if self._size > EVENT_BYTES_MAX:
                 raise RequestFailed("an event without end")
         elif text.startswith(b"{"):  # ignore comments, other fields and text of proxies
-            event = self._object(text)
-            if event is None:
-                self._begun, self._size = [text], len(text)
-            else:
-                yield event
+            if (event := await self._object(text)) is not None:
+                return [event]
+            self._begun, self._size = [text], len(text)
+        return []
 
-    def finish(self) -> Iterator[dict[str, Any]]:
-        """Yield the last, unterminated object. Raise the same errors as `read`."""
-        lines, self._begun = self._begun, []
-        if lines:
-            event = self._object(b"\n".join(lines))
-            if event is None:
-                raise RequestFailed("an event that is no JSON")
-            yield event
-
-    def _object(self, text: bytes) -> dict[str, Any] | None:
-        if len(text) > self._values_max and guest_json.values_in(text) > self._values_max:
-            raise RequestFailed("more values than an answer has")
+    async def _object(self, text: bytes) -> dict[str, Any] | None:
         try:
-            value = json.loads(text)
-        except (ValueError, RecursionError):
-            return None
-        assert isinstance(value, dict), "what begins with a brace is an object"
+            value: dict[str, Any] | None = await long_json.read(text, values_max=self._values_max)
+        except MalformedInput as malformed:
+            raise RequestFailed("more values than an answer has") from malformed
         return value
+
+
+def in_utf8(text: str) -> Iterator[bytes]:
+    r"""Yield `text` in short pieces.
+
+    Some gateways split an emoji into two escaped surrogates. These are joined again, and a half
+    without its other half is replaced.
+
+    >>> b"".join(in_utf8("\ud83d" + "\ude00 \ud83d")).decode()
+    '😀 �'
+    """
+    at = 0
+    while piece := text[at : at + PIECE_CHARS]:
+        if "\ud800" <= piece[-1] <= "\udbff" and len(piece) == PIECE_CHARS:
+            piece = piece[:-1]
+        at += len(piece)
+        try:
+            yield piece.encode()
+        except UnicodeEncodeError:  # JSON joins halves ten times as fast as UTF-16 does
+            yield _HALF.sub("\ufffd", json.loads(json.dumps(piece))).encode()
 
 
 def _vector(value: object) -> str:
@@ -383,17 +400,6 @@ def _vector(value: object) -> str:
     if not data or len(data) % 4:
         raise RequestFailed("a vector that is none")
     return base64.b64encode(data).decode()
-
-
-def _joined(parts: list[str]) -> str:
-    text = "".join(parts)
-    halves = len(text) - len(text.encode(errors="ignore").decode())
-    if not halves:
-        return text
-    if halves > HALVES_MAX:
-        return text.encode(errors="replace").decode()
-    # Some gateways split an emoji into two escaped surrogates. Join them again.
-    return text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
 
 
 def _word(value: object) -> str:

@@ -24,7 +24,6 @@ from akshi_mesh.features.mcp.transports import (
     Listener,
     Message,
     ServerLink,
-    excess_in,
     messages_in,
     server_failed,
 )
@@ -128,7 +127,7 @@ class RemoteServer:
             await answer.handle_message({"error": {"message": "it has forgotten the session"}})
             self._session.lose("has forgotten the session")
             return
-        errors = [one for one in messages_in(await _whole(response)) if "error" in one]
+        errors = [one for one in await _messages(await _whole(response)) if "error" in one]
         if not errors and response.status >= 500:
             raise self._failed(f"it answers with HTTP status {response.status}")
         await answer.handle_message(
@@ -237,9 +236,7 @@ class _AnswerReader:
                 raise
 
     async def _read_text(self, text: bytes) -> None:
-        if excess := excess_in(text):
-            raise RequestFailed(f"a message of {excess}")
-        messages = messages_in(text)
+        messages = await _messages(text)
         for message in messages:
             await self.handle_message(message)
         if not messages:
@@ -270,6 +267,13 @@ class _EventLines:
         if found and self._is_first:
             found[0], self._is_first = found[0].removeprefix(BYTE_ORDER_MARK), False
         return found
+
+
+async def _messages(text: bytes) -> list[Message]:
+    try:
+        return await messages_in(text)
+    except MalformedInput as excess:
+        raise RequestFailed(f"a message of {excess.why}") from excess
 
 
 async def _whole(response: HttpResponse) -> bytes:

@@ -221,19 +221,20 @@ class McpService:
         )
         tools = [server.tools[name].to_json() for name in sorted(server.tools)]
         refused = [{"name": n, "why": why} for n, why in sorted(server.refused.items())]
-        listed = bounded({"tools": tools, "refused": refused}, FaultCode.UNAVAILABLE)
-        return await self._without_secrets(server, listed)
+        listed = {"tools": tools, "refused": refused}
+        return await self._without_secrets(server, listed, FaultCode.UNAVAILABLE)
 
     def _failure_line(self, server: Server, failure: Exception) -> str:
         """One line of a failure: a server that was shown a credential may have put it there."""
         return shown(failure, partial(self._redacted, server))
 
-    async def _without_secrets(self, server: Server, answer: str) -> str:
-        if self._secrets is None:
-            return answer
-        redactor = self._secrets.redactor(server.agent, *server.urls)
+    async def _without_secrets(self, server: Server, answer: object, lost: FaultCode) -> str:
         with server.share.charged() if server.share else nullcontext():
-            return (await without_secrets(redactor, answer.encode())).decode()
+            text = await bounded(answer, lost)
+            if self._secrets is None:
+                return text
+            redactor = self._secrets.redactor(server.agent, *server.urls)
+            return (await without_secrets(redactor, text.encode())).decode()
 
     def _redacted(self, server: Server, answer: str) -> str:
         if self._secrets is None:
@@ -269,7 +270,7 @@ class McpService:
             FaultCode.UNKNOWN,
         )
         with after_the_act():
-            return await self._without_secrets(server, bounded(answer, FaultCode.UNKNOWN))
+            return await self._without_secrets(server, answer, FaultCode.UNKNOWN)
 
     def _named(self, agent: str, name: str) -> Server:
         server = self._servers.get((agent, name))

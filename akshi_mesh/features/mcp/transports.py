@@ -1,7 +1,6 @@
 """Exchange messages with MCP servers that are jailed programs, one message a line."""
 
 import json
-import math
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any, Final, Protocol
@@ -12,7 +11,7 @@ import trio
 from akshi_mesh.escape import escape_text
 from akshi_mesh.line_splitter import LineSplitter, LineTooLong
 from identity.errors import AkshiError
-from sandbox import guest_json
+from sandbox import long_json
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import (
     ActFailed,
@@ -22,7 +21,6 @@ from sandbox.errors import (
     PortRefused,
     ProgramNotStarted,
 )
-from sandbox.guest_json import VALUES_MAX, is_costly
 from sandbox.jail.policy import JailPolicy
 from sandbox.rate import LineLimit, settle
 from sandbox.runtimes.program import COMMAND, Level, Program, files_of, running
@@ -36,7 +34,8 @@ READ_CHARS_MAX: Final = 32 << 10  # of an error message; the longest encoding of
 LINE_BYTES_MAX: Final = 2 << 20  # an answer of 1 MiB, with its escapes
 MESSAGES_MAX: Final = 100  # in one line; only the oldest revisions allow more than one
 LOGGED_CHARS_MAX: Final = 500  # of a line on standard error
-_READ_BYTES: Final = 64 << 10
+_READ_BYTES: Final = 16 << 10  # 0.3 ms to split into the shortest lines
+_STDERR_LINE_BYTES_MAX: Final = 64 << 10
 OnLine = Callable[[str], None]
 Ended = Callable[[str], None]  # with the reason
 Message = dict[str, Any]
@@ -99,14 +98,12 @@ class StderrLog:
             log.info(event, text=escape_text(line), left_out=left_out, **self._who)
 
 
-def bounded(answer: object, lost: FaultCode) -> str:
+async def bounded(answer: object, lost: FaultCode) -> str:
+    """Return `answer` as JSON; raise ActFailed with the code `lost` if no guest can get it."""
     try:
-        text = guest_json.write(answer)
+        return await long_json.write(answer, bytes_max=ANSWER_BYTES_MAX)
     except MalformedInput as malformed:
         raise ActFailed(lost, f"the server's answer cannot be passed on: {malformed}") from None
-    if len(text) > ANSWER_BYTES_MAX or len(text.encode()) > ANSWER_BYTES_MAX:
-        raise ActFailed(lost, f"the server's answer is over {ANSWER_BYTES_MAX} bytes")
-    return text
 
 
 def shown(failure: Exception, clean: Callable[[str], str]) -> str:
@@ -206,11 +203,11 @@ async def _read_messages(program: Program, session: Listener, noise: OnLine) -> 
     try:
         while piece := await _piece(program.stdout):
             for line in lines.feed(piece):
-                text = json_in(line)
-                if excess := excess_in(text):
-                    why = f"was stopped: it sent a line of {excess}"
+                try:
+                    messages = await messages_in(json_in(line))
+                except MalformedInput as excess:
+                    why = f"was stopped: it sent a line of {excess.why}"
                     return
-                messages = messages_in(text)
                 for message in messages:
                     await session.handle_message(message)
                     await settle()
@@ -230,43 +227,31 @@ def json_in(line: bytes) -> bytes:
     return line[begins:].removeprefix(b"\xef\xbb\xbf")
 
 
-def excess_in(text: bytes) -> str | None:
-    """Return why reading a JSON text would block the loop for too long, or None."""
-    if is_costly(text):
-        return f"over {VALUES_MAX} values"
-    if text[:1] == b"[" and text.count(b'"jsonrpc"') > MESSAGES_MAX:
-        return f"over {MESSAGES_MAX} messages"
-    return None
-
-
-def messages_in(text: bytes) -> list[Message]:
+async def messages_in(text: bytes) -> list[Message]:
     """Return the messages of a JSON text: one, several in an array, or none.
 
     `null` where a field may only be missing is passed over.
+
+    Raises:
+        MalformedInput: the text has too many values or messages.
     """
-    try:
-        value = json.loads(text.decode(), parse_int=_number)
-    except (ValueError, RecursionError):
-        return []
+    value = await long_json.read(text)
+    items = value if isinstance(value, list) else [value]
+    found = [item for item in items if isinstance(item, dict) and item.get("jsonrpc") == "2.0"]
+    if len(found) > MESSAGES_MAX:
+        raise MalformedInput(f"over {MESSAGES_MAX} messages")
     return [
-        {key: kept for key, kept in item.items() if kept is not None or key == "id"}
-        for item in (value if isinstance(value, list) else [value])
-        if isinstance(item, dict) and item.get("jsonrpc") == "2.0"
+        {key: kept for key, kept in one.items() if kept is not None or key == "id"} for one in found
     ]
 
 
-def _number(digits: str) -> int | float:
-    """Return a number; one beyond 64 bits as infinity, with which no answer is passed on."""
-    return int(digits) if len(digits) <= 20 else math.inf
-
-
 async def _read_stderr(program: Program, on_line: OnLine) -> None:
-    lines = LineSplitter(bytes_max=_READ_BYTES)
+    lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
     while piece := await _piece(program.stderr):
         try:
             found = lines.feed(piece)
         except LineTooLong:
-            found, lines = [piece], LineSplitter(bytes_max=_READ_BYTES)
+            found, lines = [piece], LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
         for line in found:
             if line.strip():
                 on_line(_shown(line))

@@ -55,6 +55,18 @@ def test_records_are_read_from_a_stream_split_anywhere(
     assert not reader.is_partial
 
 
+def test_a_late_reader_keeps_further_records_for_its_next_turn() -> None:
+    writer, reader = RecordWriter(Cipher(KEY), 0.0), RecordReader(Cipher(KEY))
+    first, second, third = ([(wire.ENVELOPE, body)] for body in (b"1", b"2", b"3"))
+    stream = b"".join(seal(batch, writer) for batch in (first, second, third))
+    assert reader.feed(stream[:-1], is_late=lambda: True) == first
+    assert reader.has_record
+    assert reader.feed(b"", is_late=lambda: True) == second
+    assert not reader.has_record
+    assert reader.feed(stream[-1:], is_late=lambda: True) == third
+    assert not reader.has_record
+
+
 @given(st.binary(max_size=400))
 def test_messages_read_takes_any_bytes(data: bytes) -> None:
     try:

@@ -1,6 +1,5 @@
 """What a guest may ask of HTTP, and what it is told."""
 
-import base64
 import codecs
 import json
 from typing import Any
@@ -14,11 +13,11 @@ from sandbox.capabilities.http_fetch import (
     TIMEOUT_MS_DEFAULT,
     FetchOrder,
     FetchRequest,
+    answer_of,
     cutting_header,
     is_searchable,
     read_fetch,
     visible_headers,
-    write_answer,
 )
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import MalformedInput
@@ -195,14 +194,14 @@ def test_connection_headers_are_removed_from_answers() -> None:
 
 
 def test_answer_body_is_text_or_base64() -> None:
-    assert json.loads(write_answer(200, {"a": "b"}, "ü".encode(), URL)) == {
+    assert answer_of(200, {"a": "b"}, "ü".encode(), URL) == {
         "status": 200,
         "headers": {"a": "b"},
         "body": "ü",
         "url": URL,
     }
-    answer = json.loads(write_answer(402, {}, b"\xff", URL, payment_required={"rail": "x402"}))
-    assert base64.b64decode(answer["body_base64"]) == b"\xff"
+    answer = answer_of(402, {}, b"\xff", URL, payment_required={"rail": "x402"})
+    assert answer["body_base64"] == b"\xff"
     assert answer["payment_required"] == {"rail": "x402"}
     assert "body" not in answer
 

@@ -12,8 +12,8 @@ from sandbox.capabilities.inference import (
     Price,
     Prompt,
     Route,
+    answer_of,
     read_prompt,
-    write_answer,
 )
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
@@ -229,10 +229,10 @@ def test_prompt_risk_fields() -> None:
 
 
 def test_answer_has_text_and_token_counts() -> None:
-    written = write_answer(
+    written = answer_of(
         text="hé", route=LOCAL, tokens_in=3, tokens_out=2, finish="stop", cost=Money(5, "USD")
     )
-    assert json.loads(written) == {
+    assert written == {
         "text": "hé",
         "model": "small",
         "finish": "stop",

@@ -5,8 +5,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sandbox import json_cbor
-from sandbox.capabilities.http_fetch import read_fetch, write_answer
+from sandbox import json_cbor, long_json
+from sandbox.capabilities.http_fetch import answer_of, read_fetch
 from sandbox.errors import Fault, FaultCode
 from sandbox.loopback.calls import STATUS_OF, refusal, web
 from sandbox.loopback.server import WebRequest
@@ -26,7 +26,9 @@ async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> No
     asked = WebRequest(
         "https", "api.example.org", 443, "POST", "/v1?a=b", (*headers.items(),), b"a\xff"
     )
-    calls = AsyncMock(call=AsyncMock(return_value=write_answer(200, {}, b"", asked.url)))
+    calls = AsyncMock(
+        call=AsyncMock(return_value=await long_json.write(answer_of(200, {}, b"", asked.url)))
+    )
     await web(asked, calls)
     function, argument = calls.call.call_args.args
     assert function == "http-fetch.fetch"
@@ -40,7 +42,7 @@ async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> No
 @pytest.mark.parametrize("body", [b"sunny", b"\xff\0"])
 async def test_an_answer_is_the_response_of_the_server(body: bytes) -> None:
     asked = WebRequest("http", "example.org", 8080, "GET", "/")
-    answer = write_answer(418, {"content-type": "text/plain"}, body, asked.url)
+    answer = await long_json.write(answer_of(418, {"content-type": "text/plain"}, body, asked.url))
     response = await web(asked, AsyncMock(call=AsyncMock(return_value=answer)))
     assert (response.status, response.body) == (418, body)
     assert response.headers == (("content-type", "text/plain"),)

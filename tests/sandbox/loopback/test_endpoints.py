@@ -10,9 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from identity.trust import Capability
+from sandbox import guest_json
 from sandbox.agent_spec import McpServerSpec
 from sandbox.agents.attempt import Attempt, WorkerSession, limits_of
-from sandbox.capabilities.inference import ModelAnswer, on_text, write_vectors
+from sandbox.capabilities.inference import ModelAnswer, answer_of_vectors, on_text
 from sandbox.endpoint import EndpointRule
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.hostcall import Answer, Frame
@@ -171,7 +172,10 @@ async def test_the_vectors_of_one_response_have_a_limit(nursery: trio.Nursery) -
     class Embedder(Parrot):
         async def prompt(self, agent: str, route: Any, prompt: Any, **_: Any) -> ModelAnswer:
             vectors = ["A" * 4_096] * len(prompt.embed)
-            return ModelAnswer(write_vectors(vectors, route=route, tokens_in=1, cost=None), None)
+            return ModelAnswer(
+                guest_json.write(answer_of_vectors(vectors, route=route, tokens_in=1, cost=None)),
+                None,
+            )
 
     inside = Inside(nursery)
     inside.ports.models = Embedder()

@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 import trio
 
+from sandbox import guest_json
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Supervisor
-from sandbox.capabilities.http_fetch import FetchOrder, write_answer
+from sandbox.capabilities.http_fetch import FetchOrder, answer_of
 from sandbox.capabilities.inference import AskedCall, ModelAnswer, Prompt, Route
-from sandbox.capabilities.inference import write_answer as write_model_answer
+from sandbox.capabilities.inference import answer_of as model_answer_of
 from sandbox.ports import Outcome, StillAllowed
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.program import COMMAND, probe
@@ -51,7 +52,9 @@ class Weather:
     async def fetch(self, order: FetchOrder) -> str:
         await trio.lowlevel.checkpoint()
         said = f"{order.method} {order.url} {dict(order.headers)} {order.body.decode()}"
-        return write_answer(200, {"content-type": "text/plain"}, said.encode(), str(order.url))
+        return guest_json.write(
+            answer_of(200, {"content-type": "text/plain"}, said.encode(), str(order.url))
+        )
 
 
 class Parrot:
@@ -69,14 +72,16 @@ class Parrot:
         await trio.lowlevel.checkpoint()
         last = prompt.messages[-1]
         calls = [AskedCall("c1", tool.name, "{}") for tool in prompt.tools[:1]]
-        answer = write_model_answer(
-            text=f"{last.role}: {last.content}",
-            route=route,
-            tokens_in=3,
-            tokens_out=4,
-            finish="stop",
-            cost=None,
-            tool_calls=calls if prompt.tools and last.role == "user" else None,
+        answer = guest_json.write(
+            model_answer_of(
+                text=f"{last.role}: {last.content}",
+                route=route,
+                tokens_in=3,
+                tokens_out=4,
+                finish="stop",
+                cost=None,
+                tool_calls=calls if prompt.tools and last.role == "user" else None,
+            )
         )
         return ModelAnswer(answer, None)
 

@@ -155,7 +155,7 @@ def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> PartialAnswer:
     heard, events, lines = PartialAnswer(), Events(), LineSplitter(bytes_max=1 << 20)
     for piece in cut(data):
         for line in lines.feed(piece):
-            for event in events.read(line):
+            for event in trio.run(events.read, line):
                 if event is not None:
                     heard.feed(event)
     return heard

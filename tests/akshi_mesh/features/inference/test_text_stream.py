@@ -3,10 +3,11 @@
 from collections.abc import Sequence
 from itertools import pairwise
 
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.features.inference.stream import SCAN_BYTES, TextStream
+from akshi_mesh.features.inference.stream import PIECE_CHARS, SCAN_BYTES, TextStream, in_utf8
 from sandbox.rules.secrets import MARK, Redactor, Search, Watch
 
 KEY = "sk-0123456789abcdefghij"
@@ -18,7 +19,7 @@ def streamed(parts: Sequence[str], search: Search = SEARCH) -> list[int | str]:
     pieces: list[str] = []
     stream = TextStream([Redactor(search), Redactor(search)], pieces.append)
     for count in range(len(parts) + 1):
-        stream.advance(parts[:count])
+        trio.run(stream.advance, parts[:count])
     return ["".join(pieces), *map(len, pieces)]
 
 
@@ -51,3 +52,10 @@ def test_without_secrets_all_text_is_streamed_at_once() -> None:
 def test_the_text_stays_behind_by_the_longest_secret() -> None:
     text, *_ = streamed(["x" * 10_000])
     assert 0 < 10_000 - len(str(text)) < 2 * SEARCH.longest + 2 * SCAN_BYTES
+
+
+@given(st.integers(PIECE_CHARS - 4, PIECE_CHARS), st.lists(st.sampled_from("x\ud83d\ude00")))
+def test_halves_of_emoji_are_joined_wherever_a_piece_ends(before: int, halves: list[str]) -> None:
+    text = "x" * before + "".join(halves)
+    joined = text.encode("utf-16-le", "surrogatepass").decode("utf-16-le", "replace")
+    assert b"".join(in_utf8(text)).decode() == joined

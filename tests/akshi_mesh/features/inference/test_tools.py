@@ -4,12 +4,13 @@ import json
 from typing import Any
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
 from akshi_mesh.features.inference.providers import Provider, body_of
 from akshi_mesh.features.inference.stream import Events, PartialAnswer
-from sandbox.capabilities.inference import CALLS_MAX, Prompt, Route, read_prompt, write_answer
+from sandbox.capabilities.inference import CALLS_MAX, Prompt, Route, answer_of, read_prompt
 from sandbox.errors import RequestFailed
 from tests.akshi_mesh.features.inference.test_service import KEY, ask, router_of
 from tests.sandbox.fakes import arrived
@@ -397,21 +398,19 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
     heard = PartialAnswer()
     try:
         for event in events:
-            for read in Events().read(json.dumps(event).encode()):
+            for read in trio.run(Events().read, json.dumps(event).encode()):
                 assert read is not None
                 heard.feed(read)
     except RequestFailed:
         return
-    said = json.loads(
-        write_answer(
-            text=heard.text,
-            route=ROUTE,
-            tokens_in=None,
-            tokens_out=None,
-            finish="",
-            cost=None,
-            tool_calls=heard.tool_calls,
-        )
+    said = answer_of(
+        text=heard.text,
+        route=ROUTE,
+        tokens_in=None,
+        tokens_out=None,
+        finish="",
+        cost=None,
+        tool_calls=heard.tool_calls,
     )
     calls = [{**call, "arguments": {}} for call in said["tool_calls"]]
     if calls:

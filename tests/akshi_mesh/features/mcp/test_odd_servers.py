@@ -5,6 +5,7 @@ import sys
 from pathlib import Path
 
 import pytest
+import trio
 from hypothesis import given
 from hypothesis import strategies as st
 from structlog.testing import capture_logs
@@ -84,5 +85,5 @@ MESSAGE = b'{"jsonrpc":"2.0","id":1,"result":{}}'
 
 @given(st.binary() | st.tuples(st.binary(max_size=9), st.binary(max_size=9)).map(MESSAGE.join))
 def test_message_reader_takes_any_line(line: bytes) -> None:
-    for message in messages_in(json_in(line)):
+    for message in trio.run(messages_in, json_in(line)):
         assert message["jsonrpc"] == "2.0"

@@ -15,11 +15,11 @@ from sandbox.rules.secrets import Redactor, Search, Watch
 TOKEN = "s3cr3t-token-of-the-owner-0123456789"
 
 
-def test_an_answer_with_a_number_that_nobody_can_read_is_refused_and_not_waited_for() -> None:
+async def test_an_answer_with_a_number_that_nobody_can_read_is_refused_and_not_waited_for() -> None:
     digits = b"7" * 5_000
-    (message,) = messages_in(b'{"jsonrpc":"2.0","id":1,"result":{"n":' + digits + b"}}")
+    (message,) = await messages_in(b'{"jsonrpc":"2.0","id":1,"result":{"n":' + digits + b"}}")
     with pytest.raises(ActFailed, match="a number that is not finite"):
-        bounded(message["result"], FaultCode.UNKNOWN)
+        await bounded(message["result"], FaultCode.UNKNOWN)
 
 
 def test_no_length_of_an_error_message_shows_a_part_of_a_secret() -> None:

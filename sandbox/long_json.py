@@ -1,0 +1,236 @@
+"""Read and write the JSON of servers in pieces, so that other tasks run in between.
+
+The standard library works on a whole text at once: 10 ms for two megabytes of escapes, and 25 ms
+for VALUES_MAX small values. Here it gets at most PIECE_CHARS at a time, and `settle` follows each
+piece. So call these functions in a task that is charged to a `LoopShare`.
+
+    {"choices": [{}, {}, {}, {}, {"text": "a long text, a long text"}]}
+    └─ too long ─┘└── a piece ──┘└ too long ┘└─ a piece ─┘└ a piece ┘
+
+Only the brackets, commas and quotes of values that are longer than a piece are read here.
+"""
+
+import base64
+import codecs
+import json
+import math
+import re
+from collections.abc import Iterator
+from typing import Any, Final
+
+from sandbox import guest_json
+from sandbox.errors import MalformedInput
+from sandbox.rate import settle
+
+PIECE_CHARS: Final = 8_192  # 0.2 ms for the smallest values (measured)
+DIGITS_MAX: Final = 20  # of an integer with 64 bits; the time to read one grows with the square
+
+_BLANKS: Final = re.compile(r"[ \t\n\r]*")
+_CLOSING: Final = {"[": "]", "{": "}"}
+_ESCAPE_CHARS: Final = len(r"\u0000")
+_DECODER: Final = json.JSONDecoder(
+    parse_int=lambda digits: int(digits) if len(digits) <= DIGITS_MAX else math.inf
+)
+
+
+async def read(data: bytes, *, values_max: int = guest_json.VALUES_MAX) -> Any:
+    """Return the value of a JSON text in UTF-8, or None if `data` is no such text.
+
+    The result is that of `json.loads`, except that an integer of more than DIGITS_MAX digits is
+    infinite, and that a number may not be longer than a piece.
+
+    Raises:
+        MalformedInput: the text has more than about `values_max` values.
+    """
+    try:
+        if len(data) <= min(PIECE_CHARS, values_max):
+            return _DECODER.decode(data.decode(errors="surrogatepass"))
+        return await _PieceReader(await _decoded(data), values_max).whole()
+    except (json.JSONDecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
+async def write(value: object, *, bytes_max: float = math.inf) -> str:
+    """Return the same text as `guest_json.write`, for a value whose keys are all texts.
+
+    Bytes are written as a text in base64.
+
+    Raises:
+        MalformedInput: as there; or the text would have more than `bytes_max` bytes in UTF-8.
+    """
+    pieces, size = [], 0
+    try:
+        for piece in _written(value):
+            pieces.append(piece)
+            size += len(piece.encode())
+            if size > bytes_max:
+                raise MalformedInput(f"over {bytes_max} bytes as JSON")
+            await settle()
+    except RecursionError as failure:
+        raise MalformedInput("nested too deeply") from failure
+    return "".join(pieces)
+
+
+def _written(value: object) -> Iterator[str]:
+    if isinstance(value, str) and len(value) > PIECE_CHARS:
+        yield '"'
+        for at in range(0, len(value), PIECE_CHARS):
+            yield guest_json.write(value[at : at + PIECE_CHARS])[1:-1]
+        yield '"'
+    elif isinstance(value, bytes):
+        yield '"'
+        for at in range(0, len(value), 3 * PIECE_CHARS):  # three bytes need no padding
+            yield base64.b64encode(value[at : at + 3 * PIECE_CHARS]).decode()
+        yield '"'
+    elif isinstance(value, dict) and value:
+        for number, (key, member) in enumerate(value.items()):
+            yield "," if number else "{"
+            yield from _written(key)
+            yield ":"
+            yield from _written(member)
+        yield "}"
+    elif isinstance(value, list | tuple) and value:
+        for number, member in enumerate(value):
+            yield "," if number else "["
+            yield from _written(member)
+        yield "]"
+    else:
+        yield guest_json.write(value)
+
+
+async def _decoded(data: bytes) -> str:
+    decoder, pieces = codecs.getincrementaldecoder("utf-8")("surrogatepass"), []
+    for at in range(0, len(data), PIECE_CHARS):
+        await settle()
+        pieces.append(decoder.decode(data[at : at + PIECE_CHARS]))
+    return "".join((*pieces, decoder.decode(b"", final=True)))
+
+
+class _PieceReader:
+    """Reads one text. Each method reads on from `_at`, and raises JSONDecodeError like `json`."""
+
+    def __init__(self, text: str, values_max: int) -> None:
+        self._text = text
+        self._at = 0
+        self._values = 0
+        self._values_max = values_max
+
+    async def whole(self) -> Any:
+        value = await self._value(depth=0)
+        if await self._next_char():
+            raise self._malformed()
+        return value
+
+    async def _value(self, depth: int) -> Any:
+        first, piece = await self._next_char(), self._piece()
+        try:
+            value, end = _DECODER.raw_decode(piece)
+        except json.JSONDecodeError:  # the value is malformed, or longer than a piece
+            self._count("")
+            self._at += 1
+            if first == '"':
+                return await self._rest_of_string()
+            if first in _CLOSING and depth < guest_json.DEPTH_MAX:
+                return await self._rest_of_members(first, depth + 1)
+            raise
+        self._count(piece[:end])
+        self._at += end
+        return value
+
+    async def _rest_of_string(self) -> str:
+        parts = []
+        while piece := self._piece():
+            await settle()
+            part, taken, has_ended = _string_in(piece)
+            parts.append(part)
+            self._at += taken
+            if has_ended:
+                return "".join(parts)
+        raise self._malformed()
+
+    async def _rest_of_members(self, opening: str, depth: int) -> Any:
+        """Return the array or object that `opening` has begun."""
+        closing = _CLOSING[opening]
+        found: Any = [] if opening == "[" else {}
+        add = found.extend if opening == "[" else found.update
+        if await self._take(closing):
+            return found
+        singly_until = 0
+        while True:
+            await self._next_char()
+            if self._at >= singly_until and (members := self._short_members(opening)):
+                add(members)
+            else:
+                if self._at >= singly_until:  # do not read this piece again for each member
+                    singly_until = self._at + PIECE_CHARS
+                add(await self._member(opening, depth))
+            if await self._take(closing):
+                return found
+            if not await self._take(","):
+                raise self._malformed()
+
+    def _short_members(self, opening: str) -> Any:
+        """Return all members before the last comma of a piece; None if one has that comma."""
+        members = self._piece().rpartition(",")[0]
+        try:
+            found = _DECODER.decode(opening + members + _CLOSING[opening])
+        except json.JSONDecodeError:
+            return None
+        self._count(members)
+        self._at += len(members)
+        return found
+
+    async def _member(self, opening: str, depth: int) -> Any:
+        """Return the next member, in an array or object of its own."""
+        value = await self._value(depth)
+        if opening == "[":
+            return [value]
+        if not isinstance(value, str) or not await self._take(":"):
+            raise self._malformed()
+        return {value: await self._value(depth)}
+
+    async def _take(self, char: str) -> bool:
+        """Skip `char` if it is next, and return True if it was."""
+        is_next = await self._next_char() == char
+        self._at += is_next
+        return is_next
+
+    async def _next_char(self) -> str:
+        """Skip blanks, and return the next character; nothing at the end."""
+        while True:
+            await settle()
+            blanks = _BLANKS.match(self._text, self._at, self._at + PIECE_CHARS)
+            assert blanks is not None, "the pattern matches an empty text"
+            if not blanks[0]:
+                return self._text[self._at : self._at + 1]
+            self._at = blanks.end()
+
+    def _piece(self) -> str:
+        return self._text[self._at : self._at + PIECE_CHARS]
+
+    def _count(self, text: str) -> None:
+        self._values += guest_json.values_in(text.encode(errors="replace"))
+        if self._values > self._values_max:
+            raise MalformedInput(f"over {self._values_max} values")
+
+    def _malformed(self) -> json.JSONDecodeError:
+        return json.JSONDecodeError("no JSON", "", 0)
+
+
+def _string_in(piece: str) -> tuple[str, int, bool]:
+    """Return the text in a piece of a string, the characters read, and True at the string's end.
+
+    The piece may end within an escape, or between the two escapes of an emoji. Then these are left
+    for the next piece.
+    """
+    for length in range(len(piece), max(0, len(piece) - 2 * _ESCAPE_CHARS), -1):
+        try:
+            text, end = _DECODER.raw_decode(f'"{piece[:length]}"')
+        except json.JSONDecodeError:
+            continue
+        if end < length + 2:
+            return text, end - 1, True
+        if "\ud800" <= text[-1] <= "\udbff" and text[-1] != piece[length - 1] and len(text) > 1:
+            return text[:-1], length - _ESCAPE_CHARS, False
+        return text, length, False
+    raise json.JSONDecodeError("no JSON", "", 0)
