@@ -128,7 +128,7 @@ class ClockSteps:
             if by_ms:
                 at = time.strftime("%Y-%m-%d %H:%M")
                 way = "ahead" if by_ms < 0 else "behind"
-                why = f"the clock was {_lasted(abs(by_ms) // 1_000)} {way} until {at}"
+                why = f"the clock was {_duration(abs(by_ms) // 1_000)} {way} until {at}"
                 log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
                 check = "; check the ends of trust given before: akshi-node trust list"
                 self.warnings = [why + check if by_ms < 0 else why]
@@ -143,7 +143,7 @@ def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
     node.warnings.insert(0, lambda: steps.warnings)  # a wrong clock explains other warnings
 
 
-def _lasted(seconds: int) -> str:
+def _duration(seconds: int) -> str:
     """Return a duration in its largest unit."""
     for name, size in (("days", 86_400), ("hours", 3_600)):
         if seconds >= 2 * size:

@@ -381,7 +381,7 @@ class Agent:
             self.start()
         else:
             self._pool.forget_failures()
-            self._pool.hurry()
+            self._pool.end_pause()
             self._admit(image)
         return cid
 
@@ -419,7 +419,7 @@ class Agent:
         for session in list(self.sessions.values()):
             session.end(ending)
         self._pool.dismiss_all()
-        self._pool.hurry()
+        self._pool.end_pause()
         self._notify_changed()
 
     def _notify_changed(self) -> None:
@@ -490,7 +490,7 @@ class Agent:
                 took_s = trio.current_time() - began_s
                 self._expected_s += _WEIGHT * (took_s - self._expected_s)
                 self._usage.run_s += took_s
-                self._usage.burnt(session.fuel_used)
+                self._usage.add_fuel(session.fuel_used)
                 is_whole = session.is_whole and session.ending is None
                 self._pool.give_back(lease, is_whole=is_whole)
             if session.ending is Ending.RESTARTED and isinstance(

@@ -73,7 +73,7 @@ class WorkerPool:
         self._want_fresh = trio.Event()
         self._not_before_s = float("-inf")
         self._failures: deque[float] = deque()
-        self._hurry = trio.Event()  # set to end a pause early
+        self._pause_ended = trio.Event()  # set to end a pause early
 
     @property
     def image(self) -> Image | None:
@@ -162,16 +162,16 @@ class WorkerPool:
     def close(self) -> None:
         """End all idle workers and free the image. Sessions end the workers with a task."""
         self.dismiss_all()
-        self.hurry()
+        self.end_pause()
         self._want_fresh.set()
         if self._image is not None:
             self._image.close()
             self._image = None
 
-    def hurry(self) -> None:
+    def end_pause(self) -> None:
         """End the current pause, because the agent stops or is started again."""
-        self._hurry.set()
-        self._hurry = trio.Event()
+        self._pause_ended.set()
+        self._pause_ended = trio.Event()
 
     def dismiss_all(self) -> None:
         """End all workers without a task."""
@@ -203,7 +203,7 @@ class WorkerPool:
         """Wait for the pause that earlier failures require, or until the agent stops."""
         if self._not_before_s > trio.current_time():
             with trio.move_on_at(self._not_before_s):
-                await self._hurry.wait()
+                await self._pause_ended.wait()
 
     async def _spawn(self) -> Worker:
         """Start a fresh worker after the pause that earlier failures require."""

@@ -161,7 +161,7 @@ class Usage:
     refused: Counter[str] = field(default_factory=Counter)
     unlogged: int = 0
 
-    def burnt(self, fuel: int) -> None:
+    def add_fuel(self, fuel: int) -> None:
         """Add the fuel of an ended attempt."""
         self.fuel += fuel
         self.fuel_last = fuel

@@ -522,7 +522,7 @@ class TaskReceiver:
     def _finish(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
         """Store and send the result; forget the run."""
         self._held_tasks.discard(task.id)
-        outcome = presentable(outcome)
+        outcome = sendable(outcome)
         reason = "" if isinstance(outcome, Completed) else outcome.why
         result = messages.result_task(task.id.hex(), task.context_id, outcome, now.wall_ms)
         effects = self._store_result(task, result, reason, now)
@@ -598,7 +598,7 @@ class _Offer:
         )
 
 
-def presentable(outcome: Outcome) -> Outcome:
+def sendable(outcome: Outcome) -> Outcome:
     """Return `outcome`, or a failure if `outcome` does not fit an envelope.
 
     The result always fits.

@@ -73,7 +73,7 @@ from sync.search import SearchHit
 from sync.storage.database import Database
 from sync.tasks import messages
 from sync.tasks.events import AttemptEnded, EndFound, ProgressMade, StartAttempt, TaskHeld
-from sync.tasks.receiver import presentable
+from sync.tasks.receiver import sendable
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask, Origin
 from sync.tasks.store import TaskStore
@@ -193,7 +193,7 @@ class Attempts:
         """Complete a task whose result is in the agent's database, even if cancelled later."""
         now = self.clock()
         # The agent can write to this file, so a malformed result fails the task.
-        outcome = presentable(messages.Completed(result.decode(errors="replace")))
+        outcome = sendable(messages.Completed(result.decode(errors="replace")))
         with self.mesh.transaction():
             effects = self.mesh.tasks.handle(EndFound(task_id, outcome), now)
             if effects:
@@ -339,15 +339,15 @@ def without_secrets(
     depends on what is removed for the owner alone: it would tell whether a guess was right.
     """
     for_others = _cleaned(outcome, secrets.cleaned_for_others)
-    decided = presentable(for_others)
+    decided = sendable(for_others)
     if not is_owners or (for_owner := _cleaned(outcome, secrets.cleaned)) == for_others:
         return decided
-    shown = presentable(for_owner)
+    shown = sendable(for_owner)
     if type(shown) is type(decided):
         return shown
     if isinstance(decided, messages.Completed):
         return messages.Completed(messages.text_parts(WITHHELD))
-    return presentable(_cleaned(decided, secrets.cleaned))
+    return sendable(_cleaned(decided, secrets.cleaned))
 
 
 def _cleaned(outcome: messages.Outcome, cleaned: Callable[[str], str]) -> messages.Outcome:

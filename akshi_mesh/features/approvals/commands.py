@@ -330,5 +330,5 @@ def _state(info: ApprovalInfo) -> str:
     state: str = info["state"]
     if state == "pending":
         left_s = max(0.0, info["expires_ms"] / 1000 - time.time())
-        state = f"pending, {output.lasted(left_s)} left"
+        state = f"pending, {output.duration(left_s)} left"
     return state

@@ -131,7 +131,7 @@ def _facts(now: "NodeStatus") -> list[tuple[str, str]]:
         ("node   ", now["did"]),
         ("home   ", now["home"]),
         ("listens", f"{now['listen'] or 'nowhere'}, network {now['network']}"),
-        ("up     ", f"{output.lasted(now['up_s'])}, ready in {now['start_to_ready_s']:.2f} s"),
+        ("up     ", f"{output.duration(now['up_s'])}, ready in {now['start_to_ready_s']:.2f} s"),
         ("sandbox", f"{sandbox['level']}, minimum {sandbox['minimum']}{why}"),
         ("tasks  ", _counts(now["tasks"])),
         ("refused", refusals or "nothing"),

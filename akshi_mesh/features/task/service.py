@@ -183,7 +183,7 @@ def _state(facts: Facts) -> str:
 
 def _expiry(facts: Facts) -> str:
     left_s = int(str(facts["expires_in_s"]))
-    return f"it expires in {output.lasted(left_s)}" if left_s > 0 else "it has expired"
+    return f"it expires in {output.duration(left_s)}" if left_s > 0 else "it has expired"
 
 
 def visibility(place: Mapping[str, object]) -> str:

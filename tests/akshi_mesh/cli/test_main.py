@@ -15,7 +15,7 @@ from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import ALL
 from akshi_mesh.cli import init, output, session
 from akshi_mesh.cli.main import explain, main
-from akshi_mesh.cli.output import lasted, plural
+from akshi_mesh.cli.output import duration, plural
 from akshi_mesh.process.home import Home
 from identity.errors import Malformed, TrustRefused
 from sandbox.errors import JailMissing, UnknownAgent
@@ -229,7 +229,7 @@ def test_a_command_that_migrates_the_store_says_where_the_copy_is(
 
 def test_plural_and_durations() -> None:
     assert [plural(count, "entry") for count in (0, 1, 2)] == ["0 entries", "1 entry", "2 entries"]
-    spans = [lasted(seconds) for seconds in (0.05, 61, 3_661, 90_000)]
+    spans = [duration(seconds) for seconds in (0.05, 61, 3_661, 90_000)]
     assert spans == ["0.05 s", "1 min 1 s", "1 h 1 min", "1 d 1 h"]
 
 
