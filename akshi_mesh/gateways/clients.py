@@ -27,7 +27,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from akshi_mesh.api.encoding import encode
-from akshi_mesh.api.errors import Denied
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.http_server import answer_requests, answer_stranger
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
@@ -168,7 +168,11 @@ class ClientProtocol(Protocol):
         ...
 
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
-        """Answer a request of a client."""
+        """Answer a request of a client, and remove secrets from the answer.
+
+        Raises:
+            ControlError: the client gets its HTTP status, without a body.
+        """
         ...
 
 
@@ -198,10 +202,7 @@ class Metrics:
     async def answer(self, caller: Caller, path: str, request: Request) -> Response:
         if path or request.method != "GET" or not has("metrics", "operations"):
             return Response(status_code=404)
-        try:
-            text = await self._api.call(caller, load("metrics", "operations").read)
-        except Denied:
-            return Response(status_code=403)
+        text = await self._api.call(caller, load("metrics", "operations").read)
         return Response(self._cleaned(text), media_type="text/plain; version=0.0.4")
 
 
@@ -311,7 +312,10 @@ class ClientsApp:
         self._asking[caller.name] += 1
         try:
             with trio.CancelScope() as valid, self._clients.serving(caller.name, valid):
-                response = await protocol.answer(caller, path, request)
+                try:
+                    response = await protocol.answer(caller, path, request)
+                except ControlError as refused:  # its message may contain a secret
+                    response = Response(status_code=refused.http_status)
                 await response(request.scope, request.receive, send)
         finally:
             self._asking[caller.name] -= 1

@@ -14,7 +14,7 @@ from starlette.requests import Request
 
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.error_mapping import as_control_error
-from akshi_mesh.api.errors import BadRequest, Denied
+from akshi_mesh.api.errors import ALL, BadRequest, ControlError, Denied
 from akshi_mesh.api.http_server import TAKEN_S, answer_requests
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_S, read_bytes
@@ -112,6 +112,16 @@ async def test_metrics_are_read_with_a_token_that_may() -> None:
     api = FakeApi({metrics_operations.read: Denied("not this one")})
     refused = await ask("/metrics", api=api, authorization="Bearer secret")
     assert (refused.status_code, refused.text) == (403, "")
+
+
+@pytest.mark.parametrize("refusal", ALL)
+async def test_an_error_that_a_protocol_does_not_catch_is_answered_with_its_status(
+    refusal: type[ControlError],
+) -> None:
+    """The message is left out, because nothing has removed secrets from it."""
+    api = FakeApi({metrics_operations.read: refusal("secret")})
+    reply = await ask("/metrics", api=api, authorization="Bearer secret")
+    assert (reply.status_code, reply.content) == (refusal.http_status, b"")
 
 
 async def test_a_page_in_a_browser_is_no_client_even_with_a_token() -> None:
