@@ -2,6 +2,8 @@
 
     links.py       the service that keeps a link to every trusted peer
       reconnect_policy.py   decides when to connect to which peer
+      refusal_policy.py     decides when to refuse a trusted peer
+      dialer.py    opens a connection, directly or through another peer
       link.py      one live link; wire.py has its format
       relay.py     links through another peer
     base.py        the interface of a transport, which opens authenticated connections

@@ -105,7 +105,7 @@ class Link:
         self._scope = trio.CancelScope()
         self._why: str | None = None
         self._sends_bye = False
-        self._began = self._heard_at = trio.current_time()
+        self._began = self._received_at = trio.current_time()
         self._write_began: float | None = None
         self._partial_since: float | None = None
         self._pinged = False
@@ -152,7 +152,7 @@ class Link:
 
     def tick(self, now: float) -> None:
         """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
-        silent_s = now - self._heard_at
+        silent_s = now - self._received_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
             self.close(f"took no bytes for {WRITE_S:.0f} s", send_bye=False)
         elif self._partial_since is not None and now - self._partial_since >= RECORD_S:
@@ -166,7 +166,7 @@ class Link:
 
     def probe(self, now: float) -> None:
         """Send a ping at once, with a short time limit, after a suspension or a network change."""
-        self._heard_at = min(self._heard_at, now - SILENT_S + AWAKE_S)
+        self._received_at = min(self._received_at, now - SILENT_S + AWAKE_S)
         self._ping(now)
 
     def _ping(self, now: float) -> None:
@@ -277,7 +277,7 @@ class Link:
             data = bytes(await self._stream.receive_some(_CHUNK_BYTES))
             if not data:
                 raise LinkLost("the peer closed the connection")
-        now = self._heard_at = trio.current_time()
+        now = self._received_at = trio.current_time()
         self._pinged = False
         self.bytes_received += len(data)
         began_s = time.thread_time()
@@ -310,7 +310,7 @@ class Link:
         elif message_type == PING:
             self._send_transport(_PONG_MESSAGE)
         elif message_type == PONG and self._pinged_at is not None:
-            self._round_trips.append(self._heard_at - self._pinged_at)
+            self._round_trips.append(self._received_at - self._pinged_at)
             self._pinged_at = None
         elif message_type == BYE:
             raise LinkLost(f"{CLOSED_THERE}{_readable(body)}")

@@ -2,8 +2,8 @@
 
 One nursery has all tasks: the listener, one for each dial and each live link, a timer for the
 reconnect policy, and one tick per second for all links (pings, maximum age, ended trust).
-`reconnect_policy.py` decides when to dial and which of two links to keep. `dialer.py` and the
-transports open the connections.
+`reconnect_policy.py` decides when to dial and which of two links to keep, `refusal_policy.py` when
+to refuse a trusted peer. `dialer.py` and the transports open the connections.
 
     handshake ─▶ live ──Adopt──▶ current ──closed or replaced──▶ retired ─▶ its task ends
 
@@ -14,8 +14,9 @@ An unexpected exception in a dial, a handshake or a link ends only that connecti
 timers, or in the cleanup after a link, ends the node (ADR 0032).
 """
 
+import itertools
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Final, NoReturn, assert_never
@@ -42,7 +43,7 @@ from akshi_mesh.transport.errors import (
     Unanswered,
     key_shared,
 )
-from akshi_mesh.transport.handshake import Initiation, Reason, Refusal
+from akshi_mesh.transport.handshake import Initiation, Refusal
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
 from akshi_mesh.transport.reconnect_policy import (
@@ -59,25 +60,22 @@ from akshi_mesh.transport.reconnect_policy import (
     JitterSource,
     LinkClosed,
     LinkOpened,
-    Neighbours,
+    NeighboursChanged,
     PeerForgotten,
     PeerWanted,
     ReconnectPolicy,
-    SharedKeys,
 )
+from akshi_mesh.transport.refusal_policy import RefusalPolicy
 from akshi_mesh.transport.relay import Relay, RelayStream
 from akshi_mesh.transport.wire import RELAY, SYNC
 from identity.keys import Did, SigningKey
-from sandbox.rate import LoopShare, TokenBucket
+from sandbox.rate import LoopShare
 from sandbox.ticks import wait_tick
 
-OPENINGS_BURST = 30  # links that one peer may open at once; further ones are refused as "busy"
-OPENINGS_PER_S = 1.0
-UPGRADE_EVERY_S = 600.0  # between two attempts to replace a relayed link by a direct one
-LINKS_MAX = 1_024  # further peers are refused as "busy"
-TICK_S = 1.0
+UPGRADE_EVERY_S: Final = 600.0  # between two attempts to replace a relayed link by a direct one
+TICK_S: Final = 1.0
 # If a direct link opens earlier than this, the policy may keep the relayed one.
-SETTLED_S = BOTH_DIALLED_S + TICK_S
+SETTLED_S: Final = BOTH_DIALLED_S + TICK_S
 
 _NO_GRANTS: Final = NoGrants()
 
@@ -132,14 +130,12 @@ class Links:
         slept_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._is_trusted = is_trusted
-        self._timestamps = timestamps
         self._sink = sink
-        self._wall_ms = wall_ms
-        self._random = random
         self._is_useful = is_useful
         self._sponsor_of = sponsor_of
         self._slept_s = slept_s
         self._policy = ReconnectPolicy(key.public_key, random, addresses)
+        self._refusals = RefusalPolicy(timestamps, wall_ms)
         self._addresses = addresses
         addresses.listen(self._address_suggested)
         self.authenticator = Authenticator(
@@ -158,23 +154,16 @@ class Links:
             self._transports, self._relay, self.authenticator, self._neighbours, random
         )
         self._nursery: trio.Nursery | None = None
-        self._relay_is_first = False
+        self._relay_is_first = False  # alternates: see `_on_room`
         self.has_neighbours = False  # True while there is a direct link
         self._policy_changed = trio.Event()
-        self._last_link = 0
+        self._link_numbers = itertools.count(1)
         self._live: dict[int, _LiveLink] = {}  # by number; for a moment, a peer may have two
-        self._current: dict[bytes, int] = {}  # the number of the link that each peer uses
+        self._current: dict[bytes, _LiveLink] = {}  # the link that each peer uses
         self._dials: dict[bytes, trio.CancelScope] = {}
-        self._failures: dict[bytes, DialFailed] = {}
+        self._failures: dict[bytes, DialFailed] = {}  # the last one of each peer, for `links`
         self._down_since: dict[bytes, float] = {}  # peers without a link
         self._loop_shares: dict[bytes, LoopShare] = {}  # by sponsor: a new key gives no new share
-        self._shared_keys = SharedKeys()
-        self._openings: dict[bytes, TokenBucket] = {}
-        self._bans: dict[bytes, float] = {}  # their ends on trio's clock; the wall clock may jump
-
-    def pass_on(self, *, allowed: bool) -> None:
-        """Change whether peers may open connections to each other through this node."""
-        self._relay.passes_on = allowed
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
         return Relay(
@@ -205,9 +194,13 @@ class Links:
                 serve = self._transports[listen.scheme].listen
                 bound = await nursery.start(serve, listen, self._accept)
             nursery.start_soon(self._wake_policy)
-            nursery.start_soon(self._tick, nursery)
+            nursery.start_soon(self._tick)
             task_status.started(bound)
         raise AssertionError("unreachable: the nursery ends only by raising")
+
+    def _start(self, task: Callable[[], Awaitable[None]]) -> None:
+        assert self._nursery is not None, "only the timers and links of `run` start tasks"
+        self._nursery.start_soon(task)
 
     # --- for the node -----------------------------------------------------------------------------
 
@@ -252,13 +245,13 @@ class Links:
             DialFailed: the reason why the first attempt has failed.
             AkshiError: `peer` is this node.
         """
-        if self._link_to(peer) is None:
+        if peer not in self._current:
             # A dial that has begun may wait for an address that is not the newest any more.
             self._inform_policy(PeerForgotten(peer, "to dial it anew"))
             self._failures.pop(peer, None)
             self._addresses.end_pauses(peer)
             self.keep(peer)
-        while self._link_to(peer) is None:
+        while peer not in self._current:
             if failure := self._failures.get(peer):
                 raise failure
             await self._policy_changed.wait()
@@ -273,48 +266,55 @@ class Links:
         self._inform_policy(PeerForgotten(peer, why))
         self._failures.pop(peer, None)
         self._down_since.pop(peer, None)
-        self._bans.pop(peer, None)
+        self._refusals.lift_ban(peer)
 
     def ban(self, peer: bytes, *, for_s: float, why: str) -> None:
         """Close the link to `peer`, and refuse new ones for `for_s` seconds."""
-        self._bans[peer] = trio.current_time() + for_s
-        number = self._current.get(peer)
-        if number is not None:
-            self._close(number, why)
+        self._refusals.ban(peer, until=trio.current_time() + for_s)
+        if live := self._current.get(peer):
+            self._close(live, why)
 
     def note_epoch(self, peer: bytes, epoch: bytes) -> None:
         """Record the epoch of `peer`, which identifies the run of its node."""
-        if self._shared_keys.record_epoch(peer, epoch, trio.current_time()):
+        if self._refusals.shared_keys.record_epoch(peer, epoch, trio.current_time()):
             did = str(Did(peer))
             failure = key_shared(did)
             self._sink.note("peer.key_shared", did=did, why=str(failure), hint=failure.hint or "")
 
     def send(self, peer: bytes, message_type: int, body: bytes, *, has_more: bool = False) -> bool:
         """Queue a message; False if there is no live link or its queue is full."""
-        live = self._link_to(peer)
+        live = self._current.get(peer)
         return live is not None and live.link.send(message_type, body, has_more=has_more)
+
+    def charge(self, peer: bytes, used_ms: float) -> None:
+        """Count work on messages of `peer` that its link does not measure."""
+        self._share_of(peer).charge(used_ms)
+
+    def pass_on(self, *, allowed: bool) -> None:
+        """Change whether peers may open connections to each other through this node."""
+        self._relay.passes_on = allowed
 
     def is_neighbour(self, peer: bytes) -> bool:
         """Return True if there is a direct link to `peer`."""
-        live = self._link_to(peer)
+        live = self._current.get(peer)
         return live is not None and live.via is None
 
     def host_of(self, peer: bytes) -> str | None:
         """Return the host at the other end of a direct link; None if there is none."""
-        live = self._link_to(peer)
+        live = self._current.get(peer)
         if live is None or live.via is not None:
             return None
         return Address.parse(live.address).host if live.dialled_by_us else live.address
 
     def links(self) -> list[LinkInfo]:
         """Return the state of every peer that has or should have a link."""
-        return [self._info(peer) for peer in self._policy.kept()]
+        return [self._info(peer) for peer in self._policy.peers()]
 
     def _info(self, peer: bytes) -> LinkInfo:
-        live, now = self._link_to(peer), trio.current_time()
+        live, now = self._current.get(peer), trio.current_time()
         next_dial = None if live else self._policy.next_dial(peer)
         failure = self._failures.get(peer)
-        if live and self._shared_keys.is_shared(peer, now):
+        if live and self._refusals.shared_keys.is_shared(peer, now):
             failure = key_shared("this peer")
         state: LinkState = "waiting"
         if live:
@@ -340,48 +340,11 @@ class Links:
 
     async def _accept(self, connection: Connection) -> None:
         """Hold a link to a peer that has dialled this node, until it ends."""
-        self._openings_of(connection.peer, trio.current_time()).charge(1)
+        self._refusals.count_opening(connection.peer, trio.current_time())
         await self._run_link(connection, dialled_by_us=False)
 
-    def _accept_relayed(self, stream: RelayStream) -> None:
-        async def admit() -> None:
-            source = f"{THROUGH}{Did(stream.via)}"
-            connection = await self.authenticator.admit(stream, source)
-            if connection is not None:
-                await self._accept(connection)
-
-        assert self._nursery is not None, "it came over a link"
-        self._nursery.start_soon(admit)
-
-    def _banned_for_s(self, peer: bytes) -> float:
-        return self._bans.get(peer, 0.0) - trio.current_time()
-
     def _refusal(self, call: Initiation) -> Refusal | None:
-        """Return the reason to refuse a trusted caller, or None.
-
-        Anybody can repeat a message 1 that was sent before, so it counts against nobody.
-        """
-        if (ban_s := self._banned_for_s(call.key)) > 0:
-            return Refusal(Reason.BANNED, self._wall_ms() + round(ban_s * 1_000))
-        highest = self._timestamps.highest(call.key)
-        if call.timestamp <= highest:
-            return Refusal(Reason.STALE, highest)
-        now = trio.current_time()
-        if call.key in self._current and self._shared_keys.is_shared(call.key, now):
-            self._shared_keys.saw_another(call.key, now)
-            return Refusal(Reason.SHARED)  # the other one keeps its link, and none of them flaps
-        if self._openings_of(call.key, now).wait_s(now) > 0:
-            return Refusal(Reason.BUSY)
-        if call.key not in self._current and len(self._current) >= LINKS_MAX:
-            return Refusal(Reason.BUSY)
-        return None
-
-    def _openings_of(self, peer: bytes, now: float) -> TokenBucket:
-        openings = self._openings.get(peer)
-        if openings is None:  # only trusted peers get here, so the dict stays small
-            openings = TokenBucket(burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now)
-            self._openings[peer] = openings
-        return openings
+        return self._refusals.refusal(call, self._current, trio.current_time())
 
     # --- dials ------------------------------------------------------------------------------------
 
@@ -408,12 +371,12 @@ class Links:
         if not self._is_trusted(peer):
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
-        if (ban_s := self._banned_for_s(peer)) > 0:
+        if (ban_s := self._refusals.banned_for_s(peer, trio.current_time())) > 0:
             raise DialFailed("this node has banned it", pause_s=ban_s)
         return await self._dialer.connect(peer, addresses)
 
     def _note_failure(self, peer: bytes, failure: DialFailed, *, had_addresses: bool) -> None:
-        if self._link_to(peer) is not None:
+        if peer in self._current:
             return  # it has dialled this node in the meantime
         last = self._failures.get(peer)
         if last is None or had_addresses:  # else only relays were tried, which says less
@@ -425,8 +388,7 @@ class Links:
     # --- live links -------------------------------------------------------------------------------
 
     async def _run_link(self, connection: Connection, *, dialled_by_us: bool) -> None:
-        self._last_link += 1
-        number, peer = self._last_link, connection.peer
+        number, peer = next(self._link_numbers), connection.peer
         share = self._share_of(peer)
         link = Link(
             connection,
@@ -437,22 +399,21 @@ class Links:
         stream = connection.stream
         via = stream.via if isinstance(stream, RelayStream) else None
         upgrade_at = trio.current_time() + SETTLED_S
-        self._live[number] = _LiveLink(
-            peer, link, connection.address, dialled_by_us, via, upgrade_at
-        )
+        live = _LiveLink(peer, link, connection.address, dialled_by_us, via, upgrade_at)
+        self._live[number] = live
         with share:
             self._inform_policy(LinkOpened(peer, number, dialled_by_us))
         why = "the node is stopping"
         try:
             why = await link.run()
-            is_ours = self._current.get(peer) == number and via is None
-            if why == f"{CLOSED_THERE}{REPLACED}" and is_ours:
+            is_current = self._current.get(peer) is live
+            if why == f"{CLOSED_THERE}{REPLACED}" and is_current and via is None:
                 self._note_key_shared(peer)  # this node has opened no newer link
         except Exception as bug:
             why = BUG
             self._sink.link_bug(peer, bug)
         finally:
-            self._retire(number, why)
+            self._retire(live, why)
             del self._live[number]
             self._inform_policy(LinkClosed(peer, number))
 
@@ -463,18 +424,14 @@ class Links:
             share = self._loop_shares[sponsor] = LoopShare(share=SHARE)
         return share.also_for(takes_idle_time=partial(self._is_useful, peer))
 
-    def charge(self, peer: bytes, used_ms: float) -> None:
-        """Count work on messages of `peer` that its link does not measure."""
-        self._share_of(peer).charge(used_ms)
-
-    def _note_key_shared(self, at: bytes) -> None:
+    def _note_key_shared(self, peer: bytes) -> None:
         """Log the claim of a peer that a second node uses this node's key."""
         failure = key_shared("this node", is_claim=True)
-        if str(self._failures.get(at)) != str(failure):
+        if str(self._failures.get(peer)) != str(failure):
             self._sink.note(
-                "node.key_shared", did=str(Did(at)), why=str(failure), hint=failure.hint or ""
+                "node.key_shared", did=str(Did(peer)), why=str(failure), hint=failure.hint or ""
             )
-        self._failures[at] = failure
+        self._failures[peer] = failure
 
     async def _deliver(self, number: int, messages: list[tuple[int, bytes]]) -> Messages | None:
         """Pass the messages of a peer to the relay or to the sink; return those left for later."""
@@ -491,20 +448,55 @@ class Links:
             messages = [message for message in messages if message[0] != RELAY]
         return await self._sink.messages(live.peer, messages) if messages else None
 
-    def _on_room(self, peer: bytes) -> None:
-        """Let this node and the relayed circuits fill the link in turn."""
-        self._relay_is_first = not self._relay_is_first
-        if self._relay_is_first:
-            self._relay.has_room(peer)
-        self._sink.link_room(peer)
-        self._relay.has_room(peer)
+    async def _tick(self) -> None:
+        slept_s = self._slept_s()
+        while True:
+            await wait_tick(TICK_S)
+            now = trio.current_time()
+            before, slept_s = slept_s, self._slept_s()
+            if slept_s - before > TICK_S:
+                self.probe()
+            for live in list(self._live.values()):
+                if self._is_trusted(live.peer):
+                    live.link.tick(now)
+                    self._upgrade_if_due(live, now)
+                else:
+                    self._close(live, "it is not trusted any more")
 
-    def _address_suggested(self, peer: bytes) -> None:
-        self._inform_policy(AddressSuggested(peer))
-        live = self._link_to(peer)
-        if live is not None:
-            wait_s = max(0.0, SETTLED_S - live.link.age_s)
-            live.upgrade_at = min(live.upgrade_at, trio.current_time() + wait_s)
+    def _close(self, live: _LiveLink, why: str) -> None:
+        self._retire(live, why)
+        # An untrusted node gets no bytes, not even the reason.
+        live.link.close(why, send_bye=self._is_trusted(live.peer))
+
+    def _retire(self, live: _LiveLink, why: str) -> None:
+        """Stop using this link and notify the sink, if it is the peer's current link."""
+        peer = live.peer
+        if self._current.get(peer) is live:
+            del self._current[peer]
+            self._down_since[peer] = trio.current_time()
+            self._sink.link_down(peer, why)
+            if live.via is None:
+                self._relay.lost(peer)
+                self._report_neighbours()
+
+    # --- links through a neighbour ----------------------------------------------------------------
+
+    def _accept_relayed(self, stream: RelayStream) -> None:
+        async def admit() -> None:
+            source = f"{THROUGH}{Did(stream.via)}"
+            connection = await self.authenticator.admit(stream, source)
+            if connection is not None:
+                await self._accept(connection)
+
+        self._start(admit)
+
+    def _upgrade_if_due(self, live: _LiveLink, now: float) -> None:
+        if live.via is None or now < live.upgrade_at:
+            return
+        # An address may still have a pause, since it was dialled before.
+        if addresses := self._addresses.to_dial(live.peer, now):
+            live.upgrade_at = now + UPGRADE_EVERY_S
+            self._start(partial(self._upgrade, live.peer, addresses))
 
     async def _upgrade(self, peer: bytes, addresses: tuple[Address, ...]) -> None:
         """Replace a relayed link by a direct one, if the peer answers at one of its addresses."""
@@ -514,28 +506,13 @@ class Links:
             return
         await self._run_link(connection, dialled_by_us=True)
 
-    async def _tick(self, nursery: trio.Nursery) -> None:
-        slept_s = self._slept_s()
-        while True:
-            await wait_tick(TICK_S)
-            now = trio.current_time()
-            before, slept_s = slept_s, self._slept_s()
-            if slept_s - before > TICK_S:
-                self.probe()
-            for number, live in list(self._live.items()):
-                if self._is_trusted(live.peer):
-                    live.link.tick(now)
-                    is_due = live.via is not None and now >= live.upgrade_at
-                    # An address may still have a pause, since it was dialled before.
-                    if is_due and (addresses := self._addresses.to_dial(live.peer, now)):
-                        live.upgrade_at = now + UPGRADE_EVERY_S
-                        nursery.start_soon(self._upgrade, live.peer, addresses)
-                else:
-                    self._close(number, "it is not trusted any more")
-
-    def _link_to(self, peer: bytes) -> _LiveLink | None:
-        number = self._current.get(peer)
-        return None if number is None else self._live[number]
+    def _on_room(self, peer: bytes) -> None:
+        """Let this node and the relayed circuits fill the link in turn."""
+        self._relay_is_first = not self._relay_is_first
+        if self._relay_is_first:
+            self._relay.has_room(peer)
+        self._sink.link_room(peer)
+        self._relay.has_room(peer)
 
     def _neighbours(self) -> list[bytes]:
         return [peer for peer in self._current if self.is_neighbour(peer)]
@@ -543,7 +520,21 @@ class Links:
     def _send_directly(self, peer: bytes, message_type: int, body: bytes) -> bool:
         return self.is_neighbour(peer) and self.send(peer, message_type, body)
 
+    def _report_neighbours(self) -> None:
+        """Tell the policy when the first direct link opens or the last one closes."""
+        exist = any(map(self.is_neighbour, self._current))
+        if exist != self.has_neighbours:
+            self.has_neighbours = exist
+            self._inform_policy(NeighboursChanged(exist))
+
     # --- the reconnect policy ---------------------------------------------------------------------
+
+    def _address_suggested(self, peer: bytes) -> None:
+        self._inform_policy(AddressSuggested(peer))
+        live = self._current.get(peer)
+        if live is not None:
+            wait_s = max(0.0, SETTLED_S - live.link.age_s)
+            live.upgrade_at = min(live.upgrade_at, trio.current_time() + wait_s)
 
     def _inform_policy(self, event: Event) -> None:
         for effect in self._policy.handle(event, trio.current_time()):
@@ -553,50 +544,24 @@ class Links:
     def _perform(self, effect: Effect) -> None:
         match effect:
             case Dial(peer, addresses):
-                assert self._nursery is not None, "dials come from the timer"
-                self._nursery.start_soon(self._dial, peer, addresses)
+                self._start(partial(self._dial, peer, addresses))
             case CancelDial(peer):
                 if peer in self._dials:
                     self._dials[peer].cancel()
-            case Adopt(peer, link):
-                self._current[peer] = link
+            case Adopt(peer, number):
+                live = self._current[peer] = self._live[number]
                 self._failures.pop(peer, None)
                 self._down_since.pop(peer, None)
                 try:
                     self._sink.link_up(peer)
                 except Exception as bug:
                     self._sink.link_bug(peer, bug)
-                    self._close(link, BUG)
+                    self._close(live, BUG)
                 self._report_neighbours()
-            case CloseLink(link, why):
-                self._close(link, why)
+            case CloseLink(number, why):
+                self._close(self._live[number], why)
             case _:
                 assert_never(effect)
-
-    def _close(self, number: int, why: str) -> None:
-        live = self._live[number]
-        self._retire(number, why)
-        # An untrusted node gets no bytes, not even the reason.
-        live.link.close(why, send_bye=self._is_trusted(live.peer))
-
-    def _retire(self, number: int, why: str) -> None:
-        """Stop using this link and notify the sink, if it is the peer's current link."""
-        peer = self._live[number].peer
-        if self._current.get(peer) == number:
-            was_direct = self.is_neighbour(peer)
-            del self._current[peer]
-            self._down_since[peer] = trio.current_time()
-            self._sink.link_down(peer, why)
-            if was_direct:
-                self._relay.lost(peer)
-                self._report_neighbours()
-
-    def _report_neighbours(self) -> None:
-        """Tell the policy when the first direct link opens or the last one closes."""
-        exist = any(map(self.is_neighbour, self._current))
-        if exist != self.has_neighbours:
-            self.has_neighbours = exist
-            self._inform_policy(Neighbours(exist))
 
     async def _wake_policy(self) -> None:
         while True:

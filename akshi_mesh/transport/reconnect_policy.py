@@ -1,6 +1,6 @@
 """Decide when to dial a peer, and which of two links to keep. No I/O, clock or randomness.
 
-    kept ──▶ waiting ──dial_at──▶ dialling ──opened──▶ linked
+  wanted ──▶ waiting ──dial_at──▶ dialling ──opened──▶ linked
                 ▲                    │ failed             │ closed
                 └──── pause grows ───┴────────────────────┘
                       (after a link that lasted STABLE_S, the pause is short again)
@@ -24,11 +24,13 @@ from identity.errors import AkshiError
 PAUSE_FIRST_S: Final = 0.1  # a node that restarts listens again within a second
 PAUSE_MAX_S: Final = 2.0  # the longest wait after `trust add` on the other machine
 DIALS_PER_S_MAX: Final = 10  # for all missing peers; with more than 20, the pause grows
-REPLACED: Final = "replaced by a newer link"
 STABLE_S: Final = 30.0  # longer than a dead link stays undetected
-BOTH_DIALLED_S: Final = 10.0
-SHARED_S: Final = 600.0  # the time after which a second node with the same key may be gone
-RUNS_KEPT: Final = 8  # epochs of each peer
+BOTH_DIALLED_S: Final = 10.0  # as long as a dial may take: 5 s to connect, 5 s for the answer
+DOUBLINGS_MAX: Final = 16  # far beyond any pause; without a limit, the power would overflow
+
+# Reasons to close a link. The peer gets them, too.
+REPLACED: Final = "replaced by a newer link"
+BOTH_DIALLED: Final = "both dialled, the other link stays"
 
 
 class JitterSource(Protocol):
@@ -86,6 +88,16 @@ class DialEnded:
 
 
 @dataclass(frozen=True, slots=True)
+class NeighboursChanged:
+    """Event: the first direct link has opened, or the last one has closed.
+
+    A peer with a direct link can relay connections to others.
+    """
+
+    exist: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Dial:
     """Effect: try the addresses, then relays. Report LinkOpened or DialEnded."""
 
@@ -116,18 +128,14 @@ class CloseLink:
     why: str
 
 
-@dataclass(frozen=True, slots=True)
-class Neighbours:
-    """Event: the first direct link has opened, or the last one has closed.
-
-    A peer with a direct link can relay connections to others.
-    """
-
-    exist: bool
-
-
 Event: TypeAlias = (
-    PeerWanted | AddressSuggested | PeerForgotten | LinkOpened | LinkClosed | DialEnded | Neighbours
+    PeerWanted
+    | AddressSuggested
+    | PeerForgotten
+    | LinkOpened
+    | LinkClosed
+    | DialEnded
+    | NeighboursChanged
 )
 Effect: TypeAlias = Dial | CancelDial | Adopt | CloseLink
 
@@ -141,9 +149,9 @@ class _OpenLink:
 
 @dataclass(slots=True)
 class _Peer:
-    is_kept: bool = False
+    is_wanted: bool = False  # else the peer has dialled, and is forgotten with its link
     is_dialling: bool = False
-    failures: int = 0
+    failures: int = 0  # failed dials and short links, since the last link that lasted
     dial_at: float = math.inf
     link: _OpenLink | None = None
 
@@ -174,7 +182,7 @@ class ReconnectPolicy:
         at = self._peers[peer].dial_at if peer in self._peers else math.inf
         return None if at == math.inf else at
 
-    def kept(self) -> list[bytes]:
+    def peers(self) -> list[bytes]:
         """Return the peers that have or should have a link."""
         return list(self._peers)
 
@@ -186,7 +194,7 @@ class ReconnectPolicy:
         """
         match event:
             case PeerWanted(peer):
-                self._keep(peer, now)
+                self._want(peer, now)
             case AddressSuggested(peer):
                 # Do not shorten a pause, or the source of addresses could decide how often to dial.
                 if peer in self._peers and self._peers[peer].dial_at == math.inf:
@@ -199,13 +207,14 @@ class ReconnectPolicy:
                 self._close(peer, link, now)
             case DialEnded(peer, pause_s):
                 self._end_dial(peer, pause_s, now)
-            case Neighbours(exist):
+            case NeighboursChanged(exist):
                 self._set_neighbours(exist, now)
             case _:
                 assert_never(event)
         return []
 
     def wake(self, now: float) -> list[Effect]:
+        """Return the dials that are due."""
         effects: list[Effect] = []
         for key, peer in self._peers.items():
             if peer.dial_at <= now:
@@ -215,14 +224,14 @@ class ReconnectPolicy:
                     peer.is_dialling = True
                     effects.append(Dial(key, addresses))
                 else:
-                    self._plan(key, PAUSE_MAX_S, now)  # its addresses pause, or have expired
+                    self._dial_later(key, PAUSE_MAX_S, now)  # its addresses pause or expired
         return effects
 
-    def _keep(self, key: bytes, now: float) -> None:
+    def _want(self, key: bytes, now: float) -> None:
         if key == self._me:
             hint = "name the DID of another node; this node has its own from: akshi-node whoami"
             raise AkshiError("a node cannot connect to itself", hint=hint)
-        self._peers.setdefault(key, _Peer()).is_kept = True
+        self._peers.setdefault(key, _Peer()).is_wanted = True
         self._dial_soon(key, now)
 
     def _set_neighbours(self, exist: bool, now: float) -> None:
@@ -233,7 +242,7 @@ class ReconnectPolicy:
 
     def _dial_soon(self, key: bytes, now: float) -> None:
         peer = self._peers[key]
-        if peer.link or peer.is_dialling or not peer.is_kept:
+        if peer.link or peer.is_dialling or not peer.is_wanted:
             return
         if self._addresses.addresses(key, now):
             peer.dial_at = now  # dial at the next `wake`
@@ -266,11 +275,14 @@ class ReconnectPolicy:
             older.dialled_by_us != link.dialled_by_us
             and link.opened_at - older.opened_at <= BOTH_DIALLED_S
         )
-        if both_dialled and link.dialled_by_us != (self._me < key):
-            return [CloseLink(link.number, "both dialled, the other link stays")]
+        if not both_dialled:
+            peer.link = link
+            return [CloseLink(older.number, REPLACED), Adopt(key, link.number)]
+        our_dial_wins = self._me < key
+        if link.dialled_by_us != our_dial_wins:
+            return [CloseLink(link.number, BOTH_DIALLED)]
         peer.link = link
-        why = "both dialled, the other link stays" if both_dialled else REPLACED
-        return [CloseLink(older.number, why), Adopt(key, link.number)]
+        return [CloseLink(older.number, BOTH_DIALLED), Adopt(key, link.number)]
 
     def _close(self, key: bytes, number: int, now: float) -> None:
         peer = self._peers.get(key)
@@ -278,12 +290,12 @@ class ReconnectPolicy:
             return
         lasted_s = now - peer.link.opened_at
         peer.link = None
-        if not peer.is_kept:
+        if not peer.is_wanted:
             if not peer.is_dialling:
                 del self._peers[key]
             return
         peer.failures = 0 if lasted_s >= STABLE_S else peer.failures + 1
-        self._plan(key, 0.0, now)
+        self._dial_later(key, 0.0, now)
 
     def _end_dial(self, key: bytes, pause_s: float, now: float) -> None:
         peer = self._peers.get(key)
@@ -292,48 +304,19 @@ class ReconnectPolicy:
         peer.is_dialling = False
         if peer.link is None:
             peer.failures += 1
-            self._plan(key, pause_s, now)
+            self._dial_later(key, pause_s, now)
 
-    def _plan(self, key: bytes, pause_s: float, now: float) -> None:
+    def _dial_later(self, key: bytes, pause_min_s: float, now: float) -> None:
         peer = self._peers[key]
         has_way = self._has_neighbours or self._addresses.addresses(key, now)
-        if peer.is_dialling or not has_way:
-            return
-        doublings = min(max(peer.failures - 1, 0), 16)
-        away = sum(1 for other in self._peers.values() if other.is_kept and not other.link)
+        if has_way and not peer.is_dialling:
+            peer.dial_at = now + max(self._backoff_s(peer.failures), pause_min_s)
+
+    def _backoff_s(self, failures: int) -> float:
+        """Return a random pause that doubles with each failure, up to a limit."""
+        away = sum(1 for other in self._peers.values() if other.is_wanted and not other.link)
         longest_s = max(PAUSE_MAX_S, away / DIALS_PER_S_MAX)
-        pause_max_s = min(PAUSE_FIRST_S * 2.0**doublings, longest_s)
+        doublings = min(max(failures - 1, 0), DOUBLINGS_MAX)
+        pause_s = min(PAUSE_FIRST_S * 2.0**doublings, longest_s)
         # Jitter only half of the pause: with full jitter, some dials would follow at once.
-        jittered_s = pause_max_s * (0.5 + self._random.random() / 2)
-        peer.dial_at = now + max(jittered_s, pause_s)
-
-
-class SharedKeys:
-    """Detects peers whose key is used by two running nodes, because a home was copied.
-
-    Each run of a node has a random epoch, which its HELLO contains. A node that restarts never uses
-    an old epoch again. So if an old epoch comes back after a newer one, two nodes are running.
-    """
-
-    def __init__(self) -> None:
-        self._runs: dict[bytes, list[bytes]] = {}
-        self._until: dict[bytes, float] = {}
-
-    def record_epoch(self, peer: bytes, epoch: bytes, now: float) -> bool:
-        """Record the epoch of a new link; return True if it proves a second running node."""
-        runs = self._runs.setdefault(peer, [])  # small, since only trusted peers get here
-        came_back = epoch in runs[:-1]
-        if epoch in runs:
-            runs.remove(epoch)
-        runs.append(epoch)
-        del runs[:-RUNS_KEPT]
-        if came_back:
-            self._until[peer] = now + SHARED_S
-        return came_back
-
-    def saw_another(self, peer: bytes, now: float) -> None:
-        """Record that the second node has tried to connect again."""
-        self._until[peer] = now + SHARED_S
-
-    def is_shared(self, peer: bytes, now: float) -> bool:
-        return self._until.get(peer, 0.0) > now
+        return pause_s * (0.5 + self._random.random() / 2)

@@ -31,7 +31,7 @@ from akshi_mesh.transport.limits import (
     LINES_PER_MINUTE_MAX,
     GrantCheckLimit,
 )
-from akshi_mesh.transport.links import OPENINGS_BURST
+from akshi_mesh.transport.refusal_policy import OPENINGS_BURST
 from identity.errors import IdentityError
 from identity.grants import CHAIN_BYTES_MAX, Grant, make_grant, open_grant
 from identity.keys import SigningKey, twin, x25519_public

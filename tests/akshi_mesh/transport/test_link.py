@@ -312,7 +312,7 @@ async def test_a_link_lives_a_day(autojump_clock: MockClock) -> None:
     link, _, _, _ = raw()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(link.run)
-        link._heard_at = link_module.LIFE_S - 1
+        link._received_at = link_module.LIFE_S - 1
         await trio.sleep(link_module.LIFE_S)
         link.tick(trio.current_time())
         assert not link.send(wire.ENVELOPE, b"x")

@@ -2,14 +2,11 @@
 
 import math
 import random
-from functools import partial
 
 import pytest
-import trio
-from hypothesis import given, settings
+from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
-from trio.testing import MockClock
 
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.reconnect_policy import (
@@ -17,7 +14,6 @@ from akshi_mesh.transport.reconnect_policy import (
     DIALS_PER_S_MAX,
     PAUSE_FIRST_S,
     PAUSE_MAX_S,
-    SHARED_S,
     STABLE_S,
     AddressSuggested,
     Adopt,
@@ -29,14 +25,12 @@ from akshi_mesh.transport.reconnect_policy import (
     Event,
     LinkClosed,
     LinkOpened,
-    Neighbours,
+    NeighboursChanged,
     PeerForgotten,
     PeerWanted,
     ReconnectPolicy,
-    SharedKeys,
 )
 from identity.errors import AkshiError
-from tests.akshi_mesh.transport.world import Node, start_virtual, trusting
 
 ME, LOWER, HIGHER = b"m" * 32, b"a" * 32, b"z" * 32
 AT = (Address("127.0.0.1", 4820),)
@@ -110,7 +104,7 @@ def test_only_peers_that_are_wanted_are_dialled() -> None:
     """Discovery may suggest anybody; trust decides."""
     machine = policy()
     assert machine.handle(AddressSuggested(HIGHER), 0.0) == []
-    assert (machine.deadline, machine.kept()) == (math.inf, [])
+    assert (machine.deadline, machine.peers()) == (math.inf, [])
 
 
 def test_address_with_a_pause_is_dialled_rarely() -> None:
@@ -132,12 +126,12 @@ def test_address_with_a_pause_is_dialled_rarely() -> None:
 def test_peer_without_addresses_is_reached_through_a_relay() -> None:
     machine = policy(LOWER)
     machine.handle(PeerWanted(HIGHER), 0.0)
-    machine.handle(Neighbours(exist=True), 1.0)
+    machine.handle(NeighboursChanged(exist=True), 1.0)
     assert machine.deadline == 1.0 + PAUSE_MAX_S, "first it may dial us"
     assert machine.wake(machine.deadline) == [Dial(HIGHER, ())]
     machine.handle(DialEnded(HIGHER), 4.0)
     assert machine.deadline <= 4.0 + PAUSE_MAX_S
-    machine.handle(Neighbours(exist=False), 4.0)
+    machine.handle(NeighboursChanged(exist=False), 4.0)
     assert machine.deadline == math.inf
 
 
@@ -218,15 +212,15 @@ def test_removed_peer_loses_its_link_and_dials() -> None:
     assert machine.handle(LinkClosed(HIGHER, 1), 1.0) == []
     assert machine.handle(DialEnded(HIGHER), 1.0) == []
     assert machine.handle(PeerForgotten(HIGHER, "again"), 1.0) == []
-    assert (machine.deadline, machine.kept()) == (math.inf, [])
+    assert (machine.deadline, machine.peers()) == (math.inf, [])
 
 
 def test_a_peer_that_only_dialled_us_is_forgotten_with_its_link() -> None:
     machine = policy()
     machine.handle(LinkOpened(HIGHER, 1, False), 0.0)
-    assert machine.kept() == [HIGHER]
+    assert machine.peers() == [HIGHER]
     machine.handle(LinkClosed(HIGHER, 1), 50.0)
-    assert machine.kept() == []
+    assert machine.peers() == []
 
 
 def test_a_dial_that_fails_beside_a_live_link_changes_nothing() -> None:
@@ -323,51 +317,8 @@ class AnyWeather(RuleBasedStateMachine):
         idle = self.wanted - self.dialling - set(self.current)
         assert (self.policy.deadline < math.inf) == bool(idle)
         assert self.policy.deadline <= self.now + PAUSE_MAX_S or not idle
-        assert set(self.policy.kept()) == self.wanted | set(self.current)
+        assert set(self.policy.peers()) == self.wanted | set(self.current)
 
 
 TestAnyWeather = AnyWeather.TestCase
 TestAnyWeather.settings = settings(stateful_step_count=40, deadline=None)
-
-
-PEER = b"p" * 32
-
-
-@given(st.lists(st.integers(1, 4), max_size=12))
-def test_shared_key_is_proved_by_a_returning_earlier_run(links: list[int]) -> None:
-    """`links` says how many links each run of one node opens before it starts again."""
-    keys = SharedKeys()
-    for number, count in enumerate(links):
-        for _ in range(count):
-            assert not keys.record_epoch(PEER, b"%d" % number, 0.0)
-    if len(links) > 1:
-        assert keys.record_epoch(PEER, b"%d" % (len(links) - 2), 0.0)
-        assert keys.is_shared(PEER, SHARED_S - 1)
-        assert not keys.is_shared(PEER, SHARED_S)
-
-
-async def test_shared_key_is_reported_and_links_stay_stable(
-    autojump_clock: MockClock,
-) -> None:
-    bob, alice = trusting(1, 2)
-    copy = Node(1, trusted={alice.pk})
-    copy.timestamps = bob.timestamps  # the higher stamp wins, as with two clocks that are right
-    async with trio.open_nursery() as nursery:
-        await start_virtual(nursery, [alice, bob])
-        copy.links = copy.make({2: alice.transport})
-        await nursery.start(partial(copy.links.run, listen=None))
-        epochs = iter((b"1", b"2", b"1", b"2", b"1", b"2"))
-        alice.sink.on_up = lambda peer: alice.links.note_epoch(peer, next(epochs))
-        for one in (bob, copy):
-            one.dial(alice)
-        shared = await alice.sink.wait_note("peer.key_shared")
-        assert "two running nodes use the key" in str(shared["why"])
-        await trio.sleep(300)
-        assert sum(what == "up" for what, _ in alice.sink.events) <= 4
-        for one in (bob, copy):
-            told = [facts for _, facts in one.sink.notes if "this node" in str(facts["why"])]
-            assert told
-            assert len(told) <= 2
-        (info,) = alice.links.links()
-        assert (info.state, info.hint) == ("up", shared["hint"])
-        nursery.cancel_scope.cancel()

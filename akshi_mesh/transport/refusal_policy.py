@@ -1,0 +1,105 @@
+"""Decide when to refuse a link to a peer although it is trusted. No I/O or clock.
+
+    banned   the peer has broken a rule, and must wait
+    stale    the timestamp of its handshake is not newer than the last one
+    shared   two running nodes use its key, and the other one has a link
+    busy     it opens links too often, or this node has LINKS_MAX links
+
+`limits.py` has the limits for callers that are not trusted.
+"""
+
+from collections.abc import Callable, Collection
+from typing import Final
+
+from akshi_mesh.transport.base import TimestampStore
+from akshi_mesh.transport.handshake import Initiation, Reason, Refusal
+from sandbox.rate import TokenBucket
+
+OPENINGS_BURST: Final = 30  # links that one peer may open at once
+OPENINGS_PER_S: Final = 1.0
+LINKS_MAX: Final = 1_024
+SHARED_S: Final = 600.0  # the time after which a second node with the same key may be gone
+RUNS_KEPT: Final = 8  # epochs of each peer
+
+
+class RefusalPolicy:
+    """The reasons to refuse each peer. `now` is on a monotonic clock: the wall clock may jump."""
+
+    def __init__(self, timestamps: TimestampStore, wall_ms: Callable[[], int]) -> None:
+        self._timestamps = timestamps
+        self._wall_ms = wall_ms
+        self._banned_until: dict[bytes, float] = {}
+        self._openings: dict[bytes, TokenBucket] = {}  # small, since only trusted peers get here
+        self.shared_keys = SharedKeys()
+
+    def refusal(self, call: Initiation, linked: Collection[bytes], now: float) -> Refusal | None:
+        """Return the reason to refuse a caller, or None; `linked` are the peers with a link.
+
+        Anybody can repeat a message 1 that was sent before, so it counts against nobody.
+        """
+        peer = call.key
+        if (ban_s := self.banned_for_s(peer, now)) > 0:
+            return Refusal(Reason.BANNED, self._wall_ms() + round(ban_s * 1_000))
+        highest = self._timestamps.highest(peer)
+        if call.timestamp <= highest:
+            return Refusal(Reason.STALE, highest)
+        if peer in linked and self.shared_keys.is_shared(peer, now):
+            self.shared_keys.saw_another(peer, now)
+            return Refusal(Reason.SHARED)  # the other one keeps its link, and none of them flaps
+        if self._openings_of(peer, now).wait_s(now) > 0:
+            return Refusal(Reason.BUSY)
+        if peer not in linked and len(linked) >= LINKS_MAX:
+            return Refusal(Reason.BUSY)
+        return None
+
+    def count_opening(self, peer: bytes, now: float) -> None:
+        """Count a link that `peer` has opened with a complete handshake."""
+        self._openings_of(peer, now).charge(1)
+
+    def ban(self, peer: bytes, *, until: float) -> None:
+        self._banned_until[peer] = until
+
+    def lift_ban(self, peer: bytes) -> None:
+        self._banned_until.pop(peer, None)
+
+    def banned_for_s(self, peer: bytes, now: float) -> float:
+        """Return the seconds until the ban of `peer` ends; 0 or less if it is not banned."""
+        return self._banned_until.get(peer, 0.0) - now
+
+    def _openings_of(self, peer: bytes, now: float) -> TokenBucket:
+        if peer not in self._openings:
+            self._openings[peer] = TokenBucket(
+                burst=OPENINGS_BURST, per_s=OPENINGS_PER_S, now_s=now
+            )
+        return self._openings[peer]
+
+
+class SharedKeys:
+    """Detects peers whose key is used by two running nodes, because a home was copied.
+
+    Each run of a node has a random epoch, which its HELLO contains. A node that restarts never uses
+    an old epoch again. So if an old epoch comes back after a newer one, two nodes are running.
+    """
+
+    def __init__(self) -> None:
+        self._runs: dict[bytes, list[bytes]] = {}
+        self._until: dict[bytes, float] = {}
+
+    def record_epoch(self, peer: bytes, epoch: bytes, now: float) -> bool:
+        """Record the epoch of a new link; return True if it proves a second running node."""
+        runs = self._runs.setdefault(peer, [])  # small, since only trusted peers get here
+        came_back = epoch in runs[:-1]
+        if epoch in runs:
+            runs.remove(epoch)
+        runs.append(epoch)
+        del runs[:-RUNS_KEPT]
+        if came_back:
+            self._until[peer] = now + SHARED_S
+        return came_back
+
+    def saw_another(self, peer: bytes, now: float) -> None:
+        """Record that the second node has tried to connect again."""
+        self._until[peer] = now + SHARED_S
+
+    def is_shared(self, peer: bytes, now: float) -> bool:
+        return self._until.get(peer, 0.0) > now
