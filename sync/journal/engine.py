@@ -1,8 +1,12 @@
-"""The journal engine: writes this node's entries, stores verified entries of peers, proves forks.
+"""The journal engine: exchanges entries with peers, stores the verified ones, and proves forks.
 
     link up ─▶ Names both ways ─▶ Digest ──equal──▶ quiet until the next, ~10 s later
                                     └──differs──▶ Have ─▶ Want ─▶ Entries ─▶ … ─▶ equal
     append … flush ─▶ one checkpoint ─▶ Entries to a few connected peers, who pass them on
+
+This file handles the events and messages. `writer.py` writes own entries, `receiver.py` checks
+those of peers, and `sharing.py` has the state of each link. `push_tree.py` says where each step of
+Plumtree is.
 
 Cost of one new entry for each node: about 330 bytes and the entry, one signature to make and one to
 check, one transaction on either side. Without the push: a digest of 38 bytes, 32 bytes for
@@ -11,8 +15,8 @@ them is bounded.
 """
 
 import math
-from collections.abc import Callable, Iterator
-from typing import Final
+from collections.abc import Callable
+from typing import Final, assert_never
 
 from identity.envelope import Author
 from identity.errors import IdentityError
@@ -20,23 +24,12 @@ from sync.clock import Moment
 from sync.errors import JournalError
 from sync.journal import messages
 from sync.journal.entry import (
-    BATCH_BYTES_MAX,
-    BATCH_ENTRIES_MAX,
-    EPOCH_BYTES,
-    EPOCHS_PER_AUTHOR_MAX,
-    NONCE_BYTES,
     SIZE_MAX,
-    Checkpoint,
-    Entry,
-    HybridClock,
     LogName,
-    check_name,
-    due_until,
 )
 from sync.journal.fork_search import ForkLocated, ForkSearch, Outcome, UnsignedEntries, leaf_at
 from sync.journal.messages import (
     Effect,
-    Entries,
     EntryNotKept,
     Event,
     Grew,
@@ -61,6 +54,7 @@ from sync.journal.sharing import (
     CHANGED_MAX,
     KNOWN_MAX,
     JournalLink,
+    LinkBudget,
     Sharing,
     digest,
     parts,
@@ -68,16 +62,11 @@ from sync.journal.sharing import (
     rows_to_send,
     tag,
 )
-from sync.journal.store import Batch, JournalStore, Log, Staged
+from sync.journal.store import JournalStore, Log
 from sync.journal.wants import Wants
-from sync.merkle import Frontier, leaf_hash
+from sync.journal.writer import JournalWriter
 from sync.messages import LinkDown, LinkRoom, LinkUp, Randomness
 
-STAGED_BYTES_MAX: Final = 16 << 20  # staged entries of one task; beyond this, an entry is refused
-TASKS_COUNTED_MAX: Final = 1_024  # tasks whose size is cached; beyond this, all are counted again
-RELEASED_MAX: Final = 128  # entries of ended tasks that one flush signs: 5 to 10 ms (measured)
-RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
-_Unsealed = tuple[int, bytes]
 RECONCILE_S: Final = 10.0
 JITTER: Final = 0.2  # random part of the pause, so that nodes do not reconcile in step
 SOON_S: Final = 0.2  # pause after a full link has room again
@@ -85,223 +74,7 @@ SOON_S: Final = 0.2  # pause after a full link has room again
 SOON_ROW_S: Final = 0.001
 
 
-class Writer:
-    """Writes entries for the authors whose keys this node holds."""
-
-    def __init__(
-        self,
-        store: JournalStore,
-        *,
-        run: bytes,
-        authors: Callable[[bytes], Author | None],
-        random: Randomness,
-        now: Moment,
-    ) -> None:
-        assert len(run) == EPOCH_BYTES
-        self._store = store
-        self._run = run
-        self._authors = authors
-        self._random = random
-        self._clock: Final = HybridClock(store.last_time(due_until(now.wall_ms)))
-        # False only when the database was checked and had nothing to sign, so that unrelated
-        # transactions need not check again.
-        self.may_have_unsealed = True
-        self.has_more = False  # entries of ended tasks need another flush
-        self._staged_bytes: dict[bytes, int] = {}
-        self._staging: set[bytes] | None = None  # see `_staging_tasks`
-
-    def append(
-        self, journal: str, author: bytes, *, tag: str, text: str, originator: str, now: Moment
-    ) -> str:
-        """Store an entry; the next `flush` signs it and adds it to the journal.
-
-        To see the entry in the view immediately, call `flush` in the same transaction.
-
-        Returns:
-            The entry's id.
-
-        Raises:
-            JournalError: the name or the entry is invalid, or the log of this author is full.
-        """
-        nonce = self._random.randbytes(NONCE_BYTES)
-        return self._append(Staged(journal, author, nonce, originator, tag, text), None, now)
-
-    def stage(
-        self,
-        journal: str,
-        author: bytes,
-        *,
-        task_id: bytes,
-        number: int,
-        tag: str,
-        text: str,
-        originator: str,
-        now: Moment,
-    ) -> str:
-        """Store an entry that only its task sees, until `commit_staged` or `drop_staged`.
-
-        Staging the same call (task and number) again changes nothing.
-
-        Returns, raises: as `append`.
-        """
-        nonce = self._random.randbytes(NONCE_BYTES)
-        staged = Staged(check_name(journal), author, nonce, originator, tag, text)
-        # Encode the entry now, so that one that is too large is refused while the task still runs.
-        _entry(staged, task_id, self._clock.tick(now.wall_ms)).encode()
-        self._refuse_the_epoch_too_many(journal, author)
-        self._count_staged(task_id, len(text))
-        self._staging_tasks().add(task_id)
-        return self._store.stage(task_id, number, staged).nonce.hex()
-
-    def _staging_tasks(self) -> set[bytes]:
-        """Return the tasks that may have staged entries; most tasks have none."""
-        if self._staging is None:
-            self._staging = self._store.staging_tasks()
-        return self._staging
-
-    def _count_staged(self, task_id: bytes, size: int) -> None:
-        held = self._staged_bytes.get(task_id, STAGED_BYTES_MAX) + size
-        if held > STAGED_BYTES_MAX:  # or the size is not cached, or too high after a rollback
-            held = self._store.staged_bytes(task_id) + size
-        if held > STAGED_BYTES_MAX:
-            raise JournalError(
-                f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
-                hint="write less in one task, or do the work in several",
-            )
-        if len(self._staged_bytes) >= TASKS_COUNTED_MAX:
-            self._staged_bytes.clear()
-        self._staged_bytes[task_id] = held
-
-    def check_staged(self, task_id: bytes) -> None:
-        """Raise the errors that `commit_staged` would raise, without changing anything."""
-        if task_id not in self._staging_tasks():
-            return
-        for staged in self._store.staged(task_id):
-            self._refuse_the_epoch_too_many(staged.journal, staged.author)
-
-    def commit_staged(self, task_id: bytes) -> list[str]:
-        """Release the staged entries of a task to the next flushes, in order; return their ids.
-
-        The cost does not grow with the number of entries: each flush signs a few of them, and
-        `has_more` tells that another flush is needed.
-        """
-        self._staged_bytes.pop(task_id, None)
-        if task_id not in self._staging_tasks():
-            return []
-        self._staging_tasks().remove(task_id)
-        ids = [nonce.hex() for nonce in self._store.commit(task_id)]
-        self.may_have_unsealed |= bool(ids)
-        return ids
-
-    def drop_staged(self, task_id: bytes) -> None:
-        """Drop the staged entries of a task that has failed."""
-        self._staged_bytes.pop(task_id, None)
-        self._staging_tasks().discard(task_id)
-        self._store.drop_staged(task_id)
-
-    def staged(self, task_id: bytes) -> list[Staged]:
-        """Return the staged entries, which only the task itself sees."""
-        return self._store.staged(task_id)
-
-    def introduce(self, agent: bytes, *, node: bytes, attestation: bytes) -> None:
-        """Store an attestation of one of our agents; peers get it before the agent's entries."""
-        self._store.keep_attestation(agent, node, attestation, is_mutual=True)
-
-    def accept_fork(self, author: bytes) -> None:
-        """Show the author's later logs again: the operator has accepted the fork proofs."""
-        self._store.accept_forks(author)
-
-    def rolled_back(self) -> None:
-        """Check for unsigned and staged entries again after a failed transaction."""
-        self._staging = None
-        self.may_have_unsealed = True
-
-    def seal(self, now: Moment) -> Iterator[tuple[Log, Entries]]:
-        """Sign all new entries; yield one checkpoint with its entries for each stretch."""
-        if not self.may_have_unsealed:
-            return
-        self._release(now)
-        waiting: dict[tuple[str, bytes], list[_Unsealed]] = {}
-        for journal, author, time, data in self._store.unsealed():
-            waiting.setdefault((journal, author), []).append((time, data))
-        if not waiting:
-            self.may_have_unsealed = False
-            return
-        self._store.forget_unsealed()
-        for (journal, author), entries in waiting.items():
-            log = self._own_log(journal, author)
-            for stretch in _stretches(entries):
-                log, message = self._seal_stretch(log, stretch, now)
-                yield log, message
-
-    def _release(self, now: Moment) -> None:
-        """Append the next staged entries of ended tasks, within the limits of one flush."""
-        released = self._store.release(entries_max=RELEASED_MAX, bytes_max=RELEASED_BYTES_MAX)
-        self.has_more = len(released.entries) > 0 and not released.is_all
-        for task_id, staged in released.entries:
-            entry = _entry(staged, task_id, self._clock.tick(now.wall_ms))
-            self._store.append(staged.journal, staged.author, entry)
-
-    def _append(self, staged: Staged, task_id: bytes | None, now: Moment) -> str:
-        check_name(staged.journal)
-        assert self._authors(staged.author) is not None, "only own authors write here"
-        self._refuse_the_epoch_too_many(staged.journal, staged.author)
-        entry = _entry(staged, task_id, self._clock.tick(now.wall_ms))
-        self._store.append(staged.journal, staged.author, entry)
-        self.may_have_unsealed = True
-        return entry.id
-
-    def _refuse_the_epoch_too_many(self, journal: str, author: bytes) -> None:
-        if self._store.own_log(journal, author, self._run) is not None:
-            return
-        if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
-            raise JournalError(
-                f"author {author.hex()} has {EPOCHS_PER_AUTHOR_MAX} epochs, no more are kept",
-                hint="give the agent another name, or create a new node",
-            )
-
-    def _own_log(self, journal: str, author: bytes) -> Log:
-        """Return the log of this run; create it for the first entry, with a new epoch."""
-        log = self._store.own_log(journal, author, self._run)
-        if log is not None:
-            return log
-        name = LogName(journal, author, self._run)
-        if self._store.log(name.id) is not None:
-            # The log of this run was forked by someone else with our key: continue under another
-            # epoch.
-            name = LogName(journal, author, self._random.randbytes(EPOCH_BYTES))
-        return self._store.create(name, self._store.last_head(journal, author), self._run)
-
-    def _seal_stretch(self, log: Log, stretch: list[_Unsealed], now: Moment) -> tuple[Log, Entries]:
-        author = self._authors(log.name.author)
-        assert author is not None, "only own authors write here"
-        data = [data for _, data in stretch]
-        leaves = [leaf_hash(entry) for entry in data]
-        edge: Frontier = log.frontier.extended(leaves)
-        statement = Checkpoint(log.name, edge.size, edge.root, log.previous).sealed(author, now)
-        batch = Batch([time for time, _ in stretch], data, leaves, edge)
-        grown = self._store.extend(log, batch, statement)
-        return grown, Entries(log.id, log.size, tuple(data), statement.raw, None, None)
-
-
-def _entry(staged: Staged, task_id: bytes | None, time: int) -> Entry:
-    return Entry(time, staged.nonce, staged.originator, staged.tag, staged.text, task_id)
-
-
-def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
-    """Split the entries into stretches that one signature may cover."""
-    part: list[_Unsealed] = []
-    size = 0
-    for time, data in entries:
-        if part and (len(part) == BATCH_ENTRIES_MAX or size + len(data) > BATCH_BYTES_MAX):
-            yield part
-            part, size = [], 0
-        part.append((time, data))
-        size += len(data)
-    yield part
-
-
-class JournalEngine(Writer):
+class JournalEngine(JournalWriter):
     """The journals of one node. Call it in a transaction; perform the effects afterwards."""
 
     def __init__(
@@ -335,7 +108,7 @@ class JournalEngine(Writer):
     def deadline(self) -> float:
         """The time on the monotonic clock when `wake` is next due; ``inf`` if never."""
         if self._deadline is None:
-            times = (min(one.reconcile_s, one.announce_s) for one in self._sharing.links.values())
+            times = (min(one.reconcile_at, one.announce_at) for one in self._sharing.links.values())
             self._deadline = min(self._wants.deadline, self._search.deadline, *times)
         return self._deadline
 
@@ -345,10 +118,13 @@ class JournalEngine(Writer):
             case LinkUp(peer):
                 self._drop(peer)
                 link = JournalLink(
-                    peer, self._sharing.names(peer), self._next_reconcile(now), now.mono_s
+                    peer,
+                    self._sharing.names(peer),
+                    self._next_reconcile(now),
+                    LinkBudget(now.mono_s),
                 )
                 self._sharing.links[peer] = link
-                return [self._sharing.send(link, messages.Names(link.mine))]
+                return [link.send_effect(messages.Names(link.mine))]
             case LinkDown(peer):
                 self._drop(peer)
                 return self._ask(now)
@@ -371,19 +147,17 @@ class JournalEngine(Writer):
         self._search.wake(now.mono_s)
         effects: list[Effect] = []
         for link in self._sharing.links.values():
-            if link.announce_s <= now.mono_s:
+            if link.announce_at <= now.mono_s:
                 effects += self._sharing.announcement(link)
-            if link.reconcile_s <= now.mono_s:
-                link.reconcile_s = self._next_reconcile(now)
-                link.renew_budgets(now.mono_s)
+            if link.reconcile_at <= now.mono_s:
+                link.reconcile_at = self._next_reconcile(now)
+                link.renew_budget(now.mono_s)
                 if link.names_owed and link.theirs is not None:
                     effects += self._on_names(link, tuple(link.theirs))
                 elif link.theirs is None:
-                    effects.append(self._sharing.send(link, messages.Names(link.mine)))
+                    effects.append(link.send_effect(messages.Names(link.mine)))
                 else:
-                    effects.append(
-                        self._sharing.send(link, messages.Digest(digest(self._sharing.rows(link))))
-                    )
+                    effects.append(self._digest_for(link))
         return effects + self._ask(now)
 
     def flush(self, now: Moment) -> list[Effect]:
@@ -453,7 +227,7 @@ class JournalEngine(Writer):
             # Authors that were refused may be admitted now, so forget the refusals.
             link.refusals_sent.clear()
             link.asked.clear()
-            effects.append(self._sharing.send(link, messages.Names(link.mine)))
+            effects.append(link.send_effect(messages.Names(link.mine)))
         return effects
 
     def _next_reconcile(self, now: Moment) -> float:
@@ -465,7 +239,7 @@ class JournalEngine(Writer):
         if link is not None:
             pause_s = max(SOON_S, link.rows * SOON_ROW_S)
             soon = now.mono_s + pause_s * (1 + self._random.random())
-            link.reconcile_s = min(link.reconcile_s, soon)
+            link.reconcile_at = min(link.reconcile_at, soon)
 
     # --- messages of a peer -------------------------------------------------------------------
 
@@ -473,7 +247,7 @@ class JournalEngine(Writer):
         link = self._sharing.links.get(peer)
         if link is None:
             return []  # the message arrived while its link was being closed
-        link.renew_budgets(now.mono_s)
+        link.renew_budget(now.mono_s)
         try:
             message = messages.parse(body)
         except JournalError as failure:
@@ -509,16 +283,16 @@ class JournalEngine(Writer):
         link.attested.clear()
         mine = self._sharing.names(link.peer, names)
         effects: list[Effect] = []
-        if mine != link.mine or (not first and not link.names_answered):
+        if mine != link.mine or (not first and not link.budget.names_answered):
             # The second condition answers a peer that repeats its message: it may not have got our
             # answer.
-            link.names_answered = True
+            link.budget.names_answered = True
             link.mine = mine
-            effects.append(self._sharing.send(link, messages.Names(mine)))
-        return [
-            *effects,
-            self._sharing.send(link, messages.Digest(digest(self._sharing.rows(link)))),
-        ]
+            effects.append(link.send_effect(messages.Names(mine)))
+        return [*effects, self._digest_for(link)]
+
+    def _digest_for(self, link: JournalLink) -> Effect:
+        return link.send_effect(messages.Digest(digest(self._sharing.rows(link))))
 
     def _on_digest(self, link: JournalLink, theirs: bytes, now: Moment) -> list[Effect]:
         if not link.may_look(link.rows):
@@ -530,12 +304,12 @@ class JournalEngine(Writer):
                 for row in rows:
                     link.note_size(row.log, row.size)
             # The peer's digest makes ours unnecessary: idle links cost one message per period.
-            link.reconcile_s = self._next_reconcile(now)
+            link.reconcile_at = self._next_reconcile(now)
             return []
         # One side starts; otherwise both would send all their rows.
         if self._me > link.peer:
-            return [self._sharing.send(link, messages.Digest(mine))]
-        return [self._sharing.send(link, have) for have in parts(rows)]
+            return [link.send_effect(messages.Digest(mine))]
+        return [link.send_effect(have) for have in parts(rows)]
 
     def _on_have(self, link: JournalLink, have: messages.Have, now: Moment) -> list[Effect]:
         if not link.shared or not link.may_look(len(have.rows)):
@@ -544,11 +318,11 @@ class JournalEngine(Writer):
         same: set[Row] = set()
         if have.bounds is not None:
             mine = self._sharing.rows_within(link, *have.bounds)
-            link.looked += len(mine)
+            link.budget.looked += len(mine)
             same = set(have.rows).intersection(mine)
             ahead = tuple(rows_to_send(mine, have))
             if ahead:
-                effects.append(self._sharing.send(link, messages.Have(ahead, None)))
+                effects.append(link.send_effect(messages.Have(ahead, None)))
         for row in have.rows:
             link.note_size(row.log, row.size)
             if row in same:
@@ -560,7 +334,7 @@ class JournalEngine(Writer):
             elif log.name.journal in link.shared:
                 pushed = link.pushed.get(log.id, math.inf)
                 if have.bounds is None and pushed <= row.size <= log.size:
-                    self._sharing.set_eager(link, log, is_eager=False)  # another peer was faster
+                    self._sharing.set_eager(link, log, is_eager=False)  # PRUNE: another was faster
                 effects += self._compare(link, log, row, now)
         return effects + self._ask(now)
 
@@ -574,7 +348,7 @@ class JournalEngine(Writer):
         if common and (log.disputed or (row.size == log.size and log.frozen_at is None)):
             probe = self._search.begin(link.peer, log, size=common, accuses=False, now_s=now.mono_s)
             if probe is not None:
-                effects.append(self._sharing.send(link, probe))
+                effects.append(link.send_effect(probe))
         elif row.size > log.size and (log.frozen_at is None or log.size < log.frozen_at):
             self._wants.note(row.log, link.peer, row.size)
         return effects
@@ -583,11 +357,11 @@ class JournalEngine(Writer):
         log = self._store.log(want.log)
         if log is None or not self._sharing.is_shared(link, log.name):
             return []
-        if not link.may_serve(want.log, want.start):
+        if not link.budget.may_serve(want.log, want.start):
             return []
         if want.log in link.announced:
-            del link.announced[want.log]
-            self._sharing.set_eager(link, log, is_eager=True)  # no other peer has sent them
+            link.announced.remove(want.log)
+            self._sharing.set_eager(link, log, is_eager=True)  # GRAFT: no other peer has sent them
         link.note_size(want.log, want.start)
         stretch = self._store.stretch(log, want.start)
         if stretch is None:  # of a forked log, this node may have nothing but the proof
@@ -596,7 +370,7 @@ class JournalEngine(Writer):
         entries = messages.Entries(
             log.id, want.start, stretch.entries, stretch.checkpoint, stretch.proof, vouched
         )
-        return [self._sharing.send(link, entries)]
+        return [link.send_effect(entries)]
 
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
@@ -636,9 +410,11 @@ class JournalEngine(Writer):
                 probe = self._search.begin(
                     link.peer, log, size=log.size, accuses=True, now_s=now.mono_s
                 )
-                return [] if probe is None else [self._sharing.send(link, probe)]
+                return [] if probe is None else [link.send_effect(probe)]
             case ProtocolViolation(why):
                 return [Misbehaved(link.peer, why)]
+            case _:
+                assert_never(outcome)
         return self._ask(now)
 
     def _not_admitted(
@@ -653,10 +429,10 @@ class JournalEngine(Writer):
             # because the node that signed it may have lost our trust.
             log = self._store.log(message.log)
             start = 0 if log is None else log.size
-            return [self._sharing.send(link, messages.Want(message.log, start, True))]
+            return [link.send_effect(messages.Want(message.log, start, needs_attestation=True))]
         if not remember(link.refusals_sent, key):
             return []
-        return [self._sharing.send(link, messages.Refuse(*key))]
+        return [link.send_effect(messages.Refuse(*key))]
 
     def _stored(
         self,
@@ -683,11 +459,11 @@ class JournalEngine(Writer):
         if (
             log is None
             or not self._sharing.is_shared(link, log.name)
-            or not link.may_answer_probe()
+            or not link.budget.may_answer_probe()
         ):
             return []
         leaf = leaf_at(self._store, log, index)
-        return [] if leaf is None else [self._sharing.send(link, leaf)]
+        return [] if leaf is None else [link.send_effect(leaf)]
 
     def _on_leaf(self, link: JournalLink, leaf: messages.Leaf, now: Moment) -> list[Effect]:
         try:
@@ -696,7 +472,7 @@ class JournalEngine(Writer):
             return [Misbehaved(link.peer, str(failure))]
         match outcome:
             case messages.Probe():
-                return [self._sharing.send(link, outcome)]
+                return [link.send_effect(outcome)]
             case UnsignedEntries():
                 return [Misbehaved(link.peer, "its entries do not have the signed root")]
             case ForkLocated(proof):
@@ -714,15 +490,12 @@ class JournalEngine(Writer):
 
     def _ask(self, now: Moment) -> list[Effect]:
         effects: list[Effect] = []
-        for peer, log_id in self._wants.asks(
-            now.mono_s, lambda peer, _: peer in self._sharing.links
-        ):
+        links = self._sharing.links
+        for peer, log_id in self._wants.asks(now.mono_s, lambda peer, _: peer in links):
             log = self._store.log(log_id)
             start = 0 if log is None else log.size
-            vouch = log is None
-            effects.append(
-                self._sharing.send(self._sharing.links[peer], messages.Want(log_id, start, vouch))
-            )
+            want = messages.Want(log_id, start, needs_attestation=log is None)
+            effects.append(links[peer].send_effect(want))
         return effects
 
 

@@ -14,7 +14,12 @@ all nodes of a journal, ordered by key, form a heap. Nodes with different links 
 there, the two rules above correct it. So whoever withholds entries, or says that it has them
 already, delays the others once, by one announcement.
 
-`sharing.py` sends the entries and announcements; `wants.py` requests announced entries.
+Plumtree's messages are ordinary messages of journals here, which `engine.py` reads:
+
+    GOSSIP  `Entries`              sent by `Sharing.spread`        read by `_on_entries`
+    IHAVE   `Have` without bounds  sent by `Sharing.announcement`  read by `_on_have`
+    GRAFT   `Want`                 sent as `Wants.asks` says       read by `_on_want`
+    PRUNE   `Have`, after a push   sent by `Sharing.had_already`   read by `_on_have`
 """
 
 from collections.abc import Collection

@@ -25,7 +25,7 @@ from sync.journal.messages import (
     Row,
     SendSync,
 )
-from sync.journal.push_tree import PushTree
+from sync.journal.push_tree import PushTree, Writer
 from sync.journal.receiver import Admission
 from sync.journal.store import JournalStore, Log, LogState
 
@@ -56,7 +56,7 @@ class Sharing:
         # All logs in order of id, each with (journal, its author's node) and (journal, author).
         # A peer can create 16,384 logs, and to read so many from the database takes 0.15 s.
         self._ids: list[bytes] = []
-        self._logs: list[tuple[Row, tuple[str, bytes], tuple[str, bytes]]] = []
+        self._logs: list[tuple[Row, tuple[str, bytes], Writer]] = []
         store.watch_states()
         self.refresh()
 
@@ -81,9 +81,6 @@ class Sharing:
         candidates = {*self._policy.mesh_journals(), *self._store.journals(), *also}
         shared = {name for name in candidates if self._policy.may_sync(peer, name)}
         return tuple(sorted(shared)[:NAMES_MAX])
-
-    def send(self, link: "JournalLink", message: Message) -> SendSync:
-        return SendSync(link.peer, messages.encode(message))
 
     def rows(self, link: "JournalLink") -> list[Row]:
         """Return a row for each log that this link may carry, in order of log id."""
@@ -112,7 +109,7 @@ class Sharing:
     def send_proof(self, link: "JournalLink", log: Log) -> Effect:
         proof = self._store.proof(log)
         assert proof is not None, "a frozen log has one"
-        return self.send(link, self.proof_message(link, log, proof))
+        return link.send_effect(self.proof_message(link, log, proof))
 
     def proof_message(self, link: "JournalLink", log: Log, proof: bytes) -> messages.Entries:
         assert log.frozen_at is not None
@@ -127,7 +124,7 @@ class Sharing:
             return None  # the peer cannot read it, and refuses the agent's entries
         found = self._store.attestation(author)
         if found is not None and len(link.attested) < messages.ROWS_MAX:
-            link.attested[author] = None
+            link.attested.add(author)
         return found
 
     def fork_found(self, log: Log, proof: bytes, *, is_news: bool) -> list[Effect]:
@@ -142,7 +139,7 @@ class Sharing:
             effects.append(ForkFound(name.author, name.journal, name.epoch, log.frozen_at))
         for link in self.links.values():
             if self.is_shared(link, log.name):
-                effects.append(self.send(link, self.proof_message(link, log, proof)))
+                effects.append(link.send_effect(self.proof_message(link, log, proof)))
         return effects
 
     def spread(
@@ -177,7 +174,7 @@ class Sharing:
             vouched = self.vouch(link, author)
             link.note_size(log.id, message.end)
             link.pushed[log.id] = message.end
-            effects.append(self.send(link, replace(message, attestation=vouched)))
+            effects.append(link.send_effect(replace(message, attestation=vouched)))
         if lazy:
             self.links[self.tree.next_lazy(lazy)].announce(log.id, now_s)
         return effects
@@ -188,77 +185,36 @@ class Sharing:
 
     def had_already(self, link: "JournalLink", log: Log) -> list[Effect]:
         """Tell a peer that its push was not needed, once for each writer and budget period."""
-        if not remember(link.repeated, (log.name.journal, log.name.author)):
+        if not remember(link.budget.repeated, (log.name.journal, log.name.author)):
             return []
-        return [self.send(link, Have((Row(log.id, log.size, tag(log)),), None))]
+        return [link.send_effect(Have((Row(log.id, log.size, tag(log)),), None))]
 
     def announcement(self, link: "JournalLink") -> list[Effect]:
         """Return the announcement that is due, without the entries that the peer has by now."""
         logs = [log for log in map(self._store.log, sorted(link.news)) if log is not None]
         link.news.clear()
-        link.announce_s = math.inf
+        link.announce_at = math.inf
         rows = []
         for log in logs:
             if self.is_shared(link, log.name) and link.known.get(log.id, 0) < log.size:
                 if len(link.announced) >= KNOWN_MAX:
                     link.announced.clear()
-                link.announced[log.id] = None
+                link.announced.add(log.id)
                 rows.append(Row(log.id, log.size, tag(log)))
-        return [self.send(link, Have(tuple(rows), None))] if rows else []
+        return [link.send_effect(Have(tuple(rows), None))] if rows else []
 
 
 @dataclass(slots=True)
-class JournalLink:
-    """The state of one connected peer."""
+class LinkBudget:
+    """The work that one peer has caused in the current period of BUDGET_S."""
 
-    peer: bytes
-    mine: tuple[str, ...]  # the journals that we have announced
-    reconcile_s: float  # the time of the next comparison
-    budgets_s: float  # the start of the current budget period
-    theirs: frozenset[str] | None = None  # None until the peer has sent its names
-    # Authors that the peer refuses.
-    refused: dict[tuple[str, bytes], None] = field(default_factory=dict)
-    refusals_sent: dict[tuple[str, bytes], None] = field(
-        default_factory=dict
-    )  # refusals that we have sent
-    # Authors whose attestation we have requested.
-    asked: dict[tuple[str, bytes], None] = field(default_factory=dict)
-    known: dict[bytes, int] = field(default_factory=dict)  # entries that the peer has, by log
-    attested: dict[bytes, None] = field(default_factory=dict)  # authors whose attestation we sent
-    pushed: dict[bytes, int] = field(default_factory=dict)  # the size after our last push, by log
-    news: dict[bytes, None] = field(default_factory=dict)  # logs to announce at `announce_s`
-    announce_s: float = math.inf
-    announced: dict[bytes, None] = field(default_factory=dict)  # logs, until the peer asks for them
-    # Of the current budget period: requests for each stretch, sent leaves, answered names, and
-    # compared rows.
-    served: dict[tuple[bytes, int], int] = field(default_factory=dict)
-    probes: int = 0
+    began_at: float
+    served: dict[tuple[bytes, int], int] = field(default_factory=dict)  # requests, by stretch
+    probes: int = 0  # leaves that the peer has asked for
+    looked: int = 0  # rows read or compared
     names_answered: bool = False
     # Writers whose entries the peer has pushed although we had them, and was told so.
-    repeated: dict[tuple[str, bytes], None] = field(default_factory=dict)
-    looked: int = 0
-    # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
-    reads_mutual: bool = True
-    names_owed: bool = False  # the peer's names arrived when its budget was used up
-    rows: int = 0  # number of rows at the last full comparison
-
-    @property
-    def shared(self) -> frozenset[str]:
-        """The journals that both sides have announced."""
-        return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
-
-    def note_size(self, log: bytes, size: int) -> None:
-        """Remember that the peer has at least `size` entries of `log`."""
-        if len(self.known) >= KNOWN_MAX:
-            self.known.clear()
-            self.pushed.clear()
-        self.known[log] = max(size, self.known.get(log, 0))
-
-    def announce(self, log: bytes, now_s: float) -> None:
-        """Announce new entries of `log` soon; beyond ROWS_MAX logs, the next comparison does it."""
-        if len(self.news) < ROWS_MAX:
-            self.news[log] = None
-            self.announce_s = min(self.announce_s, now_s + ANNOUNCE_S)
+    repeated: dict[Writer, None] = field(default_factory=dict)
 
     def may_serve(self, log: bytes, start: int) -> bool:
         """Count a request for this stretch; return False if the peer asks for it too often."""
@@ -271,25 +227,72 @@ class JournalLink:
         self.probes += 1
         return self.probes <= PROBES_MAX
 
+
+@dataclass(slots=True)
+class JournalLink:
+    """The state of one connected peer."""
+
+    peer: bytes
+    mine: tuple[str, ...]  # the journals that we have announced
+    reconcile_at: float  # the time of the next comparison
+    budget: LinkBudget
+
+    # Which journals are shared.
+    theirs: frozenset[str] | None = None  # None until the peer has sent its names
+    names_owed: bool = False  # the peer's names arrived when its budget was used up
+    rows: int = 0  # number of rows at the last full comparison
+
+    # Which authors are admitted. A dict of None is a set that knows its oldest member.
+    refused: dict[Writer, None] = field(default_factory=dict)  # by the peer
+    refusals_sent: dict[Writer, None] = field(default_factory=dict)
+    asked: dict[Writer, None] = field(default_factory=dict)  # for their attestation
+    attested: set[bytes] = field(default_factory=set)  # authors whose attestation we sent
+    # Whether the peer reads attestations signed by the agent's key; otherwise it gets none.
+    reads_mutual: bool = True
+
+    # Push and announcement, by log.
+    known: dict[bytes, int] = field(default_factory=dict)  # entries that the peer has
+    pushed: dict[bytes, int] = field(default_factory=dict)  # the size after our last push
+    news: set[bytes] = field(default_factory=set)  # to announce at `announce_at`
+    announce_at: float = math.inf
+    announced: set[bytes] = field(default_factory=set)  # until the peer asks for them
+
+    @property
+    def shared(self) -> frozenset[str]:
+        """The journals that both sides have announced."""
+        return frozenset() if self.theirs is None else self.theirs.intersection(self.mine)
+
+    def send_effect(self, message: Message) -> SendSync:
+        """Return the effect that sends `message` to this peer."""
+        return SendSync(self.peer, messages.encode(message))
+
+    def note_size(self, log: bytes, size: int) -> None:
+        """Remember that the peer has at least `size` entries of `log`."""
+        if len(self.known) >= KNOWN_MAX:
+            self.known.clear()
+            self.pushed.clear()
+        self.known[log] = max(size, self.known.get(log, 0))
+
+    def announce(self, log: bytes, now_s: float) -> None:
+        """Announce new entries of `log` soon; beyond ROWS_MAX logs, the next comparison does it."""
+        if len(self.news) < ROWS_MAX:
+            self.news.add(log)
+            self.announce_at = min(self.announce_at, now_s + ANNOUNCE_S)
+
     def may_look(self, rows: int) -> bool:
         """Count rows against the peer's budget; return False if the budget is used up."""
-        if self.looked >= max(LOOKED_MAX, 4 * self.rows):
+        if self.budget.looked >= max(LOOKED_MAX, 4 * self.rows):
             return False
-        self.looked += LOOK_ROWS + rows
+        self.budget.looked += LOOK_ROWS + rows
         return True
 
-    def renew_budgets(self, now_s: float) -> None:
+    def renew_budget(self, now_s: float) -> None:
         """Start a new budget period if it is due by our clock; a peer cannot start one."""
-        if now_s - self.budgets_s < BUDGET_S:
-            return
-        self.budgets_s = now_s
-        self.served.clear()
-        self.repeated.clear()
-        self.probes = self.looked = 0
-        self.names_answered = False
+        if now_s - self.budget.began_at >= BUDGET_S:
+            self.budget = LinkBudget(now_s)
 
 
-def remember(table: dict[tuple[str, bytes], None], key: tuple[str, bytes]) -> bool:
+def remember(table: dict[Writer, None], key: Writer) -> bool:
     """Add `key` to a bounded table; return False if the table has it already."""
     if key in table:
         return False

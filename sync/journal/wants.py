@@ -28,7 +28,7 @@ RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connect
 class _Want:
     holders: dict[bytes, int] = field(default_factory=dict)  # their number of entries, by peer
     asked: bytes | None = None  # the peer with the open request
-    retry_s: float = math.inf  # when that request is considered lost
+    retry_at: float = math.inf  # when that request is considered lost
 
 
 class Wants:
@@ -45,7 +45,7 @@ class Wants:
     @property
     def deadline(self) -> float:
         """The time when the oldest request is considered lost."""
-        return min((want.retry_s for want in self._wants.values()), default=math.inf)
+        return min((want.retry_at for want in self._wants.values()), default=math.inf)
 
     def __len__(self) -> int:
         return len(self._wants)
@@ -109,7 +109,7 @@ class Wants:
 
     def wake(self, now_s: float) -> None:
         """Give up on requests without an answer."""
-        late = [(log, want) for log, want in self._wants.items() if want.retry_s <= now_s]
+        late = [(log, want) for log, want in self._wants.items() if want.retry_at <= now_s]
         for log, want in late:
             assert want.asked is not None
             self._unreliable.add(want.asked)
@@ -128,7 +128,7 @@ class Wants:
                 if not allowed(peer, log):
                     self._remove_holder(want, peer)
                     continue
-                want.asked, want.retry_s = peer, now_s + RETRY_S
+                want.asked, want.retry_at = peer, now_s + RETRY_S
                 self._in_flight[peer] += 1
                 del self._idle[log]
                 asks.append((peer, log))
@@ -145,7 +145,7 @@ class Wants:
         """Make `log` idle again, or forget it if no holder is left."""
         if want.asked is not None:
             _decrement(self._in_flight, want.asked)
-        want.asked, want.retry_s = None, math.inf
+        want.asked, want.retry_at = None, math.inf
         self._idle[log] = None
         if not want.holders:
             self._forget(log)
