@@ -65,7 +65,7 @@ def is_costly(data: bytes) -> bool:
 
 
 def values_in(data: bytes) -> int:
-    r"""Return how many values and keys a JSON text has, or more than VALUES_MAX if it is over.
+    r"""Return about how many values a JSON text has, or more than VALUES_MAX if it is over.
 
     `data` must begin where the parser begins: behind one quote too many, values count as text.
 

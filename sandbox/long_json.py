@@ -16,14 +16,16 @@ import json
 import math
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from typing import Any, Final
 
 from sandbox import guest_json
 from sandbox.errors import MalformedInput
 from sandbox.rate import settle
 
-PIECE_CHARS: Final = 8_192  # 0.2 ms for the smallest values (measured)
+PIECE_CHARS: Final = 8_192  # 0.2 ms for small values, 0.75 ms for integers of one digit (measured)
 DIGITS_MAX: Final = 20  # of an integer with 64 bits; the time to read one grows with the square
+WRITE_DEPTH_MAX: Final = 900  # Python cannot read much deeper values
 
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _CLOSING: Final = {"[": "]", "{": "}"}
@@ -36,8 +38,11 @@ _DECODER: Final = json.JSONDecoder(
 async def read(data: bytes, *, values_max: int = guest_json.VALUES_MAX) -> Any:
     """Return the value of a JSON text in UTF-8, or None if `data` is no such text.
 
-    The result is that of `json.loads`, except that an integer of more than DIGITS_MAX digits is
-    infinite, and that a number may not be longer than a piece.
+    The result is that of `json.loads`, so `null` gives None, too. The exceptions:
+
+    - An integer of more than DIGITS_MAX characters is `math.inf`, whatever its sign.
+    - A number that is longer than a piece counts as no JSON.
+    - So do values that are longer than a piece and nest deeper than `guest_json.DEPTH_MAX`.
 
     Raises:
         MalformedInput: the text has more than about `values_max` values.
@@ -56,22 +61,36 @@ async def write(value: object, *, bytes_max: float = math.inf) -> str:
     Bytes are written as a text in base64.
 
     Raises:
-        MalformedInput: as there; or the text would have more than `bytes_max` bytes in UTF-8.
+        MalformedInput: the value has invalid Unicode or an infinite number, nests deeper than
+            WRITE_DEPTH_MAX, or would have more than `bytes_max` bytes in UTF-8.
     """
     pieces, size = [], 0
-    try:
-        for piece in _written(value):
-            pieces.append(piece)
-            size += len(piece.encode())
-            if size > bytes_max:
-                raise MalformedInput(f"over {bytes_max} bytes as JSON")
-            await settle()
-    except RecursionError as failure:
-        raise MalformedInput("nested too deeply") from failure
+    for piece in _pieces_of(value):
+        pieces.append(piece)
+        size += len(piece.encode())
+        if size > bytes_max:
+            raise MalformedInput(f"over {bytes_max} bytes as JSON")
+        await settle()
     return "".join(pieces)
 
 
-def _written(value: object) -> Iterator[str]:
+def _pieces_of(value: object) -> Iterator[str]:
+    """Yield the text of `value`. With `yield from`, each piece would pass through all levels."""
+    levels = [_level_of(value)]
+    while levels:
+        part = next(levels[-1], None)
+        if part is None:
+            levels.pop()
+        elif isinstance(part, str):
+            yield part
+        elif len(levels) > WRITE_DEPTH_MAX:
+            raise MalformedInput("nested too deeply")
+        else:
+            levels.append(part)
+
+
+def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
+    """Yield the pieces of `value` itself, and such an iterator for each key and member."""
     if isinstance(value, str) and len(value) > PIECE_CHARS:
         yield '"'
         for at in range(0, len(value), PIECE_CHARS):
@@ -85,14 +104,14 @@ def _written(value: object) -> Iterator[str]:
     elif isinstance(value, dict) and value:
         for number, (key, member) in enumerate(value.items()):
             yield "," if number else "{"
-            yield from _written(key)
+            yield _level_of(key)
             yield ":"
-            yield from _written(member)
+            yield _level_of(member)
         yield "}"
     elif isinstance(value, list | tuple) and value:
         for number, member in enumerate(value):
             yield "," if number else "["
-            yield from _written(member)
+            yield _level_of(member)
         yield "]"
     else:
         yield guest_json.write(value)
@@ -118,24 +137,24 @@ class _PieceReader:
     async def whole(self) -> Any:
         value = await self._value(depth=0)
         if await self._next_char():
-            raise self._malformed()
+            raise _malformed()
         return value
 
     async def _value(self, depth: int) -> Any:
         first, piece = await self._next_char(), self._piece()
-        try:
+        with suppress(json.JSONDecodeError):
             value, end = _DECODER.raw_decode(piece)
-        except json.JSONDecodeError:  # the value is malformed, or longer than a piece
-            self._count("")
-            self._at += 1
-            if first == '"':
-                return await self._rest_of_string()
-            if first in _CLOSING and depth < guest_json.DEPTH_MAX:
-                return await self._rest_of_members(first, depth + 1)
-            raise
-        self._count(piece[:end])
-        self._at += end
-        return value
+            self._count_values_in(piece[:end])
+            self._at += end
+            return value
+        # The value is malformed, or longer than a piece.
+        self._count_values_in("")  # an empty text counts as one value
+        self._at += 1
+        if first == '"':
+            return await self._rest_of_string()
+        if first in _CLOSING and depth < guest_json.DEPTH_MAX:
+            return await self._rest_of_members(first, depth + 1)
+        raise _malformed()
 
     async def _rest_of_string(self) -> str:
         parts = []
@@ -146,7 +165,7 @@ class _PieceReader:
             self._at += taken
             if has_ended:
                 return "".join(parts)
-        raise self._malformed()
+        raise _malformed()
 
     async def _rest_of_members(self, opening: str, depth: int) -> Any:
         """Return the array or object that `opening` has begun."""
@@ -155,7 +174,7 @@ class _PieceReader:
         add = found.extend if opening == "[" else found.update
         if await self._take(closing):
             return found
-        singly_until = 0
+        singly_until = 0  # the end of a piece whose members could not be read together
         while True:
             await self._next_char()
             if self._at >= singly_until and (members := self._short_members(opening)):
@@ -167,16 +186,19 @@ class _PieceReader:
             if await self._take(closing):
                 return found
             if not await self._take(","):
-                raise self._malformed()
+                raise _malformed()
 
     def _short_members(self, opening: str) -> Any:
-        """Return all members before the last comma of a piece; None if one has that comma."""
+        """Return the members before the last comma of a piece, in an array or object.
+
+        The result is None if that comma lies within a member, and empty if there is no comma.
+        """
         members = self._piece().rpartition(",")[0]
         try:
             found = _DECODER.decode(opening + members + _CLOSING[opening])
         except json.JSONDecodeError:
             return None
-        self._count(members)
+        self._count_values_in(members)
         self._at += len(members)
         return found
 
@@ -186,7 +208,7 @@ class _PieceReader:
         if opening == "[":
             return [value]
         if not isinstance(value, str) or not await self._take(":"):
-            raise self._malformed()
+            raise _malformed()
         return {value: await self._value(depth)}
 
     async def _take(self, char: str) -> bool:
@@ -208,13 +230,14 @@ class _PieceReader:
     def _piece(self) -> str:
         return self._text[self._at : self._at + PIECE_CHARS]
 
-    def _count(self, text: str) -> None:
+    def _count_values_in(self, text: str) -> None:
         self._values += guest_json.values_in(text.encode(errors="replace"))
         if self._values > self._values_max:
             raise MalformedInput(f"over {self._values_max} values")
 
-    def _malformed(self) -> json.JSONDecodeError:
-        return json.JSONDecodeError("no JSON", "", 0)
+
+def _malformed() -> json.JSONDecodeError:
+    return json.JSONDecodeError("no JSON", "", 0)
 
 
 def _string_in(piece: str) -> tuple[str, int, bool]:
@@ -228,9 +251,10 @@ def _string_in(piece: str) -> tuple[str, int, bool]:
             text, end = _DECODER.raw_decode(f'"{piece[:length]}"')
         except json.JSONDecodeError:
             continue
-        if end < length + 2:
+        if end < length + 2:  # a quote of the piece has ended the string, not the added one
             return text, end - 1, True
-        if "\ud800" <= text[-1] <= "\udbff" and text[-1] != piece[length - 1] and len(text) > 1:
+        is_escaped = text[-1] != piece[length - 1]
+        if "\ud800" <= text[-1] <= "\udbff" and is_escaped and len(text) > 1:  # half an emoji
             return text[:-1], length - _ESCAPE_CHARS, False
         return text, length, False
-    raise json.JSONDecodeError("no JSON", "", 0)
+    raise _malformed()

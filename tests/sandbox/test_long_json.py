@@ -2,6 +2,7 @@
 
 import base64
 import json
+import sys
 from collections.abc import Iterator
 from typing import Any
 from unittest.mock import patch
@@ -99,6 +100,34 @@ def test_write_agrees_with_the_compact_form(value: object) -> None:
     assert trio.run(lambda: long_json.write(value, bytes_max=size)) == expected
     with pytest.raises(MalformedInput, match="bytes as JSON"):
         trio.run(lambda: long_json.write(value, bytes_max=size - 1))
+
+
+def nested_in_arrays(value: object, depth: int) -> object:
+    for _ in range(depth):
+        value = [value]
+    return value
+
+
+def test_write_refuses_values_that_are_nested_too_deeply() -> None:
+    depth = long_json.WRITE_DEPTH_MAX
+    assert trio.run(long_json.write, nested_in_arrays(0, depth)) == "[" * depth + "0" + "]" * depth
+    with pytest.raises(MalformedInput, match="nested too deeply"):
+        trio.run(long_json.write, nested_in_arrays(0, depth + 1))
+
+
+async def test_write_costs_the_same_for_values_at_any_depth() -> None:
+    async def calls_to_write(value: object) -> int:
+        events: list[str] = []
+        before = sys.getprofile()
+        sys.setprofile(lambda _frame, event, _argument: events.append(event))
+        try:
+            await long_json.write(value)
+        finally:
+            sys.setprofile(before)
+        return events.count("call")
+
+    flat = [0] * 1_000
+    assert await calls_to_write(nested_in_arrays(flat, 100)) < 2 * await calls_to_write(flat)
 
 
 @given(st.binary(min_size=3 * PIECE_CHARS) | st.binary())
