@@ -5,7 +5,7 @@ sandbox/wit/akshi.wit, by name and order.
 
 Choose a class by what the catcher must do, not by the place of the error:
 
-    PortRefused and below    the act did not happen             -> tell the guest, go on
+    PortRefused and below    the act was refused or has failed  -> tell the guest, go on
     AgentFault and below     the guest or its worker has failed -> end the attempt, keep the node
     AuditUnavailable         the audit record was not stored    -> do not act
     MalformedInput           data or an argument is invalid     -> tell whoever gave it
@@ -28,13 +28,16 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from traceback import walk_tb
 from typing import Final
 
 from identity.errors import AkshiError
 
-# A reason is one sentence. Longer ones, with a long path or target, are cut.
-WHY_CHARS_MAX = 500
+
+class SandboxError(AkshiError):
+    """Base class of these errors, and the class of those that no caller treats specially."""
+
+
+# --- faults ---------------------------------------------------------------------------------------
 
 
 class FaultCode(StrEnum):
@@ -80,35 +83,7 @@ class Fault:
         return f"{self.code}: {self.why}"
 
 
-def first_of(failure: Exception) -> Exception:
-    """Return `failure`, or the first exception in it that is no group."""
-    while isinstance(failure, ExceptionGroup):
-        failure = failure.exceptions[0]
-    return failure
-
-
-def place_of(failure: Exception) -> str:
-    """Return the file and the line that raised `failure`, or the first exception in it."""
-    place = ""
-    for frame, line in walk_tb(first_of(failure).__traceback__):
-        place = f"{frame.f_code.co_filename}:{line}"
-    return place
-
-
-_USER: Final = re.compile(r"//[^/?#@\s]{1,512}@")
-
-
-def without_password(text: str) -> str:
-    """Return `text` with user and password removed from each URL.
-
-    >>> without_password("https://me:hunter2@host/")
-    'https://…@host/'
-    """
-    return _USER.sub("//…@", text)
-
-
-class SandboxError(AkshiError):
-    """Base class of these errors, and the class of those that no caller treats specially."""
+# --- invalid input --------------------------------------------------------------------------------
 
 
 class MalformedInput(SandboxError, ValueError):
@@ -129,6 +104,21 @@ class MalformedInput(SandboxError, ValueError):
         self.why = why
         self.text = text or ""
         self.key = key
+
+
+_USER: Final = re.compile(r"//[^/?#@\s]{1,512}@")
+
+
+def without_password(text: str) -> str:
+    """Return `text` with user and password removed from each URL.
+
+    >>> without_password("https://me:hunter2@host/")
+    'https://…@host/'
+    """
+    return _USER.sub("//…@", text)
+
+
+# --- approvals ------------------------------------------------------------------------------------
 
 
 class MalformedApproval(SandboxError, ValueError):
@@ -164,11 +154,14 @@ class ApprovalClosed(ApprovalRefused):
         self.state = state
 
 
+# --- a host call fails ----------------------------------------------------------------------------
+
+
 class PortRefused(SandboxError):
-    """A port refused an act without doing anything. The guest gets the code and the reason.
+    """A port refused an act. The guest gets the code and the reason.
 
     Raise it in a port or a capability. The gate turns it into the answer of the call, and the task
-    goes on. If the act may have happened, use the code `unknown`: see `after_the_act`.
+    goes on. Every code but `unknown` promises that nothing has happened: see `after_the_act`.
     """
 
     def __init__(self, code: FaultCode, why: str) -> None:
@@ -184,8 +177,8 @@ class PortRefused(SandboxError):
 class ActFailed(PortRefused):
     """An act of this node has failed.
 
-    Raise it in the code that performs an act. The guest gets it as a fault. Nothing has changed,
-    unless the code is `unknown`.
+    Raise it in the code that performs an act. The gate treats it like every `PortRefused`. Catch it
+    around your own act, where the refusal of another port shall pass through.
     """
 
 
@@ -244,6 +237,9 @@ class AuditUnavailable(SandboxError):
         self.why = why
 
 
+# --- an attempt ends ------------------------------------------------------------------------------
+
+
 class AgentFault(SandboxError):
     """The guest or its worker broke a rule, so the attempt ends.
 
@@ -291,6 +287,9 @@ class WorkerLost(AgentFault):
     def __init__(self, *, why: str) -> None:
         super().__init__(f"worker lost: {why}")
         self.why = why
+
+
+# --- an agent does not take a task, or cannot run -------------------------------------------------
 
 
 class AgentUnavailable(SandboxError):

@@ -45,8 +45,6 @@ from sandbox.errors import (
     ProtocolBroken,
     SandboxError,
     WorkerLost,
-    first_of,
-    place_of,
 )
 from sandbox.gate import (
     BEGUN,
@@ -100,6 +98,7 @@ from sandbox.ports import (
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, Decision, Question
 from sandbox.runtimes.base import Worker
 from sandbox.spans import SpanKind
+from sandbox.tracebacks import first_of, place_of
 
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000

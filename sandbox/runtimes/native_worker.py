@@ -28,8 +28,6 @@ from sandbox.errors import (
     InvalidAgent,
     ProgramNotStarted,
     WorkerLost,
-    first_of,
-    place_of,
 )
 from sandbox.hostcall import (
     TEXT_BYTES_MAX,
@@ -51,6 +49,7 @@ from sandbox.rate import LineLimit, LoopShare
 from sandbox.runtimes.base import Exit
 from sandbox.runtimes.native_image import NativeImage
 from sandbox.runtimes.program import Program, running
+from sandbox.tracebacks import first_of, place_of
 
 log = structlog.get_logger()
 

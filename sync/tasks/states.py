@@ -71,6 +71,9 @@ FINAL_STATES: Final = frozenset(state for state in TaskState if state.is_final)
 # The states that may follow each state; None is a task without a row. A task that arrives too late,
 # or finds no room, gets no row. The row of an ended task is deleted once the task has expired:
 # until then, a repeated task gets the stored answer instead of a second run.
+#
+# The receiver derives its states, so it does not look them up here: a new line changes nothing at
+# run time. The tests fail if the receiver makes another transition, or never makes one of these.
 RECEIVER_TRANSITIONS: Final[Mapping[TaskState | None, set[TaskState]]] = {
     None: {
         TaskState.SUBMITTED,

@@ -230,7 +230,7 @@ class Router:
             raise ActFailed(FaultCode.UNAVAILABLE, f"model {route.name} did not answer of late")
         began_s = trio.current_time()
         try:
-            heard = await self._ask(agent, spec, route, prompt, still_allowed)
+            received = await self._ask(agent, spec, route, prompt, still_allowed)
         except ActFailed as failure:
             if failure.code is FaultCode.UNAVAILABLE:
                 self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
@@ -242,8 +242,8 @@ class Router:
         self._latencies[route.name] = (now_s - began_s, now_s)
         with after_the_act(), self._shares[route.name].charged():
             if prompt.embed:
-                return await self._vectors_without_secrets(agent, spec, route, heard)
-            return await self._answer_without_secrets(agent, spec, route, prompt, heard)
+                return await self._vectors_without_secrets(agent, spec, route, received)
+            return await self._answer_without_secrets(agent, spec, route, prompt, received)
 
     async def _ask(
         self,
@@ -298,24 +298,24 @@ class Router:
         self, spec: RouteSpec, request: "_Request", still_allowed: StillAllowed
     ) -> PartialAnswer:
         """Send one request. Raise _NotProcessed if it can be repeated, else ActFailed."""
-        heard = PartialAnswer(vectors_wanted=request.vectors_wanted)
+        received = PartialAnswer(vectors_wanted=request.vectors_wanted)
         name, halt = spec.name, _Halt(still_allowed)
         sent = RequestContext(still_allowed)
         share = self._shares.setdefault(name, LoopShare())
         with share.charged(), trio.move_on_after(spec.timeout_s):
             try:
                 async with halt.watched():
-                    await _stream(spec, request, heard, sent)
+                    await _stream(spec, request, received, sent)
             except RequestFailed as failure:
                 stopped = halt.why or still_allowed()
                 if sent.has_left or stopped:
                     raise _lost(name, sent, stopped) from failure
                 raise _NotProcessed("its provider cannot be reached") from failure
-            if halt.why is not None or not heard.is_complete:
+            if halt.why is not None or not received.is_complete:
                 raise _lost(name, sent, halt.why)
-            return heard
-        if heard.is_complete:
-            return heard
+            return received
+        if received.is_complete:
+            return received
         code = FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE
         raise ActFailed(code, f"model {name} did not answer in {spec.timeout_s:g} s (timeout_secs)")
 
@@ -330,38 +330,38 @@ class Router:
         return data.decode()
 
     async def _vectors_without_secrets(
-        self, agent: str, spec: RouteSpec, route: Route, heard: PartialAnswer
+        self, agent: str, spec: RouteSpec, route: Route, received: PartialAnswer
     ) -> ModelAnswer:
-        vectors = [await self._without_secrets(agent, spec, vector) for vector in heard.vectors]
-        cost = _cost(spec, route, heard)
-        answer = answer_of_vectors(vectors, route=route, tokens_in=heard.tokens_in, cost=cost)
+        vectors = [await self._without_secrets(agent, spec, vector) for vector in received.vectors]
+        cost = _cost(spec, route, received)
+        answer = answer_of_vectors(vectors, route=route, tokens_in=received.tokens_in, cost=cost)
         return ModelAnswer(await long_json.write(answer), cost)
 
     async def _answer_without_secrets(
-        self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, heard: PartialAnswer
+        self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, received: PartialAnswer
     ) -> ModelAnswer:
         clean = partial(self._without_secrets, agent, spec)
 
         calls = None
         if prompt.tools:
-            calls = tuple([await _clean_call(call, clean) for call in heard.tool_calls])
-        cost = _cost(spec, route, heard)
+            calls = tuple([await _clean_call(call, clean) for call in received.tool_calls])
+        cost = _cost(spec, route, received)
         answer = answer_of(
-            text=await clean(heard.text),
+            text=await clean(received.text),
             route=route,
-            tokens_in=heard.tokens_in,
-            tokens_out=heard.tokens_out,
-            finish=await clean(heard.finish),
+            tokens_in=received.tokens_in,
+            tokens_out=received.tokens_out,
+            finish=await clean(received.finish),
             cost=cost,
             tool_calls=calls,
-            reasoning=await clean(heard.reasoning),
+            reasoning=await clean(received.reasoning),
         )
         return ModelAnswer(await long_json.write(answer), cost)
 
 
-def _cost(spec: RouteSpec, route: Route, heard: PartialAnswer) -> Money | None:
+def _cost(spec: RouteSpec, route: Route, received: PartialAnswer) -> Money | None:
     """Return what an answer has cost; without credible counts, all that was reserved."""
-    tokens_in, tokens_out = heard.tokens_in, heard.tokens_out
+    tokens_in, tokens_out = received.tokens_in, received.tokens_out
     if spec.price is None or tokens_in is None or tokens_out is None:
         return route.ceiling
     cost = spec.price.of(tokens_in=tokens_in, tokens_out=tokens_out)
@@ -401,7 +401,7 @@ class _Request:
 
 
 async def _stream(
-    spec: RouteSpec, request: _Request, heard: PartialAnswer, sent: RequestContext
+    spec: RouteSpec, request: _Request, received: PartialAnswer, sent: RequestContext
 ) -> None:
     url, timeout_s = request.url, spec.timeout_s
     with closing(HttpClient()) as client:
@@ -416,7 +416,7 @@ async def _stream(
                 timeout_s=timeout_s,
             )
             await _check_status(spec, response)
-            await _read_answer(response, heard, request.listener)
+            await _read_answer(response, received, request.listener)
 
 
 async def _check_status(spec: RouteSpec, response: HttpResponse) -> None:
@@ -449,42 +449,44 @@ async def _error_message(response: HttpResponse) -> str:
 
 
 async def _read_answer(
-    response: HttpResponse, heard: PartialAnswer, listener: TextStream | None
+    response: HttpResponse, received: PartialAnswer, listener: TextStream | None
 ) -> None:
     """Read until the answer says that it is done, or ends.
 
     Raises:
         RequestFailed: it broke off before the text was complete.
     """
-    events = Events(values_max=VECTOR_VALUES_MAX) if heard.vectors_wanted else Events()
+    events = Events(values_max=VECTOR_VALUES_MAX) if received.vectors_wanted else Events()
     lines = LineSplitter(bytes_max=EVENT_BYTES_MAX)
     with trio.CancelScope() as patience:
         try:
             async for piece in response:
-                await _take(heard, events, lines.feed(piece))
+                await _take(received, events, lines.feed(piece))
                 if listener is not None:
-                    await listener.advance(heard.parts)
-                if heard.is_done:
+                    await listener.advance(received.parts)
+                if received.is_done:
                     break
-                if heard.is_complete:  # the token counts may follow, but some providers send none
+                if (
+                    received.is_complete
+                ):  # the token counts may follow, but some providers send none
                     patience.deadline = min(patience.deadline, trio.current_time() + USAGE_WAIT_S)
             else:
-                await _take(heard, events, [lines.rest(), b""])
+                await _take(received, events, [lines.rest(), b""])
         except (RequestFailed, LineTooLong) as failure:
-            if not heard.is_complete:
+            if not received.is_complete:
                 if isinstance(failure, LineTooLong):
                     raise RequestFailed("a line without end") from failure
                 raise
 
 
-async def _take(heard: PartialAnswer, events: Events, lines: Iterable[bytes]) -> None:
+async def _take(received: PartialAnswer, events: Events, lines: Iterable[bytes]) -> None:
     for line in lines:
         await settle()
         for event in await events.read(line):
             if event is None:
-                heard.is_done = True
+                received.is_done = True
                 return
-            heard.feed(event)
+            received.feed(event)
 
 
 class _Halt:

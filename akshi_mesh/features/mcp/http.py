@@ -84,7 +84,7 @@ class RemoteServer:
         self._free = trio.Semaphore(CONNECTIONS_MAX)
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
-        """Send a message; if it is a request, have its answer heard.
+        """Send a message; if it is a request, pass its answer to the session.
 
         Raises:
             AkshiError: it was not sent, or nobody knows how it ended.
@@ -122,7 +122,7 @@ class RemoteServer:
                 await answer.read(response)
 
     async def _refuse(self, response: HttpResponse, answer: "_AnswerReader") -> None:
-        """Have the reason heard for which a server refuses a request."""
+        """Tell the session why the server refuses a request."""
         if response.status == 404 and self._session_id:
             await answer.handle_message({"error": {"message": "it has forgotten the session"}})
             self._session.lose("has forgotten the session")

@@ -47,12 +47,12 @@ from sandbox.errors import (
     FaultCode,
     MalformedInput,
     after_the_act,
-    first_of,
 )
 from sandbox.http.fetcher import without_secrets
 from sandbox.ports import SecretsPort, StillAllowed
 from sandbox.rate import LoopShare
 from sandbox.runtimes.program import COMMAND, NativeJail, probe, require
+from sandbox.tracebacks import first_of
 from sync.errors import StoreError
 
 __all__ = ["TABLES", "McpService"]

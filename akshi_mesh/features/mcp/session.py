@@ -92,7 +92,7 @@ class McpSession:
             # A model, a person, directories: the node offers none of them.
             reply: Message = {"error": {"code": _METHOD_NOT_FOUND, "message": "not offered"}}
             reply = {"result": {}} if message["method"] == "ping" else reply
-            assert self._link is not None, "a server is heard once there is a link"
+            assert self._link is not None, "messages arrive only over a link"
             await self._link.send({"jsonrpc": "2.0", "id": number, **reply}, self._headers())
 
     def pass_over(self) -> None:

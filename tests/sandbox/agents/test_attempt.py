@@ -24,11 +24,11 @@ from sandbox.errors import (
     Nondeterministic,
     PortRefused,
     ProtocolBroken,
-    first_of,
 )
 from sandbox.hostcall import Call
 from sandbox.ports import TaskRun
 from sandbox.rate import LoopShare
+from sandbox.tracebacks import first_of
 from tests.sandbox.fakes import FRIEND, ME, NOW_MS, PARTS, FakeNode, spec, task
 
 APPEND = ("journal.append", "tag", "text")

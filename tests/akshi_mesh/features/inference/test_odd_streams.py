@@ -152,17 +152,17 @@ async def test_a_connection_that_stays_open_after_the_end_is_left(
 
 
 def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> PartialAnswer:
-    heard, events, lines = PartialAnswer(), Events(), LineSplitter(bytes_max=1 << 20)
+    received, events, lines = PartialAnswer(), Events(), LineSplitter(bytes_max=1 << 20)
     for piece in cut(data):
         for line in lines.feed(piece):
             for event in trio.run(events.read, line):
                 if event is not None:
-                    heard.feed(event)
-    return heard
+                    received.feed(event)
+    return received
 
 
 @given(st.binary() | st.sampled_from([*ODD.values(), HELLO, stream(delta("x"))]), st.data())
-def test_any_bytes_are_heard_or_malformed_however_they_are_cut(
+def test_any_bytes_are_read_or_malformed_however_they_are_cut(
     data: bytes, draw: st.DataObject
 ) -> None:
     at = draw.draw(st.integers(0, len(data)))
@@ -170,16 +170,16 @@ def test_any_bytes_are_heard_or_malformed_however_they_are_cut(
     found = []
     for cut in (lambda all: [all], lambda all: [bytes([byte]) for byte in all]):
         try:
-            heard = read(spoiled, cut)
-            found.append((heard.text, heard.finish, heard.tokens_out))
+            received = read(spoiled, cut)
+            found.append((received.text, received.finish, received.tokens_out))
         except RequestFailed as malformed:
             found.append((str(malformed), "", None))
     assert found[0] == found[1]
 
 
 def test_parts_within_parts_are_no_text() -> None:
-    heard = PartialAnswer()
-    heard.feed(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
-    assert heard.text == "hello"
+    received = PartialAnswer()
+    received.feed(delta([{"type": "text", "text": "hel"}, "lo"]))  # type: ignore[arg-type]
+    assert received.text == "hello"
     with pytest.raises(RequestFailed):
-        heard.feed(delta([["no"]]))  # type: ignore[arg-type]
+        received.feed(delta([["no"]]))  # type: ignore[arg-type]

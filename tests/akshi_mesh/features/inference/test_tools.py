@@ -395,22 +395,22 @@ blocks = st.fixed_dictionaries(
 )
 def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, Any]]) -> None:
     """Its calls, however odd, fit into the next prompt with a result for each."""
-    heard = PartialAnswer()
+    received = PartialAnswer()
     try:
         for event in events:
             for read in trio.run(Events().read, json.dumps(event).encode()):
                 assert read is not None
-                heard.feed(read)
+                received.feed(read)
     except RequestFailed:
         return
     said = answer_of(
-        text=heard.text,
+        text=received.text,
         route=ROUTE,
         tokens_in=None,
         tokens_out=None,
         finish="",
         cost=None,
-        tool_calls=heard.tool_calls,
+        tool_calls=received.tool_calls,
     )
     calls = [{**call, "arguments": {}} for call in said["tool_calls"]]
     if calls:
@@ -420,11 +420,11 @@ def test_tool_calls_fit_into_the_next_prompt_however_odd(events: list[dict[str, 
 
 
 def test_tool_calls_are_limited() -> None:
-    heard = PartialAnswer()
+    received = PartialAnswer()
     for number in range(CALLS_MAX):
-        heard.feed(part(index=number, id=str(number)))
+        received.feed(part(index=number, id=str(number)))
     with pytest.raises(RequestFailed, match="tool calls"):
-        heard.feed(part(index=CALLS_MAX, id="x"))
+        received.feed(part(index=CALLS_MAX, id="x"))
 
 
 def test_tool_calls_with_deep_values_are_refused() -> None:
