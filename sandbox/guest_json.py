@@ -97,6 +97,8 @@ def check_depth(text: str) -> None:
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > DEPTH_MAX:
             raise MalformedInput(f"nested deeper than {DEPTH_MAX}")
+        if depth < 0:  # `values_in` counts only opening brackets, so nothing else limits these
+            raise MalformedInput("a bracket that closes nothing")
 
 
 def read_parts(text: str) -> str:

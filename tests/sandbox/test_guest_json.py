@@ -119,3 +119,8 @@ def test_task_ids_are_64_hex_digits() -> None:
     for wrong in ([1], [one.upper()], [one[:-1]], {"id": one}, [one] * 257):
         with pytest.raises(MalformedInput):
             guest_json.check_ids(wrong)
+
+
+def test_depth_check_ends_at_a_bracket_that_closes_nothing() -> None:
+    with pytest.raises(MalformedInput, match="closes nothing"):
+        guest_json.check_depth("[]" * 40 + "]" * 1_000)
