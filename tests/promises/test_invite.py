@@ -34,3 +34,19 @@ def test_four_commands_from_strangers_to_an_answer_and_an_entry() -> None:
             again = bob.join(line)
             assert again.code == 3
             assert "does not accept the invitation" in again.err
+
+
+def test_joining_shares_only_journals_that_are_new_here() -> None:
+    """The inviter chooses the names, and the person who joins cannot read them in the line."""
+    declared = '[[journals]]\nname = "inbox"\nscope = "mesh"\n[[journals]]\nname = "plain"\n'
+    existing = ["diary", "echo", "inbox", "plain", "team"]
+    with world.directory() as parent:
+        eve, ann = world.node(parent, "eve"), world.node(parent, "ann")
+        bob = world.node(parent, "bob", declared + world.agent("echo", "echo"))
+        with world.running(eve, ann, bob):
+            bob.must("journal", "append", "diary", "private")
+            bob.must("trust", "add", ann.did, "--allow", "journal:team")
+            rights = ["a2a:echo", "a2a:*", *(f"journal:{name}" for name in (*existing, "new", "*"))]
+            line = invite(eve, *(f"--allow={right}" for right in rights))
+            (joined,) = bob.join(line, "--json").objects
+            assert (joined["allow"], joined["unshared"]) == (["journal:new"], existing)

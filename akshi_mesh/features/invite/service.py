@@ -251,7 +251,7 @@ class InviteService:
         """Prove the secret of an invitation to the node that made it; then trust that node.
 
         The other node gets a right only to journals that the invitation names without `*`, and that
-        have no entries here.
+        are new here.
 
         Raises:
             BadRequest: the line is damaged, is for another network, or was made by this node.

@@ -45,6 +45,7 @@ from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.attestation import open_attestation
 from identity.errors import IdentityError
 from identity.keys import Did
+from identity.trust import Right
 from sandbox.capabilities.journal import FindEntries
 from sync.clock import Moment
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreError
@@ -549,9 +550,13 @@ class JournalService:
     def may_share(self, journal: str) -> bool:
         """Return whether a node that is joined may share `journal` at once.
 
-        If it is private, its owner decides that with `journal share`.
+        Nobody can read the names in the line of an invitation. So only a journal that is new here
+        is shared; for all others, the owner decides with `journal share`.
         """
-        return self._scopes.get(journal) != "local" and not self.why_private(journal)
+        assert self.trust is not None, "the node runs"
+        right = Right("journal", journal)
+        is_shared = any(right in trusted.rights for trusted in self.trust.store)
+        return not (journal in self._scopes or is_shared or self.why_private(journal))
 
     def share(self, journal: str, who: str) -> SharedJournal:
         """Give a trusted node the right to share `journal`, and offer it.

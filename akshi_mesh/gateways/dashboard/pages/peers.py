@@ -259,7 +259,10 @@ async def join(view: View) -> Response:
         raise BadRequest("paste the line that the other machine shows")
     name = view.form.get("name", "").strip() or None
     joined = await view.call(invite_operations.join, line, name=name)
-    return view.go(f"/peers/{joined.did}", flash="Joined. Both machines trust each other now.")
+    flash = "Joined. Both machines trust each other now."
+    if joined.unshared:
+        flash += f" These journals exist here and stay private: {', '.join(joined.unshared)}."
+    return view.go(f"/peers/{joined.did}", flash=flash)
 
 
 ROUTES = (

@@ -126,9 +126,3 @@ def test_a_store_in_which_no_node_ran_has_no_journals(tmp_path: Path, has_store:
     for operation in (operations.verify, operations.proofs):
         with pytest.raises(NotKnown):
             ask(operation, journal="notes")
-
-
-async def test_an_invitation_opens_no_journal_with_entries_whatever_its_scope() -> None:
-    """The inviter chooses the names, and the person who joins cannot read them in the line."""
-    assert journal_with().may_share("notes")
-    assert not journal_with("for the team").may_share("notes")
