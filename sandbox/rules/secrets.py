@@ -56,6 +56,7 @@ _GO = {ord(c): f"\\u{ord(c):04x}" for c in "<>&"}
 # For `_unquoted`: quoted-printable uses = instead of %, and joins lines, but a secret has only one.
 _AS_QP = bytes.maketrans(b"%=\r\n", b"=\xff  ")
 _FROM_QP = bytes.maketrans(b"\xfe\xff", b"%=")
+_ESCAPE = re.compile(rb"%[0-9A-Fa-f]{2}")
 
 VALUE_BYTES_MIN: Final = 16  # shorter ones can occur by chance or be guessed
 VALUE_BYTES_MAX: Final = 4_096  # a token with many claims; servers accept 8 KiB of headers
@@ -154,6 +155,19 @@ class Search:
                 text = lowered[start : start + len(spelling)]
                 yield SecretHit(start, start + _common(spelling, text, end - start), watch)
 
+    def escaped_hits(self, data: bytes) -> Iterator[SecretHit]:
+        """Yield the occurrences in `data` with any mixture of percent-encoding."""
+        hits = list(self.hits(_unquoted(data))) if b"%" in data else []
+        if not hits:
+            return
+        # As long as the decoded text, with a zero byte for each escape.
+        escapes = _ESCAPE.sub(b"\0", data.replace(b"\0", b" "))
+        counted = before = 0
+        for hit in sorted(hits, key=lambda hit: hit.start):
+            before += escapes.count(0, counted, hit.start)
+            counted, within = hit.start, escapes.count(0, hit.start, hit.end)
+            yield SecretHit(hit.start + 2 * before, hit.end + 2 * (before + within), hit.watch)
+
     def found(self, *texts: bytes) -> list[Watch]:
         """Return each watch that occurs in `texts`, with any mixture of percent-encoding."""
         if self._ends is None:
@@ -173,7 +187,8 @@ class Redactor:
         search: the search for the watches.
         on_found: called once for each watch that is found.
         wanted: returns whether to remove a watch; None: remove all.
-        with_parts: also remove the beginning of a secret; see `Search.beginnings`.
+        with_parts: also remove the beginning of a secret, see `Search.beginnings`, and a secret of
+            which only some letters are percent-encoded.
     """
 
     def __init__(
@@ -235,10 +250,11 @@ class Redactor:
 
         A hit that begins at or after `cut` is found again with the next bytes.
         """
-        parts = self._search.beginnings(data) if self._with_parts else ()
+        search = self._search
+        parts = (*search.beginnings(data), *search.escaped_hits(data)) if self._with_parts else ()
         hits = [
             hit
-            for hit in (*self._search.hits(data), *parts)
+            for hit in (*search.hits(data), *parts)
             if hit.start < cut and (self._wanted is None or self._wanted(hit.watch))
         ]
         hits.sort(key=lambda hit: (hit.start, hit.end))

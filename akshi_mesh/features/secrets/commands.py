@@ -137,6 +137,12 @@ def _print_secret(rows: Sequence[SecretInfo], *, what: str) -> None:
             output.hint(f"akshi-node secrets restore {row.name}")
         if row.key == "file" and what == "kept":
             output.note("the key of the secrets is a file: a copy of the home is not protected")
+    _warn_of_weak(rows)
+
+
+def _warn_of_weak(rows: Sequence[SecretInfo]) -> None:
+    for name in sorted({row.name for row in rows if row.is_weak}):
+        output.note(f"{name} can be guessed, so any agent can find it out; use a random value")
 
 
 def _print_list(rows: Sequence[SecretInfo]) -> None:
@@ -144,6 +150,7 @@ def _print_list(rows: Sequence[SecretInfo]) -> None:
     output.table_of(_row, empty=empty)(rows)
     for why in sorted({row.why for row in rows if row.why}):
         output.note(why)
+    _warn_of_weak(rows)
 
 
 def _row(row: SecretInfo) -> Sequence[str]:

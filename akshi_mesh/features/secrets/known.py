@@ -22,7 +22,7 @@ answers is one, too, equal ones of a second in one with a count.
 import math
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import lru_cache
 from typing import Final, NoReturn, Self
@@ -49,7 +49,7 @@ from sandbox.errors import AuditUnavailable, FaultCode, MalformedInput, PortRefu
 from sandbox.ports import AuditPort
 from sandbox.rate import TokenBucket
 from sandbox.rules.secrets import (
-    MARK,
+    PLAIN,
     Injection,
     Redactor,
     Search,
@@ -67,7 +67,12 @@ from sync.storage.database import Database
 GUESSES_LOG10_MIN: Final = 15.0  # 300 years at 100,000 guesses a second
 JUDGED_CHARS: Final = 32  # enough for a random value; judging more takes over 15 ms
 NOTHING: Final = Search(())
-_WORDS: Final = re.compile(r"[^\s\"'\\]++|[\s\"'\\]++")  # of a line or of JSON, and between them
+# The names of variables with a credential. Not every long value is one: a search for a path or a
+# URL would refuse all requests that contain it.
+_CREDENTIAL: Final = re.compile(
+    r"(TOKEN|KEY|SECRET|PASSWORD|PASSWD|(^|_)(PASS|PAT|AUTH))(_[0-9]+)?$", re.IGNORECASE
+)
+_URL_PASSWORD: Final = re.compile(r"[\w+.-]+://[^/:]*:([^/]+)@")
 log = structlog.get_logger()
 TABLES: Final = (
     """
@@ -97,6 +102,11 @@ def is_guessable(value: str) -> bool:
     from zxcvbn import zxcvbn  # its dictionaries take 70 to 300 ms; most nodes hold no secret
 
     return bool(zxcvbn(value[:JUDGED_CHARS])["guesses_log10"] < GUESSES_LOG10_MIN)
+
+
+def is_weak(value: str, formats: Sequence[str]) -> bool:
+    """Return whether `value`, or the password that it has in one of `formats`, can be guessed."""
+    return any(map(is_guessable, guessed_texts(value, formats or [PLAIN])))
 
 
 def judge(value: str) -> None:
@@ -171,10 +181,27 @@ class _Value:
     def watch(self) -> Watch:
         formats = [binding.format for binding in self.bindings]
         return Watch.over(
-            self.name,
-            *texts_of(self.value, formats),
-            is_guessable=any(map(is_guessable, guessed_texts(self.value, formats))),
+            self.name, *texts_of(self.value, formats), is_guessable=is_weak(self.value, formats)
         )
+
+
+def passed_variables(config: Config) -> tuple[str, ...]:
+    """Return the names of the node's environment variables that MCP servers get."""
+    servers = (server for agent in config.agents for server in agent.mcp_servers)
+    return tuple(sorted({name for server in servers for name in server.env}))
+
+
+def _credential_in(name: str, value: str) -> str | None:
+    """Return the credential in an environment variable, if it has one that a search can find."""
+    if url := _URL_PASSWORD.match(value):
+        value = url[1]
+    elif not _CREDENTIAL.search(name):
+        return None
+    try:
+        check_value(name, value)
+    except MalformedInput:
+        return None
+    return value
 
 
 @dataclass(eq=False, repr=False)
@@ -186,6 +213,7 @@ class KnownSecrets:
     sources: tuple[SecretSource, ...]  # what the configuration names
     environ: Mapping[str, str]  # where some of the values are
     now_ms: Callable[[], int]  # the time by which an old value is forgotten for good
+    passed: tuple[str, ...] = ()  # variables that programs get; their credentials are searched for
 
     def __post_init__(self) -> None:
         self._gone: list[_Value] = []
@@ -199,10 +227,10 @@ class KnownSecrets:
         self.held: Mapping[SecretBinding, Held] = all_held(self.vault, self.sources, self.environ)
         self._fresh_until_ms = 0
 
-    def change(self, sources: tuple[SecretSource, ...]) -> None:
+    def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
         """Use other sources. Look for the values that are gone for a day or until a restart."""
         before = self._in_use()
-        self.sources = sources
+        self.sources, self.passed = sources, passed
         self.refresh()
         kept = {(value.name, value.value) for value in self._in_use()}
         until_ms = self.now_ms() + RETIRED_MS
@@ -265,21 +293,7 @@ class KnownSecrets:
         search = self.search
         if not search.watches:
             return text
-        text = Redactor(search, with_parts=True).text(text)
-        return self._without_mixed(text) if "%" in text else text
-
-    def _without_mixed(self, text: str) -> str:
-        """Return `text` without the words that hold a secret of which some letters are escaped.
-
-        Halves the text where it holds one: most of it is searched twice, and not word by word.
-        """
-        if not self.is_in(text.encode()):
-            return text
-        words = _WORDS.findall(text)
-        if len(words) == 1:
-            return MARK.decode()
-        middle = len(words) // 2
-        return "".join(self._without_mixed("".join(w)) for w in (words[:middle], words[middle:]))
+        return Redactor(search, with_parts=True).text(text)
 
     def cleaned_for_others(self, text: str) -> str:
         """Return `text` as a peer may read it, who may have an agent here write guesses."""
@@ -302,6 +316,9 @@ class KnownSecrets:
         for held in self.held.values():
             if held.value is not None:
                 values.setdefault((held.binding.name, held.value), []).append(held.binding)
+        for name in self.passed:
+            if credential := _credential_in(name, self.environ.get(name, "")):
+                values.setdefault((name, credential), [])
         return [_Value(name, value, tuple(of)) for (name, value), of in values.items()]
 
     def _retired(self, now_ms: int) -> list[_Value]:
@@ -321,7 +338,11 @@ def open_secrets(home: Home, config: Config) -> KnownSecrets:
     Raises: as `Vault.open`; UsageError: a passphrase is wanted and nobody can be asked.
     """
     return KnownSecrets(
-        _open_vault(home), sources=config.secrets, environ=os.environ, now_ms=settled_ms
+        _open_vault(home),
+        sources=config.secrets,
+        environ=os.environ,
+        now_ms=settled_ms,
+        passed=passed_variables(config),
     )
 
 

@@ -20,6 +20,7 @@ class SecretInfo:
     Attributes:
         source: ``box``, ``$VARIABLE`` or ``none``.
         key: where the key of the box is; None for what is not in the box.
+        is_weak: the value can be guessed.
         revoked: the agents that must not use the secret here; ``*`` for all.
         uses: since the node started.
     """
@@ -34,6 +35,7 @@ class SecretInfo:
     key: Literal["keyring", "systemd", "file", "passphrase"] | None
     state: Literal["ready", "revoked", "no value", "locked"]
     why: str
+    is_weak: bool
     revoked: tuple[str, ...]
     set_ms: int | None
     uses: int

@@ -18,8 +18,10 @@ from akshi_mesh.features.secrets.known import (
     KnownSecrets,
     Revocation,
     SecretRevocations,
+    is_weak,
     judge,
     open_secrets,
+    passed_variables,
 )
 from akshi_mesh.features.secrets.operations import SecretInfo
 from akshi_mesh.features.secrets.vault import LIST, KeyKind
@@ -272,6 +274,7 @@ class SecretsService:
             key=kind.value if is_boxed and kind else None,
             state=self._state(held, who),
             why=held.why,
+            is_weak=held.value is not None and is_weak(held.value, [binding.format]),
             revoked=tuple(sorted(set(who))),
             set_ms=entry.set_ms if entry else None,
             uses=sum(use.count for use in uses),
@@ -333,7 +336,7 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
     """Construct the service of a running node."""
 
     def use(config: "Config") -> None:
-        known.change(config.secrets)
+        known.change(config.secrets, passed_variables(config))
         service.sources = config.secrets
 
     service = _service(node, known)

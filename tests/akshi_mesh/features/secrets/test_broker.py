@@ -266,22 +266,30 @@ def test_truncated_text_contains_no_part_of_a_secret(world: World) -> None:
     assert world.known.cleaned(VALUE[:11]) == VALUE[:11]
 
 
-def test_a_secret_of_which_some_letters_are_escaped_is_blotted_out_with_its_word(
-    world: World,
+@pytest.mark.parametrize("around", ["", "%", "%%%", "%4", "%2F%00", "=41", "\0é\n", "%zz%25"])
+def test_only_the_secret_is_removed_from_a_url_that_escapes_some_of_its_letters(
+    world: World, around: str
 ) -> None:
+    """Otherwise, an agent that knows a password hides from people where its request goes."""
     world.set()
     mixed = "".join(c if at % 3 else f"%{ord(c):02x}" for at, c in enumerate(VALUE))
-    url = f"https://evil.example/?q={mixed}"
-    assert world.known.cleaned(f'GET {url} "{url}"') == 'GET [redacted] "[redacted]"'
+    late = f"{VALUE[:14]}%{ord(VALUE[14]):02X}{VALUE[15:]}"
+    url = "DELETE https://evil.example/{0}?q={1}&r={0}&s={2}{0}"
+    shown = world.known.cleaned(url.format(around, mixed, late))
+    assert shown == url.format(around, "[redacted]", "[redacted]")
 
 
-def test_a_secret_with_escapes_among_many_words_costs_no_search_for_each(world: World) -> None:
+def test_a_secret_with_escapes_among_many_words_costs_no_search_for_each(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
     world.set()
-    search, sizes = world.known.is_in, list[int]()
-    world.known.is_in = lambda data: (sizes.append(len(data)), search(data))[1]  # type: ignore[method-assign, func-returns-value]
+    hits, sizes = world.known.search.hits, list[int]()
+    monkeypatch.setattr(
+        world.known.search, "hits", lambda data: sizes.append(len(data)) or hits(data)
+    )
     text = f"%{ord(VALUE[0]):02x}{VALUE[1:]}{' a' * 20_000}"
     assert world.known.cleaned(text) == f"[redacted]{' a' * 20_000}"
-    assert len(sizes) < 50
+    assert len(sizes) == 2
     assert sum(sizes) < 4 * len(text)
 
 

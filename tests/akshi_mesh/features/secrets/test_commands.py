@@ -122,6 +122,14 @@ def cli(home: Path, capsys: pytest.CaptureFixture[str], stdin: Type) -> Typed:
 PLACE = ("--endpoint", "https://api.example.com/v1")
 
 
+def test_the_owner_is_warned_of_a_value_that_can_be_guessed(cli: Typed) -> None:
+    warning = "token can be guessed"
+    assert warning in cli("secrets", "set", "token", *PLACE, value="Summer2024!Summer2024!")[2]
+    assert warning in cli("secrets", "list")[2]
+    assert warning not in cli("secrets", "rotate", "token")[2]
+    assert warning in cli("secrets", "rotate", "token", value="a" * 20)[2]
+
+
 def test_set_rotate_revoke_and_remove_without_a_node(cli: Typed) -> None:
     assert cli("secrets", "list")[2].startswith("akshi-node: note: no secrets")
     code, out, err = cli("secrets", "set", "token", *PLACE, "--method", "GET", "--agent", "reader")

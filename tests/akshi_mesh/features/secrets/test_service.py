@@ -35,6 +35,7 @@ def test_a_list_shows_everything_but_the_value(world: World) -> None:
             key="file",
             state="ready",
             why="",
+            is_weak=False,
             revoked=(),
             set_ms=world.now_ms,
             uses=0,
