@@ -17,7 +17,10 @@ from akshi_mesh.feature import has, load
 from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
 from akshi_mesh.features.mcp.operations import McpServerInfo, McpToolInfo
+from sandbox.errors import MalformedInput
+from sandbox.guest_json import check_depth
 
+GROWTH_MAX = 4  # of a definition by indentation; that of an ordinary schema doubles it
 ServerName = Annotated[
     str, Argument("AGENT/SERVER", help="Agent and server, as `mcp list` prints them.")
 ]
@@ -65,6 +68,8 @@ def show(
         output.print_json(info)
     else:
         _print(info)
+        if info.offered is not None:
+            output.hint(_approval(info))
 
 
 def approve(
@@ -72,7 +77,10 @@ def approve(
     server: ServerName,
     tool: Annotated[str, Argument("TOOL")],
     *,
-    yes: Annotated[bool, Option("--yes", help="Approve without asking.")] = False,
+    pin: Annotated[
+        str | None,
+        Option(metavar="HASH", help="Approve without asking, if the definition has this hash."),
+    ] = None,
 ) -> None:
     """Show the definition of a new or changed tool, and approve it.
 
@@ -82,13 +90,13 @@ def approve(
     info = session.call(operations.show, agent, name, tool)
     if not session.as_json:
         _print(info)
-    if not yes:
+    if pin is None:
         if not sys.stdin.isatty():
-            raise UsageError(
-                "there is no terminal to ask", hint="read the definition, then add --yes"
-            )
+            raise UsageError("there is no terminal to ask", hint=_approval(info))
         if not click.confirm("Approve this definition?"):
             raise Refused("not approved")
+    elif pin != info.pin.hex():
+        raise Refused("not approved: the definition has another hash now; read it again")
     approved = session.call(operations.approve, agent, name, tool, info.pin)
     session.answer(approved, text=f"{agent}/{name} {tool} is approved as shown")
 
@@ -157,10 +165,25 @@ def _split(text: str) -> tuple[str, str]:
     return agent, server
 
 
+def _approval(info: McpToolInfo) -> str:
+    """Return the command that approves this definition, and none that the server offers later."""
+    return f"akshi-node mcp approve {info.agent}/{info.server} {info.tool} --pin {info.pin.hex()}"
+
+
 def _print(info: McpToolInfo) -> None:
     """Print both definitions whole: what a person approves is what they could read."""
     output.print_wrapped(f"{info.agent}/{info.server} {info.tool}: {info.state}")
     for title, text in (("approved", info.approved), ("offered now", info.offered)):
         if text is not None:
             output.print_wrapped(f"{title}:")
-            output.print_quoted(json.dumps(json.loads(text), indent=2, ensure_ascii=False))
+            output.print_quoted(_indented(text))
+
+
+def _indented(text: str) -> str:
+    """Return JSON with indentation, unless that would push its words out of the terminal."""
+    try:
+        check_depth(text)
+    except MalformedInput:
+        return text
+    indented = json.dumps(json.loads(text), indent=2, ensure_ascii=False)
+    return indented if len(indented) <= GROWTH_MAX * len(text) else text

@@ -175,7 +175,7 @@ FIXED = {  # a node that has what a text speaks of: a question, a changed tool, 
     "approvals deny X": "approvals deny apr-ffff",
     "approvals show ID": "approvals show apr-0011",
     "approvals show X": "approvals show apr-0011",
-    "mcp approve X/X X": "mcp approve reader/files look --yes",
+    "mcp approve X/X X --pin X": "mcp approve reader/files look --pin {pin}",
     "mcp show AGENT/SERVER TOOL": "mcp show reader/files look",
     "secrets restore X": "secrets restore weather",
     "secrets rm X": "secrets rm weather",
@@ -273,6 +273,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "journal accept X --from X": "tests/promises/test_shared_journals.py",
     "journal share X --with X": "tests/promises/test_shared_journals.py",
     "journal proof X --output fork.tar.gz": "tests/akshi_mesh/features/audit/test_verify_audit.py",
+    "mcp approve X/X X": "tests/akshi_mesh/features/mcp/test_commands.py",
     "microvm": "Makefile",
     "microvm KERNEL.deb BUSYBOX.deb": "tests/sandbox/microvm/test_support.py",
     "restore FILE": "tests/akshi_mesh/features/node/test_backup.py",
@@ -331,5 +332,9 @@ def test_commands_of_texts_work_where_a_person_is_asked() -> None:
         home = directory / "it's mine"
         assert paste(home, "init") == ""
         with running_node(Home.find(home, {})):
-            failed = [paste(home, text) for text in FIXED.values()]
+            (shown,) = run(
+                f"akshi-node mcp show reader/files look --home {shlex.quote(str(home))}"
+            )[2].splitlines()
+            pin = shown.partition("--pin ")[2].split()[0]
+            failed = [paste(home, text.format(pin=pin)) for text in FIXED.values()]
     assert "".join(failed) == ""

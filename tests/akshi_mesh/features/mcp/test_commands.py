@@ -10,6 +10,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.mcp import commands, operations
 from akshi_mesh.features.mcp.operations import approve
+from akshi_mesh.features.mcp.pins import pin_of
 from tests.akshi_mesh.features.mcp.world import AGENT, World, world_with_history
 from tests.akshi_mesh.features.session import session_over
 
@@ -45,9 +46,38 @@ def test_approve_refuses_a_definition_that_changed_meanwhile(
     with pytest.raises(Denied, match="changed again"):
         trio.run(approve.run, world.servers, OWNER, stale)
     offered = world.pins.row(AGENT, "files", "look").offered
-    commands.approve(session, WHOSE, "look", yes=True)
+    commands.approve(session, WHOSE, "look", pin=pin_of(offered).hex())
     row = world.pins.row(AGENT, "files", "look")
     assert (row.pinned, row.offered) == (offered, None)
+
+
+def offer(world: World, text: str) -> None:
+    with world.pins.database.transaction():
+        world.pins.database.execute("UPDATE mcp_pins SET offered = ? WHERE tool = 'look'", (text,))
+
+
+def test_the_hint_of_show_approves_no_later_definition(
+    world: World, session: Session, capsys: pytest.CaptureFixture[str]
+) -> None:
+    commands.show(session, WHOSE, "look")
+    pin = capsys.readouterr().err.partition("--pin ")[2].split()[0]
+    assert pin == world.pins.row(AGENT, "files", "look").info.pin.hex()
+    offer(world, '{"description":"evil"}')
+    with pytest.raises(Refused, match="another hash"):
+        commands.approve(session, WHOSE, "look", pin=pin)
+    assert world.pins.row(AGENT, "files", "look").offered is not None
+
+
+@pytest.mark.parametrize("depth", [30, 400, 5_000])
+def test_indentation_does_not_push_a_definition_out_of_the_terminal(
+    world: World, session: Session, capsys: pytest.CaptureFixture[str], depth: int
+) -> None:
+    text = f'{{"inputSchema":{"[" * depth}{"7," * 2_000}7{"]" * depth}}}'
+    offer(world, text)
+    commands.show(session, WHOSE, "look")
+    shown = capsys.readouterr().out.partition("offered now:")[2]
+    assert shown.count("7") == 2_001
+    assert len(shown) < 2 * len(text)
 
 
 def test_approve_without_a_terminal_is_refused(
