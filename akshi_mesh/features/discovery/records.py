@@ -78,7 +78,7 @@ class AddressRecord(Record):
 
     def check(self) -> None:
         for address in self.addresses:
-            if _ip(address.host) is None or not address.port:
+            if parse_ip(address.host) is None or not address.port:
                 raise ValueError(f"want an IP address and a port, not {address}")
 
 
@@ -283,10 +283,10 @@ class AddressRecords:
 
     def _may_dial(self, address: Address, giver: bytes) -> bool:
         """Return whether a record from `giver` may send this node to `address`."""
-        ip = _ip(address.host)
+        ip = parse_ip(address.host)
         if ip is None or ip.is_loopback:  # right only for nodes on one machine, such as a testnet
             host = self._links.host_of(giver)
-            there = _ip(host) if host else None
+            there = parse_ip(host) if host else None
             return ip is not None and there is not None and there.is_loopback
         return not (ip.is_link_local or ip.is_multicast or ip.is_unspecified or ip.is_reserved)
 
@@ -323,7 +323,7 @@ class AddressRecords:
 
     def _own_addresses(self) -> tuple[Address, ...]:
         """Return where this node listens, and the public addresses at which peers see it."""
-        here = [address for address in self._reached_at() if _ip(address.host)]
+        here = [address for address in self._reached_at() if parse_ip(address.host)]
         if here and not here[0].is_local:
             count = Counter(self._seen.values())
             seen = sorted(count, key=lambda host: (-count[host], host))[:SEEN_MAX]
@@ -404,7 +404,7 @@ class AddressRecords:
         return self._shared[peer]
 
 
-def _ip(host: str) -> IPv4Address | IPv6Address | None:
+def parse_ip(host: str) -> IPv4Address | IPv6Address | None:
     """Return the IP address `host`, or None for a name.
 
     An address with a zone is none: the zone is free text, and means nothing on another machine.
@@ -420,5 +420,5 @@ def _ip(host: str) -> IPv4Address | IPv6Address | None:
 
 def _public(host: str | None) -> str | None:
     """Return the IP address `host` if the whole Internet can reach it, else None."""
-    address = _ip(host) if host else None
+    address = parse_ip(host) if host else None
     return str(address) if address is not None and address.is_global else None

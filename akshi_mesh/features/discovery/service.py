@@ -21,7 +21,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.discovery.config import DiscoveryConfig
-from akshi_mesh.features.discovery.records import TABLE, AddressRecords
+from akshi_mesh.features.discovery.records import TABLE, AddressRecords, parse_ip
 from akshi_mesh.line_splitter import LineSplitter
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
@@ -121,6 +121,9 @@ class DiscoveryService:
         if answer["network"] != self._network:
             return None
         for host in answer["hosts"]:
+            ip = parse_ip(host.partition("%")[0])
+            if ip is None or ip.is_loopback or ip.is_unspecified or ip.is_multicast:
+                continue  # a stranger must not send this node to the ports of its own machine
             try:
                 return Address(host, answer["port"])
             except MalformedAddress:

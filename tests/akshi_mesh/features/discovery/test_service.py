@@ -74,6 +74,13 @@ async def test_malformed_answer_gives_no_address(
     assert await find(FixedLan((name, answer))) is None
 
 
+@pytest.mark.parametrize("host", ["127.0.0.2", "::1", "::ffff:127.0.0.1", "0.0.0.0", "224.0.0.1"])
+async def test_an_answer_cannot_send_the_node_to_its_own_machine(host: str) -> None:
+    name, answer = discovery(PEER)._announcement((ADDRESS,))
+    assert await find(FixedLan((name, answer | {"hosts": [host]}))) is None
+    assert await find(FixedLan((name, answer | {"hosts": [host, ADDRESS.host]}))) == ADDRESS
+
+
 def test_packets_of_strangers_are_read_outside_the_node() -> None:
     """One packet can keep the library for multicast DNS busy for a second, without a pause."""
     package = Path(akshi_mesh.__file__).parent
