@@ -9,9 +9,11 @@ A program gets one task and ends, with everything that it has started. Its exit 
 has succeeded, and its standard error is the agent's log.
 
 But if it asks for its task with `akshi_agent.serve`, or is an A2A server, it stays for the next
-ones of the same originator. Then its standard output is a part of the log.
+ones of the same originator. Then its standard output is a part of the log. It is ended after
+`IDLE_S` without a task, since it can compute in that time.
 """
 
+import math
 import signal
 import socket
 from collections.abc import Callable
@@ -56,6 +58,7 @@ log = structlog.get_logger()
 LINE_CHARS_MAX: Final = 2_000  # of the log; the rest of a line is left out
 LINES_AT_ONCE: Final = 500  # of the log, then `LINES_PER_S`
 LINES_PER_S: Final = 20
+IDLE_S: Final = 600.0  # guess; a new start takes seconds, so at most 1 % of this
 _READ_BYTES: Final = 64 << 10
 _SPLIT_BYTES: Final = 2 << 10  # of the log in one turn of the loop: 1,024 lines take 1.5 ms
 _SIGNALS: Final = frozenset(signal.Signals)
@@ -116,6 +119,7 @@ class NativeWorker:
         self._queue = TaskQueue(self._finish)
         self._log = ProgramLog(jailer.lines, image.agent)
         self._task: Message | None = None  # the current one
+        self._idle = trio.CancelScope()  # has a deadline between two tasks
         self._at_rest = trio.Event()  # there is no program
         self._at_rest.set()
 
@@ -135,6 +139,7 @@ class NativeWorker:
         assert isinstance(frame, Run), "nothing else is sent to a worker"
         self._task = guest_json.read(frame.task, chars_max=TEXT_BYTES_MAX)
         self._log.task_id = bytes.fromhex(self._task["id"])
+        self._idle.deadline = math.inf
         self._calls.begin()
         self._queue.offer(self._task)
         if self._at_rest.is_set():
@@ -167,6 +172,7 @@ class NativeWorker:
         """End the current task, if there is one: a program may answer twice."""
         if self._task is not None:
             self._task = None
+            self._idle.deadline = trio.current_time() + IDLE_S
             self._calls.end()
             self._frames.send_nowait(frame)
 
@@ -196,7 +202,7 @@ class NativeWorker:
                 self._ended(self)
 
     async def _run(self, task: Message) -> Faulted | GuestReturned | None:
-        """Run the program until it ends; return the outcome, or None if it was killed."""
+        """Run the program until it ends; return the outcome, or None if the node ended it."""
         image = self._image
         try:
             has_changed = await trio.to_thread.run_sync(image.folder.stamp) != image.stamp
@@ -221,7 +227,7 @@ class NativeWorker:
                     self._program = program
                     if self._is_killed:
                         return None
-                    with closing(JailSockets(ours)) as sockets:
+                    with closing(JailSockets(ours)) as sockets, trio.CancelScope() as self._idle:
                         async with trio.open_nursery() as nursery:
                             nursery.start_soon(network.run, sockets)
                             if image.a2a_port:
@@ -233,6 +239,8 @@ class NativeWorker:
                             nursery.cancel_scope.cancel()
         except ProgramNotStarted as failure:
             return Faulted(FaultKind.REFUSED, failure.why)
+        if self._idle.cancelled_caught:
+            return None
         if code == SIGNALLED + signal.SIGSYS:
             self._how, self._is_killed = Exit(signal=signal.SIGSYS), True
             return None

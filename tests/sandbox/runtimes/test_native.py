@@ -94,6 +94,29 @@ async def test_without_the_capability_the_network_is_closed_with_a_reason(
 
 
 @needs_jail
+async def test_a_program_that_computes_between_tasks_is_ended(
+    clerk: Clerk, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sandbox.runtimes.native_worker.IDLE_S", 0.0)
+    code = """
+    import threading
+    from akshi_agent import serve
+    def spin():
+        while True:
+            pass
+    def answer(task):
+        threading.Thread(target=spin).start()
+        return str(threading.active_count())
+    serve(answer)
+    """
+    await clerk.start(native(folder, code))
+    first = await clerk.run("a", 1)
+    with trio.fail_after(20):
+        await clerk.runtime.wait_killed()
+    later = [await clerk.run("b", number) for number in (2, 3)]
+    assert all(isinstance(done, AttemptCompleted) for done in (first, *later)), later
+
+
 async def test_a_program_that_serves_stays_for_the_next_task(clerk: Clerk, folder: Path) -> None:
     """Its libraries are loaded once. Each task has its own calls; what it prints is its log."""
     code = f"""{ASK}
