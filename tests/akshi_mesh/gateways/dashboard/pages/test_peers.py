@@ -72,6 +72,16 @@ async def test_an_invitation_is_shown_once_and_is_in_no_url() -> None:
     assert (arguments["name"], arguments["allow"]) == ("bob", ["a2a:clerk"])
 
 
+async def test_joining_names_the_journals_that_stay_private() -> None:
+    api = hostile_node()
+    joined = invite.Joined(PEER, None, "192.0.2.7:4820", ("journal:inbox",), (), ("inbox",))
+    api.changed = {**api.changed, invite.join: joined}
+    async with serving(api) as browser:
+        await browser.log_in()
+        await browser.ask("/peers/join", form={"csrf": await browser.csrf("/tasks"), "line": LINE})
+        assert "stay private: inbox" in (await browser.ask("/peers")).text
+
+
 async def test_an_unknown_machine_is_accepted_with_the_rights_that_were_ticked() -> None:
     api = hostile_node()
     async with serving(api) as browser:
