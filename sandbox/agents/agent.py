@@ -618,8 +618,11 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
 
 
 def _worker_owner(task: TaskRun) -> str:
-    """Return whom a worker is reserved for: all nodes on the way, originator, and client."""
-    nodes = sorted({hop.partition("/")[0] for hop in (*task.chain, task.sender)})
+    """Return whom a worker is reserved for: all nodes on the way, originator, and client.
+
+    The sending node comes first, because the other hops are only its claims.
+    """
+    nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
     return " ".join((*nodes, task.originator, client_in(task.chain)))
 
 

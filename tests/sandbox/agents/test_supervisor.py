@@ -147,6 +147,15 @@ async def test_work_that_a_peer_passes_on_gets_no_worker_of_the_peers_own(start:
     assert len(seen) == 2
 
 
+async def test_a_peer_cannot_claim_the_worker_of_another_sender(start: ...) -> None:
+    world = await start(echo())
+    relay, helper, seen = f"{FRIEND}/relay", f"{STRANGER}/helper", set[int]()
+    for number, chain in enumerate([(relay, helper), (helper, relay)]):
+        await world.run("hi", number, agent="echo", originator=relay, sender=chain[-1], chain=chain)
+        seen |= {warm.worker.pid for warm in world.supervisor._runners["echo"]._pool._warm}
+    assert len(seen) == 2
+
+
 async def test_an_agent_may_share_its_worker_between_originators(start: ...) -> None:
     world = await start(echo(share_originators=True))
     for number, originator in enumerate([FRIEND, STRANGER, FRIEND]):
