@@ -88,6 +88,8 @@ ENTRIES_AT_ONCE = 64  # entries to read from the database at once, since they ma
 _STAGED_CURSOR = re.compile(
     r"staged-([0-9]{1,9})-([0-9]{1,9})"
 )  # entries read, and entries to read
+# A frame of a Python traceback with its source lines. Those of an exception group have a margin.
+_FRAME = re.compile(r'^(([ |]{0,40})  File ".*)(?:\n\2    .*)+', re.MULTILINE)
 # Called with the originator, the hops and the scope of a task; returns the scope for its subtasks.
 ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
 
@@ -336,7 +338,10 @@ def without_secrets(
 
     The agent learns whether its task has completed, from its journal or its database. So that never
     depends on what is removed for the owner alone: it would tell whether a guess was right.
+    Only the owner gets the lines of the agent's source in a traceback.
     """
+    if not is_owners and isinstance(outcome, messages.Failed):
+        outcome = replace(outcome, why=_FRAME.sub(r"\1", outcome.why))
     for_others = _cleaned(outcome, secrets.cleaned_for_others)
     decided = sendable(for_others)
     if not is_owners or (for_owner := _cleaned(outcome, secrets.cleaned)) == for_others:

@@ -1,5 +1,6 @@
 """A task has a proven originator, and is stored as running only if it is about to run."""
 
+import traceback
 from types import SimpleNamespace
 from typing import Any
 
@@ -8,7 +9,7 @@ import pytest
 from akshi_mesh.features.agents.attempts import Attempts, originator_of, without_secrets
 from sync.storage.database import MEMORY, Database
 from sync.tasks.events import StartAttempt
-from sync.tasks.messages import Completed, text_parts
+from sync.tasks.messages import Completed, Failed, text_parts
 from sync.tasks.receiver import RESULT_BYTES_MAX
 from sync.tasks.running import SCHEMA, RunningTasks
 
@@ -74,3 +75,16 @@ def test_whether_a_task_completes_tells_nothing_about_a_guess(password: str, bey
     )
     assert type(right) is type(wrong)
     assert password not in repr(right)
+
+
+@pytest.mark.parametrize("is_grouped", [False, True])
+def test_only_the_owner_gets_the_source_lines_of_a_traceback(is_grouped: bool) -> None:
+    secrets: Any = SimpleNamespace(cleaned=str, cleaned_for_others=str)
+    with pytest.raises(KeyError) as raised:
+        _ = {"a private table": 1}["milk"] + 1
+    bug = ExceptionGroup("tasks", [raised.value]) if is_grouped else raised.value
+    failed = Failed("guest-error", "".join(traceback.format_exception(bug)))
+    assert "a private table" in repr(without_secrets(failed, secrets, is_owners=True))
+    shown = repr(without_secrets(failed, secrets, is_owners=False))
+    assert "a private table" not in shown
+    assert all(kept in shown for kept in ("test_attempts.py", "line", "KeyError", "milk"))
