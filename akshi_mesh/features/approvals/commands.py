@@ -68,7 +68,12 @@ def list_approvals(
 def _print_approval(info: ApprovalInfo) -> None:
     _print(page(info, columns()))
     if info["state"] == "pending":
-        output.hint(f"akshi-node approvals approve {info['id']}")
+        output.hint(f"akshi-node approvals approve {_whole_id(info)}")
+
+
+def _whole_id(info: ApprovalInfo) -> str:
+    """Return the id for a hint. A peer chooses its ids, and may take that of a question here."""
+    return info["id"] if info["name"] == "self" else f"{info['node']}/{info['id']}"
 
 
 def approve(
@@ -221,7 +226,7 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
         _print(show(question, columns()), file=sys.stderr)
     count = output.plural(len(questions), "question")
     if not is_asked:
-        ids = " ".join(one["id"] for one in questions)
+        ids = " ".join(map(_whole_id, questions))
         raise Refused(
             f"{count} not answered: without a terminal, add --yes",
             hint=f"akshi-node approvals approve {ids}"

@@ -21,6 +21,7 @@ from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.commands import (
     _answer,
     _confirm,
+    _print_approval,
     always,
     approve,
     brief,
@@ -66,6 +67,12 @@ def test_confirmation_needs_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Refused, match="1 question not answered: without a terminal") as refused:
         _confirm([question()], "deny")
     assert refused.value.hint == f"akshi-node approvals deny {question()['id']}"
+
+
+def test_hint_for_the_question_of_a_peer_names_the_peer(capsys: pytest.CaptureFixture[str]) -> None:
+    info = question(name="bob")
+    _print_approval(info)
+    assert f"approve {info['node']}/{info['id']}" in capsys.readouterr().err
 
 
 def test_an_answer_that_did_not_count_is_exit_code_3(
