@@ -24,10 +24,6 @@ listen = "0.0.0.0:4820"
 [discovery]
 lan = true
 
-[[journals]]
-name = "notes"
-scope = "mesh"
-
 [[agents]]
 name = "echo"
 wasm_path = "{ROOT}/examples/agents/echo.wasm"
