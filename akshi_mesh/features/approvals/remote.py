@@ -140,6 +140,7 @@ class RemoteApprovals:
 
     `send` sends an envelope to a peer, and `me` is the DID of this node. The questions of a peer
     are visible only while it `is_trusted`. `settled_ms` is the clock by which they are forgotten.
+    `is_own` returns whether a question of this node has an id.
     """
 
     database: Database
@@ -148,6 +149,7 @@ class RemoteApprovals:
     seal: Seal
     send: Callable[[bytes, bytes], bool]
     is_trusted: Callable[[bytes], bool]
+    is_own: Callable[[str], bool]
     now_ms: Callable[[], int]
     settled_ms: Callable[[], int]
 
@@ -210,6 +212,8 @@ class RemoteApprovals:
         approval, now_ms = news.approval, self.now_ms()
         if _is_too_far_ahead(approval, now_ms):
             return "a question that ends too far ahead"  # a wrong clock there is no lie
+        if self.is_own(approval.id):  # the owner could read this one, and answer the other
+            return "a question with the id of a question of this node"
         before = self.find(peer, approval.id)
         if before is not None and not _follows(approval, before.approval):
             return None  # older than the stored state

@@ -321,6 +321,7 @@ class ApprovalService:
             seal=self._sealed,
             send=lambda peer, envelope: self.send(peer, ENVELOPE, envelope),
             is_trusted=self.is_trusted,
+            is_own=lambda id: bool(self.local.table.called(id)),
             now_ms=clock.ms,
             settled_ms=self.settled_ms,
         )

@@ -139,6 +139,16 @@ def test_a_question_cannot_become_another_under_its_id(net: Net, alice: Site) ->
     assert seen(alice).approval == asked()
 
 
+async def test_a_question_cannot_take_the_id_of_a_question_of_this_node(
+    net: Net, alice: Site, nursery: trio.Nursery
+) -> None:
+    Asking(alice, nursery)
+    await settle()
+    why = send_notice(net, replace(asked(), id=row(alice).id))
+    assert why == "a question with the id of a question of this node"
+    assert not alice.service.remote.all()
+
+
 def test_question_refuses_a_different_summary(net: Net, alice: Site) -> None:
     with raises_malformed("approval message", match="what is shown is not what is asked"):
         send_notice(net, replace(asked(), shown=b"x" * len(asked().shown)))
