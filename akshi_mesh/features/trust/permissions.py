@@ -185,6 +185,18 @@ class TrustManager:
         trusted = self.lookup(public_key)
         return trusted is not None and trusted.covers(act, target)
 
+    def names(self, public_key: bytes, right: Right) -> bool:
+        """Return whether a node has exactly `right`, from the owner of this node.
+
+        Each hop of a grant must have it. The holder of a pattern may pass on any name that the
+        pattern matches, but the owner has never seen that name.
+        """
+        now_ms = self.now_ms()
+        entry, grant = self._store.lookup(public_key, now_ms), self._shown(public_key, now_ms)
+        if entry is not None and right in entry.rights:
+            return True
+        return grant is not None and all(right in hop.rights for hop in grant.links)
+
     def listen(self, listener: Listener) -> None:
         self._listeners.append(listener)
 
@@ -313,8 +325,7 @@ class PeerPolicy:
         """
         if journal in self._mesh:
             return self._trust.covers(peer, "journal", journal)
-        trusted = None if journal in self._local else self._trust.lookup(peer)
-        return trusted is not None and Right("journal", journal) in trusted.rights
+        return journal not in self._local and self._trust.names(peer, Right("journal", journal))
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
         return node == self._me or self.may_sync(node, journal)

@@ -187,11 +187,12 @@ def granted(
     parent: Grant | None = None,
     hours: int = 1,
     scope: Scope = FILES,
+    right: str = "a2a:reader",
 ) -> Grant:
     return make_grant(
         giver,
         to.public_key,
-        rights=[Right.parse("a2a:reader")],
+        rights=[Right.parse(right)],
         scope=scope,
         network="akshi",
         nonce=bytes(16),
@@ -404,6 +405,20 @@ def test_grants_and_withdrawals_survive_a_restart(world: World) -> None:
     late.load()
     late.purge(NOW_MS + HOUR_MS)
     assert late.all(TrustStore(), NOW_MS) == []
+
+
+@pytest.mark.parametrize(
+    ("given", "passed_on", "is_shared"),
+    [("*", "notes", True), ("*", "diary", False), ("d*", "diary", False), ("diary", "diary", True)],
+)
+def test_a_pattern_cannot_be_passed_on_as_the_name_of_a_private_journal(
+    world: World, given: str, passed_on: str, is_shared: bool
+) -> None:
+    journals = [JournalConfig("notes", "mesh")]
+    policy = PeerPolicy({}, journals=journals, me=ME.public_key, trust=world.trust)
+    root = granted(right=f"journal:{given}")
+    world.grants.keep("shown", granted(BEN, ANN, root, right=f"journal:{passed_on}"))
+    assert policy.may_sync(BEN.public_key, passed_on) is is_shared
 
 
 def test_grants_have_a_limit(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
