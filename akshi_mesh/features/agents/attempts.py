@@ -88,8 +88,8 @@ ENTRIES_AT_ONCE = 64  # entries to read from the database at once, since they ma
 _STAGED_CURSOR = re.compile(
     r"staged-([0-9]{1,9})-([0-9]{1,9})"
 )  # entries read, and entries to read
-# A frame of a Python traceback with its source lines. Those of an exception group have a margin.
-_FRAME = re.compile(r'^(([ |]{0,40})  File ".*)(?:\n\2    .*)+', re.MULTILINE)
+# The start of a frame of a Python traceback. Those of an exception group have a margin.
+_FRAME = re.compile(r'([ |]{0,40})  File "')
 # Called with the originator, the hops and the scope of a task; returns the scope for its subtasks.
 ScopeOf = Callable[[str, str, tuple[str, ...], Scope | None], Scope | None]
 
@@ -341,7 +341,7 @@ def without_secrets(
     Only the owner gets the lines of the agent's source in a traceback.
     """
     if not is_owners and isinstance(outcome, messages.Failed):
-        outcome = replace(outcome, why=_FRAME.sub(r"\1", outcome.why))
+        outcome = replace(outcome, why=_without_source(outcome.why))
     for_others = _cleaned(outcome, secrets.cleaned_for_others)
     decided = sendable(for_others)
     if not is_owners or (for_owner := _cleaned(outcome, secrets.cleaned)) == for_others:
@@ -352,6 +352,17 @@ def without_secrets(
     if isinstance(decided, messages.Completed):
         return messages.Completed(messages.text_parts(WITHHELD))
     return sendable(_cleaned(decided, secrets.cleaned))
+
+
+def _without_source(traceback: str) -> str:
+    """Return `traceback` without the lines that are indented below a frame."""
+    kept, margin = [], None
+    for line in traceback.split("\n"):
+        if margin is None or not line.startswith(margin):
+            kept.append(line)
+            frame = _FRAME.match(line)
+            margin = frame and frame[1] + 4 * " "
+    return "\n".join(kept)
 
 
 def _cleaned(outcome: messages.Outcome, cleaned: Callable[[str], str]) -> messages.Outcome:
