@@ -24,4 +24,6 @@ def test_a_task_whose_transaction_meets_a_bug_is_done_once_over_the_next_link(
         assert a.call(tasks.get, task)["state"] == "TASK_STATE_COMPLETED"
         assert [journal["entries"] for journal in b.call(journals.list_)] == [1]
         assert b.call(node_api.status)["refusals"] == {BUG: 1}
-    assert any("in take_and_fail" in line for line in pair.b.node.stderr_lines), "the traceback"
+        wait_until(
+            lambda: "in take_and_fail" in str(pair.b.node.stderr_lines), LINKED_S, "traceback"
+        )

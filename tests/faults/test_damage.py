@@ -156,7 +156,7 @@ def test_an_operator_is_told_of_an_agents_database_that_is_gone(tmp_path: Path) 
         assert not path.exists()
         (warning,) = node.client.call(node_api.status)["warnings"]
         assert "agent caller: its file is missing or empty" in warning
-        assert any("database.unreadable" in line for line in node.stderr_lines)
+        wait_until(lambda: "database.unreadable" in str(node.stderr_lines), LIMIT_S, "log line")
         records = node.client.call(audit.tail, limit=MANY)
         assert any(record["code"] == "database" for record in records)
         code, said = _akshi(node, "fsck")
