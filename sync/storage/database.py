@@ -405,18 +405,26 @@ class Database:
             return 0
 
     def back_up(self, kept: Path) -> None:
-        """Write the last committed state to `kept`, completely or not at all; others may write."""
+        """Write the last committed state to `kept`, completely or not at all; others may write.
+
+        Raises:
+            DatabaseDamaged: the database, or the copy when it is read back.
+        """
         beside = kept.with_name(f"{kept.name}.part")
         beside.unlink(missing_ok=True)
         source = _connect(self._path, writes=False)
         try:
             source.execute("BEGIN")
             source.execute("SELECT 1 FROM sqlite_schema").fetchall()  # holds this state
-            target = _connect(str(beside), writes=True)
-            try:
+            with contextlib.closing(_connect(str(beside), writes=True)) as target:
+                # Pages from the log have no checksums. Cksmvfs adds them only once it has written
+                # a first page with room for one, and a copy writes the first page last.
+                target.reserve_bytes("main", CHECKSUM_BYTES)
+                target.pragma("user_version", 0)
                 migrations.copy_into(source, beside, target)
-            finally:
-                target.close()
+            with contextlib.closing(_connect(str(beside), writes=True)) as written:
+                if written.pragma("quick_check", 1) != "ok":
+                    raise DatabaseDamaged(self._path, "its copy is damaged")
             beside.replace(kept)
         except apsw.Error as error:
             raise _explained(error, self._path) from error

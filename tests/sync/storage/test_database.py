@@ -474,3 +474,37 @@ def test_a_copy_holds_one_state_although_others_write(
     with contextlib.closing(Database.read_only(str(tmp_path / "copy.db"))) as copy:
         assert copy.value("SELECT count(*) FROM t") == 10
         assert copy.check() == []
+
+
+@pytest.fixture
+def long_log(tmp_path: Path) -> Iterator[Database]:
+    """A database whose log has more pages than SQLite's default cache of 2 MB holds."""
+    with contextlib.closing(Database.open(str(tmp_path / "node.db"), schemas=SCHEMA)) as db:
+        with db.transaction():
+            add(db, *range(20_000))
+        yield db
+
+
+def test_a_copy_has_checksums_on_pages_from_the_log(long_log: Database, tmp_path: Path) -> None:
+    long_log.back_up(tmp_path / "copy.db")
+    assert [path.name for path in tmp_path.glob("copy*")] == ["copy.db"]
+    with contextlib.closing(Database.read_only(str(tmp_path / "copy.db"))) as copy:
+        assert copy.check() == []
+        assert copy.value("SELECT count(*) FROM t") == 20_000
+
+
+def test_a_copy_that_cannot_be_read_is_not_kept(
+    long_log: Database, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy_into = migrations.copy_into
+
+    def copy_badly(source: apsw.Connection, path: Path, target: apsw.Connection) -> None:
+        copy_into(source, path, target)
+        with path.open("r+b") as file:
+            file.seek(1 << 20)
+            file.write(b"damage")
+
+    monkeypatch.setattr(migrations, "copy_into", copy_badly)
+    with pytest.raises(errors.DatabaseDamaged, match=r"node\.db: its copy is damaged"):
+        long_log.back_up(tmp_path / "copy.db")
+    assert not list(tmp_path.glob("copy*"))
