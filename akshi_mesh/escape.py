@@ -19,7 +19,9 @@ from typing import Final, TextIO
 
 # Zero-width joiners change the meaning of words in several scripts, and of emoji.
 _JOINERS = "\u200c\u200d"
-_HARMFUL = ("Cc", "Cf", "Cs", "Zl", "Zp")
+# Browsers draw nothing for thousands of unassigned characters (Cn), and a font may do the same for
+# private ones (Co).
+_HARMFUL = ("Cc", "Cf", "Cn", "Co", "Cs", "Zl", "Zp")
 
 COLUMNS_DEFAULT: Final = 80  # if the output is no terminal
 COLUMNS_MIN: Final = 2  # the width of one Chinese character

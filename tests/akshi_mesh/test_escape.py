@@ -2,7 +2,7 @@
 
 import unicodedata
 
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from akshi_mesh.escape import escape_text
@@ -26,3 +26,11 @@ def test_escape_keeps_plain_text_of_any_script(text: str) -> None:
 def test_harmful_characters_are_shown_as_their_escape() -> None:
     assert escape_text("a\x1b[2Jb\nc\u202ed\ud800e\x9b") == "a\\x1b[2Jb\\nc\\u202ed\\ud800e\\x9b"
     assert escape_text("a\nb\tc\r", lines=True) == "a\nb\tc\\r"
+
+
+@given(st.characters(categories=("Cn", "Co")))
+@example("\U000e0200")
+@example("\u2065")
+def test_unassigned_and_private_characters_are_escaped(character: str) -> None:
+    """Browsers draw nothing for thousands of them, and nobody can read the others."""
+    assert escape_text(f"a{character}b").isascii()
