@@ -99,6 +99,7 @@ class GuestSql:
     def _run(
         self, statement: Statement, allowed: frozenset[int]
     ) -> tuple[tuple[str, ...], list[str], int, int]:
+        self._fence.check_joins(statement.sql)
         self._stopped, self._first = None, True
         before = self._db.total_changes()
         self._db.set_last_insert_rowid(0)

@@ -1,12 +1,14 @@
 """Restrict a connection to an agent's database to the SQL that `sandbox.sql` allows.
 
 - An authorizer denies everything that is not listed: other files, pragmas, virtual tables,
-  temporary objects, transaction control and our own table.
+  temporary objects, transaction control and our own table. SQLite does not ask it about the
+  columns of a join with NATURAL or USING, so such a statement must not name one of these tables.
 - Functions that are not listed are replaced by one that fails, because defaults and checks in an
   existing schema do not always call the authorizer again.
 - SQLite's own limits apply to the parser and to every value.
 """
 
+import re
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -31,6 +33,8 @@ TRIMMED_MAX = 64  # different characters in the second argument of trim()
 BUSY_MS = 1_000  # to wait for the end of an earlier process
 WAL_BYTES_KEPT = 1 << 20  # size of the log after a checkpoint
 CACHE_KIB = 4_096
+_WORD = re.compile(r"[a-z0-9_]+")
+_OURS = "that table belongs to the node"
 
 _LIMITS = (
     (apsw.SQLITE_LIMIT_LENGTH, VALUE_BYTES_MAX),
@@ -124,6 +128,12 @@ class Fence:
             db.limit(limit, value)
         db.authorizer = self._authorize
 
+    def check_joins(self, sql: str) -> None:
+        """Raise ActFailed if `sql` may join a table of the node without the authorizer."""
+        low = sql.lower()
+        if ("natural" in low or "using" in low) and any(map(self._is_ours, _WORD.findall(low))):
+            raise ActFailed(FaultCode.NOT_ALLOWED, _OURS)
+
     @contextmanager
     def only(self, allowed: frozenset[int]) -> Iterator[None]:
         """Allow only the actions in `allowed` within the block, for a guest's statement."""
@@ -170,7 +180,7 @@ class Fence:
             if two not in FUNCTIONS:
                 self.denied = f"function {two} is not allowed"
         elif self._is_ours(one) or self._is_ours(two):
-            self.denied = "that table belongs to the node"
+            self.denied = _OURS
         return apsw.SQLITE_DENY if self.denied else apsw.SQLITE_OK
 
     def _is_ours(self, name: str | None) -> bool:

@@ -109,6 +109,12 @@ class TaskViews:
             return self._view_received(received)
         raise UnknownTask(task_id)
 
+    def sender_of(self, task_id: bytes) -> tuple[bytes, tuple[str, ...]]:
+        """Return the peer and the chain of an unfinished task that this node has received."""
+        task = self._store.received.get(task_id)
+        assert task is not None, "an unfinished task is stored"
+        return task.peer, task.chain
+
     def missed(self, view: TaskView, *, after: int) -> list[ProgressUpdate]:
         """Return the recent progress of a task after a step, and before the step of `view`."""
         return self._store.recent_progress.between(view.id, after, view.step)

@@ -239,6 +239,23 @@ def test_hidden_table_is_out_of_reach(guest: Guest, sql: str) -> None:
     assert guest.fails(sql.format(HIDDEN_TABLE), "INSERT INTO t VALUES (1, 1)")
 
 
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT 1 FROM (SELECT x'00' AS result) NATURAL JOIN {0}",
+        'SELECT 1 FROM t JOIN (SELECT 1 AS task) ON ?1NATURAL JOIN main."AKSHI_Ended"',
+        "SELECT 1 FROM (SELECT x'00' AS task) JOIN {0} USING (task)",
+        "SELECT 1 FROM (SELECT 1 AS pageno) NATURAL JOIN dbstat",
+        "CREATE VIEW v AS SELECT 1 FROM (SELECT 1 AS task) NATURAL JOIN {0}",
+    ],
+)
+def test_a_join_by_column_names_does_not_reach_tables_of_the_node(guest: Guest, sql: str) -> None:
+    """SQLite does not ask the authorizer about the columns of such a join."""
+    with pytest.raises(ActFailed, match="belongs to the node"):
+        guest.does(sql.format(HIDDEN_TABLE), *[1] * sql.count("?"))
+    assert guest.asks("SELECT a FROM (SELECT 1 AS a) NATURAL JOIN (SELECT 1 AS a)") == [[1]]
+
+
 def test_the_hidden_table_through_views_triggers_and_names(guest: Guest) -> None:
     guest.does(f"CREATE VIEW v AS SELECT * FROM {HIDDEN_TABLE}")
     guest.is_refused("SELECT * FROM v", "belongs to the node")

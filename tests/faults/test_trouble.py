@@ -1,6 +1,8 @@
 """While the disk takes nothing: results are kept, links are owed, trust comes into force later."""
 
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
 import trio
@@ -18,6 +20,7 @@ from sandbox.runtimes.zygote import Zygote
 from sync.errors import StoreFull
 from sync.messages import ENVELOPE
 from sync.tasks.events import StartAttempt
+from sync.tasks.messages import Completed
 from sync.tasks.running import Recordings, RunningTasks
 from tests.akshi_mesh.features.secrets.world import World, new_home
 from tests.faults.test_each_write import ALICE, BOB, NOW, Node, offer
@@ -210,6 +213,60 @@ async def test_a_database_ends_only_tasks_of_its_own_agent_and_with_any_bytes(
         assert node.database.value(FINISHED) == finished
         nursery.cancel_scope.cancel()
     node.database.close()
+
+
+class KeptRows(HostileFile):
+    """A database in which every task has written, and which keeps the results."""
+
+    async def commit(self, task_id: bytes, result: bytes) -> None:
+        self.rows[task_id] = result
+
+
+@pytest.mark.parametrize("is_recovered", [False, True])
+async def test_the_database_of_an_agent_does_not_show_what_is_removed_for_the_owner(
+    node: Node,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    autojump_clock: trio.testing.MockClock,
+    is_recovered: bool,
+) -> None:
+    """The agent can measure the row. It would learn whether its answer begins like a secret."""
+    attempt, answer = attempt_of(node), b'[{"text":"done"}]'
+    databases = KeptRows(tmp_path / "agents", Zygote())
+    databases.rows, databases.liar = {attempt.task_id: answer} if is_recovered else {}, "echo"
+    monkeypatch.setattr(databases, "tasks", {attempt.task_id})
+    monkeypatch.setattr(Attempts, "_is_owners", lambda *_: True)
+    if is_recovered:
+        node.mesh.tasks._receiver._running.clear()  # as after a start: agents are not ready yet
+    handle, ends = node.mesh.tasks.handle, []
+
+    def note_end(event: Any, now: Any) -> Any:
+        ends.append(event.outcome)
+        return handle(event, now)
+
+    monkeypatch.setattr(node.mesh.tasks, "handle", note_end)
+    secrets: Any = SimpleNamespace(
+        cleaned=lambda text: text.replace("don", "[redacted]"), cleaned_for_others=str
+    )
+    attempts = Attempts(
+        node.mesh,
+        OneAgent(node),  # type: ignore[arg-type]
+        databases,
+        Recordings(node.database, are_kept=False),
+        RunningTasks(node.database),
+        clock=lambda: NOW,
+        secrets=secrets,
+        commit=CommitWindow(node.mesh, is_busy=bool).commit,
+    )
+    async with trio.open_nursery() as nursery:
+        await nursery.start(attempts.run)
+        if not is_recovered:
+            attempts.start(attempt)
+            await trio.sleep(1.0)
+        nursery.cancel_scope.cancel()
+    node.database.close()
+    assert databases.rows == {attempt.task_id: answer}
+    assert ends == [Completed('[{"text":"[redacted]e"}]')]
 
 
 def test_handshake_timestamps_are_stored_before_use(node: Node) -> None:

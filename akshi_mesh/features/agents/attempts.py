@@ -194,7 +194,9 @@ class Attempts:
         """Complete a task whose result is in the agent's database, even if cancelled later."""
         now = self.clock()
         # The agent can write to this file, so a malformed result fails the task.
-        outcome = sendable(messages.Completed(result.decode(errors="replace")))
+        found = messages.Completed(result.decode(errors="replace"))
+        is_owners = self._is_owners(task_id, *self.mesh.tasks.views.sender_of(task_id))
+        outcome = without_secrets(found, self.secrets, is_owners=is_owners)
         with self.mesh.transaction():
             effects = self.mesh.tasks.handle(EndFound(task_id, outcome), now)
             if effects:
@@ -227,14 +229,18 @@ class Attempts:
     async def _store_outcome(self, attempt: StartAttempt, outcome: messages.Outcome | None) -> None:
         while outcome is not None:
             try:
-                outcome = without_secrets(outcome, self.secrets, is_owners=self._is_owners(attempt))
-                if isinstance(outcome, messages.Completed):
+                is_owners = self._is_owners(attempt.task_id, attempt.peer, attempt.chain)
+                shown = without_secrets(outcome, self.secrets, is_owners=is_owners)
+                if isinstance(shown, messages.Completed):
                     self.mesh.journals.check_staged(attempt.task_id)
                     if attempt.task_id in self.databases.tasks:
-                        await self.databases.commit(attempt.task_id, outcome.parts.encode())
-                if not isinstance(outcome, messages.Completed):
+                        # The agent can measure its file, so the owner's rule must not shape it.
+                        kept = without_secrets(outcome, self.secrets, is_owners=False)
+                        assert isinstance(kept, messages.Completed), "it completes for everybody"
+                        await self.databases.commit(attempt.task_id, kept.parts.encode())
+                else:
                     self.databases.roll_back(attempt.task_id)
-                await self.commit(partial(self._end, attempt, outcome))
+                await self.commit(partial(self._end, attempt, shown))
             except JournalError as refusal:  # without its staged entries, the task fails
                 outcome = messages.Failed("journal", str(refusal))
             except ChangesLost as lost:
@@ -254,12 +260,12 @@ class Attempts:
                 return
         self.databases.roll_back(attempt.task_id)
 
-    def _is_owners(self, attempt: StartAttempt) -> bool:
+    def _is_owners(self, task_id: bytes, peer: bytes, chain: tuple[str, ...]) -> bool:
         """Return whether the owner sent the task, and no agent, peer or client."""
-        if attempt.peer != self.mesh.me or attempt.chain:
+        if peer != self.mesh.me or chain:
             return False
         try:
-            return self.mesh.tasks.views.get(attempt.task_id).client is None
+            return self.mesh.tasks.views.get(task_id).client is None
         except UnknownTask:
             return False
 
