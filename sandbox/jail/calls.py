@@ -199,6 +199,7 @@ _SET_ID_BITS: Final = 0o6000  # setuid and setgid
 _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
 # Simulate input on a terminal, and similar.
 _TIOCSTI, _TIOCLINUX, _TIOCSETD = 0x5412, 0x541C, 0x5423
+_F_SETLEASE, _F_SETDELEG = 1024, 1040  # the second is new in Linux 6.19
 _PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_MM, _PR_SET_PTRACER = 1, 22, 35, 0x59616D61
 
 
@@ -228,6 +229,8 @@ def denylist(of: Table, *, network: bool, is_agent: bool = False) -> Program:
     for number, argument in _ABOUT_SOMEONE.values():
         program += _unless_any(number[which], argument, (0,))
     program += _if_any(_IOCTL[which], 1, (_TIOCSTI, _TIOCLINUX, _TIOCSETD))
+    # Whoever opens a leased file waits for up to 45 s, also outside of the jail.
+    program += _if_any(_FCNTL[which], 1, (_F_SETLEASE, _F_SETDELEG))
     watched = (_PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_MM, _PR_SET_PTRACER)
     program += _if_any(_PRCTL[which], 0, watched)
     # Event loops need a socketpair. A stream pair stays connected for ever, but a datagram socket

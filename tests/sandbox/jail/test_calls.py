@@ -1,5 +1,6 @@
 """The filter of native programs, run by the small interpreter of `test_seccomp`."""
 
+import fcntl
 import struct
 
 import pytest
@@ -209,3 +210,13 @@ def test_agents_get_no_memory_that_no_process_is_charged_for(table: Table) -> No
         assert asked(table, calls._MMAP, 0, 0, 0, flags) == ALLOW
     assert asked(table, calls._UNCOUNTED["memfd_create"], is_agent=True) == EPERM
     assert asked(table, calls._UNCOUNTED["memfd_create"]) == ALLOW
+
+
+@tables
+@networks
+@pytest.mark.parametrize("is_agent", [False, True])
+def test_no_program_takes_a_lease(table: Table, network: bool, is_agent: bool) -> None:
+    """While it holds one, whoever opens the file outside of the jail waits for up to 45 s."""
+    for command, wanted in ((fcntl.F_SETLEASE, EPERM), (1040, EPERM), (fcntl.F_SETLK, ALLOW)):
+        got = asked(table, calls._FCNTL, 3, command | HIGH, network=network, is_agent=is_agent)
+        assert got == wanted, command

@@ -577,3 +577,17 @@ async def test_an_a2a_server_that_breaks_off_is_told_in_plain_words(
     done = await clerk.run("hello")
     assert isinstance(done, AttemptFailed)
     assert why in done.why
+
+
+@needs_jail
+async def test_program_cannot_lease_a_file_of_its_user(clerk: Clerk, folder: Path) -> None:
+    code = """
+        import fcntl, os
+        file = os.open("/tmp/mine", os.O_RDONLY | os.O_CREAT)
+        try:
+            fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_WRLCK)
+        except OSError as refusal:
+            print(refusal.strerror)
+        """
+    await clerk.start(native(folder, code))
+    assert await clerk.run() == AttemptCompleted('[{"text":"Operation not permitted"}]')
