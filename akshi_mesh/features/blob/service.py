@@ -33,11 +33,12 @@ class BlobService:
     """The `BlobPort`, and the operations. `sponsor_of` returns whose room a node uses."""
 
     def __init__(
-        self, store: BlobStore, tasks: TaskStore, sponsor_of: Callable[[bytes], bytes]
+        self, store: BlobStore, tasks: TaskStore, sponsor_of: Callable[[bytes], bytes], *, me: bytes
     ) -> None:
         self._store = store
         self._tasks = tasks
         self._sponsor_of = sponsor_of
+        self._me = me
         self._uploads: dict[str, dict[bytes | int, Upload]] = {}  # by account, the stalest first
 
     async def run(
@@ -86,8 +87,14 @@ class BlobService:
     async def write(self, task: TaskRun, data: bytes, *, size: int, offset: int) -> str:
         node = Did.parse(task.originator.partition("/")[0]).public_key
         with refuse_without_storage():
-            asker = self._tasks.sent.client_of(task.id) or Did(self._sponsor_of(node))
-            new = Upload(task.id, f"for {asker}", size, task.agent)
+            client = self._tasks.sent.client_of(task.id)
+            if node == self._me and not client:
+                account = f"of {task.agent}"  # so no agent displaces the answers of another one
+            else:
+                account = f"for {client or Did(self._sponsor_of(node))}"
+            if not offset:
+                self._release_abandoned(account)
+            new = Upload(task.id, account, size, task.agent)
             return await self._append(task.id, new, data, offset)
 
     def check(self, holder: bytes, json: str) -> None:
@@ -104,6 +111,14 @@ class BlobService:
             if (number := self._store.find(holder, blob.cid)) is not None:
                 self._store.hold(task_id, blob.cid, number)
                 self._store.release(number)
+
+    def _release_abandoned(self, account: str) -> None:
+        """Give up the unfinished uploads of tasks that have ended."""
+        uploads = self._uploads.get(account, {})
+        for key, upload in list(uploads.items()):
+            task = self._tasks.received.get(upload.holder)
+            if task is not None and task.finished_ms is not None:
+                self._store.release(uploads.pop(key).number)
 
     def _held(self, holder: bytes, cid: str) -> int:
         number = self._store.find(holder, cid)
@@ -143,7 +158,7 @@ def build(node: NodeContext) -> BlobService:
             await node.router.messages(peer, [(ENVELOPE, envelope)])
 
     store = BlobStore(node.database, node.secrets.leaks)
-    service = BlobService(store, node.tasks, node.trust.sponsor_of)
+    service = BlobService(store, node.tasks, node.trust.sponsor_of, me=node.key.public_key)
     exchange = BlobExchange(
         store,
         node.tasks,

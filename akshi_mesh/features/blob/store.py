@@ -185,7 +185,7 @@ class BlobStore:
                 await self._remove(number)
 
     async def _make_room(self, account: str, size: int) -> None:
-        """Remove the oldest blobs that no task needs, until `size` bytes fit."""
+        """Remove blobs that no task needs until `size` bytes fit: unheld ones, then the oldest."""
         while True:
             own, every = self._db.rows(
                 "SELECT total((account = ?1) * max(size, ?2)), total(max(size, ?2)) FROM blobs",
@@ -194,7 +194,9 @@ class BlobStore:
             has_room = own + size <= ACCOUNT_BYTES_MAX
             if has_room and every + size <= NODE_BYTES_MAX:
                 return
-            sql = "SELECT number FROM blobs WHERE ? OR account = ? ORDER BY number"
+            sql = """
+                SELECT number FROM blobs WHERE ? OR account = ?
+                ORDER BY EXISTS (SELECT 1 FROM blob_holders WHERE blob = number), number"""
             for (number,) in self._db.rows(sql, (has_room, account)):
                 await _give_turn()
                 if not self.is_fresh(number) and not self._db.value(_NEEDS, (number,)):

@@ -18,7 +18,7 @@ from akshi_mesh.features.blob.service import BlobService
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, BlobRef, uploader
 from identity.cid import wasm_cid
 from identity.envelope import Envelope, Kind
-from identity.keys import SigningKey
+from identity.keys import Did, SigningKey
 from sandbox import json_cbor
 from sandbox.capabilities.blobs import UseBlob
 from sandbox.errors import PortRefused
@@ -29,6 +29,7 @@ from sync.tasks.messages import TaskBody
 from sync.tasks.states import SenderPhase
 from sync.tasks.store import SCHEMA, ReceivedTask, SentTask, TaskStore
 from tests.raising import suppress_malformed
+from tests.sandbox.fakes import task
 
 ME, PEER, OTHER = (SigningKey.from_seed(bytes([n]) * 32).public_key for n in range(3))
 EDITOR, GUEST = (Caller(name, frozenset(), agents=frozenset()) for name in ("editor", "guest"))
@@ -44,7 +45,7 @@ class World:
     def __init__(self) -> None:
         self.db = Database.open(":memory:", schemas=(*SCHEMA, *store.SCHEMA))
         self.tasks, self.store = TaskStore(self.db), store.BlobStore(self.db, self.leaks)
-        self.blobs = BlobService(self.store, self.tasks, bytes)
+        self.blobs = BlobService(self.store, self.tasks, bytes, me=ME)
         trust: Any = SimpleNamespace(sponsor_of=bytes, covers=lambda peer, *_: peer == PEER)
         self.exchange = BlobExchange(
             self.store, self.tasks, trust, me=ME, send=self.send, deliver=self.deliver
@@ -85,6 +86,15 @@ class World:
                 self.tasks.sent.add(SentTask(*head, None, None, 0, 0, 0, 1, client="editor"))
             else:
                 self.tasks.received.add(ReceivedTask(*head, 0, 0, "", ""))
+
+    async def answer(self, number: int, agent: str, asker: bytes, *, size: int = 1) -> bytes:
+        """Let a task write the first byte of a blob and end; return its id."""
+        run = task(number, agent=agent, originator=str(Did(asker)))
+        await self.blobs.write(run, b"x", size=size, offset=0)
+        ended = ReceivedTask(run.id, asker, agent, f"m{number}", None, b"", 0, 0, "", "")
+        with self.db.transaction():
+            self.tasks.received.add(ended._replace(finished_ms=1))
+        return run.id
 
     def end(self, result: str) -> None:
         with self.db.transaction():
@@ -215,6 +225,21 @@ async def test_each_has_its_own_room_and_only_ended_tasks_give_it_up(
     node.end("")
     await node.put(b"more")
     assert node.store.find(TASK, CID) is None
+
+
+@pytest.mark.parametrize(
+    ("asker", "size"), [(ME, 1), (ME, 2), (PEER, 2)], ids=["whole", "begun", "begun for a peer"]
+)
+async def test_an_agent_does_not_take_the_room_of_other_agents(
+    node: World, monkeypatch: pytest.MonkeyPatch, asker: bytes, size: int
+) -> None:
+    monkeypatch.setattr(store, "ACCOUNT_BYTES_MAX", 3 * store.COUNTED_BYTES_MIN)
+    earlier = await node.answer(1, "clerk", asker)
+    for number in range(2, 9):
+        await node.answer(number, "hog", asker, size=size)
+    later, cid = await node.answer(9, "clerk", asker), wasm_cid(hashlib.sha256(b"x").digest())
+    for holder in (earlier, later):
+        assert node.blobs.read(holder, cid, offset=0, count=1) == b"x"
 
 
 async def test_a_blob_goes_with_its_task(
