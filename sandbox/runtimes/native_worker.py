@@ -13,6 +13,7 @@ ones of the same originator. Then its standard output is a part of the log. It i
 `IDLE_S` without a task, since it can compute in that time.
 """
 
+import json
 import math
 import signal
 import socket
@@ -137,7 +138,7 @@ class NativeWorker:
             self._calls.answered(frame)
             return
         assert isinstance(frame, Run), "nothing else is sent to a worker"
-        self._task = guest_json.read(frame.task, chars_max=TEXT_BYTES_MAX)
+        self._task = json.loads(frame.task)  # checked on arrival; deeper than a guest may write
         self._log.task_id = bytes.fromhex(self._task["id"])
         self._idle.deadline = math.inf
         self._calls.begin()

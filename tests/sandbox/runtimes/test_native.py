@@ -21,6 +21,7 @@ from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.native import NativeRuntime
 from sandbox.runtimes.native_image import ENVIRONMENT
 from sandbox.runtimes.program import COMMAND, NativeJail, probe
+from sync.tasks.messages import DEPTH_MAX
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
 from tests.sandbox.fakes import spec
 from tests.sandbox.runtimes.native_world import FOUND, Clerk, native, needs_jail
@@ -591,3 +592,11 @@ async def test_program_cannot_lease_a_file_of_its_user(clerk: Clerk, folder: Pat
         """
     await clerk.start(native(folder, code))
     assert await clerk.run() == AttemptCompleted('[{"text":"Operation not permitted"}]')
+
+
+@needs_jail
+async def test_a_program_gets_data_as_deep_as_a_task_may_have(clerk: Clerk, folder: Path) -> None:
+    data = "[" * DEPTH_MAX + "]" * DEPTH_MAX
+    message = f'{{"messageId":"m","role":"ROLE_USER","parts":[{{"data":{data}}}]}}'
+    await clerk.start(native(folder, "print(input().count('['))"))
+    assert await clerk.run(message_json=message) == AttemptCompleted(f'[{{"text":"{DEPTH_MAX}"}}]')
