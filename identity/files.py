@@ -16,7 +16,7 @@ import shlex
 import stat
 import time
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from identity import keys
 from identity.attestation import seal_revocation
@@ -145,6 +145,19 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
     finally:
         beside.unlink(missing_ok=True)
     _fsync_directory(path.parent)
+
+
+def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:
+    """Remove what is at `path`, and open a new file there for writing.
+
+    Use this for a temporary file with a known name outside of the home: another user or a cloned
+    project may have put a link or a file of its own there.
+
+    Raises:
+        OSError: what is there cannot be removed, or was put there again.
+    """
+    path.unlink(missing_ok=True)
+    return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), "wb")
 
 
 def read_private(path: Path, *, bytes_max: int) -> bytes:

@@ -318,6 +318,7 @@ def build(
     """
     from akshi_mesh.features.agents import build as building
     from akshi_mesh.features.agents.inspect import inspect as look
+    from identity.files import create_anew
 
     project = building.open_project(directory)
     try:
@@ -327,7 +328,8 @@ def build(
             output.note(line)
         raise
     beside = project.output.with_name(f".{project.output.name}.new")
-    beside.write_bytes(component)
+    with create_anew(beside) as file:
+        file.write(component)
     beside.replace(project.output)
     made = look(project.output)
     assert made.sha256 == hashlib.sha256(component).digest(), "the file is complete"

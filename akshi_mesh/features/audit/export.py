@@ -32,6 +32,7 @@ from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of, origin_of, range_root
 from akshi_mesh.features.audit.receipts import of_task
 from akshi_mesh.features.audit.verify_audit import companions, place
+from identity.files import create_anew
 from sandbox.audit import AuditRecord
 from sync.merkle import consistency_path, inclusion_path
 from sync.tasks.lists import find_tasks
@@ -113,7 +114,8 @@ def export_directory(reader: AuditReader, note: bytes, directory: Path) -> int:
         path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
         fresh = path.with_name(f".{path.name}.fresh")
-        fresh.write_bytes(data)
+        with create_anew(fresh) as file:
+            file.write(data)
         fresh.rename(path)
         written += 1
     return written

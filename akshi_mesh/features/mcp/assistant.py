@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 from akshi_mesh.api.connection import RemoteNode
 from akshi_mesh.errors import Refused
+from identity.files import create_anew
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
 NAME: Final = "akshi"
@@ -71,9 +72,8 @@ def install(path: Path, program: Assistant, url: str, token: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         real = path.resolve()  # a link may lead to another file system
         fresh = real.with_name(f"{real.name}.new")
-        fresh.unlink(missing_ok=True)
-        fresh.touch(0o600, exist_ok=False)  # it has the token
-        fresh.write_text(json.dumps(found, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
+        with create_anew(fresh, 0o600) as file:  # it has the token
+            file.write(f"{json.dumps(found, indent=2, ensure_ascii=False)}\n".encode())
         fresh.replace(real)
     except (OSError, ValueError, RecursionError) as failure:
         raise Refused(f"{path} is not changed: {failure}") from failure

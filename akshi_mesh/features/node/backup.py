@@ -36,7 +36,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.feature import has, load
 from akshi_mesh.process.home import Home
-from identity.files import make_private_directory, move_away
+from identity.files import create_anew, make_private_directory, move_away
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -69,9 +69,8 @@ def write_backup(session: Session, file: Path) -> int:
     config = session.last_config()
     passphrase = ask_new()
     beside = file.with_name(f".{file.name}.part")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
-        with os.fdopen(os.open(beside, flags, 0o600), "wb") as target:
+        with create_anew(beside, 0o600) as target:
             sealed = _EncryptingFile(target, passphrase)
             with (
                 gzip.GzipFile(
@@ -220,7 +219,10 @@ def _copied(path: Path, folder: Path) -> list[Path]:
         ]
         if state() == before:
             return copies
-    raise Refused(f"the agent {path.stem} changes its database all the time", hint="try again")
+    raise Refused(
+        f"the agent {path.stem} changes its database all the time",
+        hint=f"try again, or stop it during the backup: akshi-node agents stop {path.stem}",
+    )
 
 
 def _with_agents(config: "Config", add: Any) -> str:

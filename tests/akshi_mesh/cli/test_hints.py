@@ -248,6 +248,7 @@ RUNNING = {  # in this order
     "agents accept-runtime": "agents accept-runtime",
     "agents reload X": "agents reload echo",
     "agents reload X --approve": "agents reload echo --approve",
+    "agents stop X": "agents stop echo",
     "invite --allow a2a:AGENT": "invite --allow a2a:echo",
     "invite list": "invite list",
     "trust remove X": f"trust remove {STRANGER}",

@@ -75,6 +75,17 @@ def test_failed_build_shows_the_error_and_keeps_the_old_file(
     assert project.output.read_bytes() == b"the last good one"
 
 
+def test_a_link_in_a_project_does_not_lead_its_build_into_another_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    project, mine = begin("counter", "python", tmp_path / "new"), tmp_path / "mine"
+    mine.write_text("my notes")
+    project.output.with_name(f".{project.output.name}.new").symlink_to(mine)
+    monkeypatch.setattr(build, "build", lambda _: b"built")
+    main(["agents", "build", str(project.directory)])
+    assert (mine.read_text(), project.output.read_text()) == ("my notes", "built")
+
+
 def test_too_large_component_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     project = begin("counter", "python", tmp_path / "new")
     script = "open('component.wasm', 'wb').write(bytes(33 << 20))"

@@ -234,6 +234,17 @@ def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+def test_an_export_does_not_write_through_a_link_in_its_directory(tmp_path: Path) -> None:
+    log, directory, mine = SmallLog(), tmp_path / "log", tmp_path / "mine"
+    log.add(3)
+    note = log.checkpoint_signer.checkpoint()
+    export_directory(log.book, note, directory)
+    mine.write_text("my notes")
+    (directory / ".checkpoint.fresh").symlink_to(mine)
+    export_directory(log.book, note, directory)
+    assert mine.read_text() == "my notes"
+
+
 def test_the_program_alone_verifies_a_directory_and_a_bundle(tmp_path: Path) -> None:
     log = SmallLog()
     log.add(300)

@@ -93,6 +93,31 @@ def test_restored_node_is_the_same_and_its_unfinished_tasks_wait(
     database.close()
 
 
+def test_a_backup_is_not_written_into_a_file_that_somebody_has_prepared(
+    tmp_path: Path, run: Run
+) -> None:
+    assert run("old", "init") == 0
+    theirs = tmp_path / "theirs"
+    theirs.touch()
+    theirs.chmod(0o666)
+    (tmp_path / ".file.part").hardlink_to(theirs)
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert theirs.read_bytes() == b""
+    assert (tmp_path / "file").stat().st_mode & 0o777 == 0o600
+
+
+def test_a_database_that_keeps_changing_names_the_agent_to_stop(
+    tmp_path: Path,
+    run: Run,
+    file: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    monkeypatch.setattr(backup, "COPIES_MAX", 0)
+    assert run("old", "backup", f"{file}2") != 0
+    assert " agents stop clerk" in capsys.readouterr().err
+
+
 def test_an_invitation_does_not_work_again_after_a_restore(tmp_path: Path, run: Run) -> None:
     assert run("old", "init") == 0
     database = Database.open(str(Home(tmp_path / "old").database_path), schemas=invite.TABLES)
