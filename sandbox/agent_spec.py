@@ -4,7 +4,7 @@ Only the reader of the configuration creates them.
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePosixPath
 from typing import ClassVar, Final, Literal
@@ -182,14 +182,6 @@ SERVICES: Final = frozenset({"notify", "telemetry"})
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
 # The source of agents with a `url`.
 A2A_SERVER = str(PurePosixPath(__file__).parent / "runtimes/python/guest/a2a_server.py")
-
-
-def client_in(chain: Sequence[str]) -> str:
-    """Return the hop of the program with a token that began a task, or an empty text.
-
-    The originator of such a task is the node, as of the tasks of its owner.
-    """
-    return next((hop for hop in chain if hop.partition("/")[2].startswith(CLIENT)), "")
 
 
 @dataclass(frozen=True, slots=True)

@@ -332,7 +332,7 @@ class Link:
             self._share.charge(1_000 * used_s)
             if rest:
                 size -= inbox.put_back(lane, rest)
-            if used_s > _TURN_S and (used_s > _USEFUL_TURN_S or not self._share.takes_idle_time()):
+            if self._was_too_long(used_s, len(messages)):
                 self._turn_bytes[lane] = max(size // 4, 1)
             else:
                 self._turn_bytes[lane] = min(self._turn_bytes[lane] * 2, _TURN_BYTES)
@@ -342,6 +342,12 @@ class Link:
             if inbox.queues[lane]:
                 await trio.lowlevel.checkpoint()
                 await self._share.settle()
+
+    def _was_too_long(self, used_s: float, count: int) -> bool:
+        """Return whether a delivery of `count` messages should have been smaller."""
+        if used_s > _USEFUL_TURN_S:
+            return True
+        return used_s > _TURN_S and count > 1 and not self._share.takes_idle_time()
 
     async def _deliver_timed(
         self, messages: list[tuple[int, bytes]], on_wait: Callable[[], None]

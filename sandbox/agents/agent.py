@@ -23,7 +23,7 @@ from typing import NoReturn
 
 import trio
 
-from sandbox.agent_spec import AgentSpec, client_in
+from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
 from sandbox.agents.pool import WorkerPool
 from sandbox.agents.replay import Replayed, rerun
@@ -49,6 +49,7 @@ from sandbox.ports import (
     Outcome,
     TaskRun,
 )
+from sandbox.rules.permissions import client_in
 from sandbox.runtimes.base import Image, Runtime, StartFailed
 from sandbox.tracebacks import first_of
 

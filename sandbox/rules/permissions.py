@@ -13,11 +13,21 @@ from functools import lru_cache
 
 from identity.errors import Malformed
 from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Scope, TrustStore
+from sandbox.agent_spec import CLIENT
 from sandbox.endpoint import EndpointRule, Url
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.budget import Money
 
-__all__ = ["CapRight", "Permissions", "Scope", "Use", "permissions_of", "refusal", "why_no_cap"]
+__all__ = [
+    "CapRight",
+    "Permissions",
+    "Scope",
+    "Use",
+    "client_in",
+    "permissions_of",
+    "refusal",
+    "why_no_cap",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -177,3 +187,11 @@ def _cap(text: str, store: TrustStore) -> CapRight:
     if why is not None:
         raise Malformed("capability", why, text=text)
     return cap
+
+
+def client_in(chain: Sequence[str]) -> str:
+    """Return the hop of the program with a token that began a task, or an empty text.
+
+    The originator of such a task is the node, as of the tasks of its owner.
+    """
+    return next((hop for hop in chain if hop.partition("/")[2].startswith(CLIENT)), "")

@@ -18,7 +18,6 @@ import trio
 
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.audit_log import refuse_without_storage
-from sandbox.agent_spec import client_in
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (
     ApprovalClosed,
@@ -41,6 +40,7 @@ from sandbox.rules.approvals import (
     Withdrawn,
     question_limit,
 )
+from sandbox.rules.permissions import client_in
 from sync.clock import CORRECTION_MS, SteadyClock
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
