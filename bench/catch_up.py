@@ -53,6 +53,9 @@ class _Everything:
     def author_admitted(self, journal: str, node: bytes) -> bool:  # noqa: ARG002 - as above
         return True
 
+    def sponsor_of(self, peer: bytes) -> bytes:
+        return peer
+
 
 def _measure_rate() -> Sample:
     with temporary_directory() as path:

@@ -296,3 +296,6 @@ class Policy(Protocol):
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
         """Return whether entries of this node, and of agents that it vouches for, are stored."""
+
+    def sponsor_of(self, peer: bytes) -> bytes:
+        """Return the first holder of the grant that was passed on to `peer`, else `peer`."""

@@ -92,7 +92,7 @@ class Admission:
         # For authors that are not admitted: the node that vouches for them. Only for messages to
         # people.
         self.claims: dict[bytes, bytes] = {}
-        self._logs: dict[bytes, int] = {}  # the number of logs of each node and its agents
+        self._logs: dict[bytes, int] = {}  # the number of logs that count for each sponsor
         self._new_author: bytes | None = None  # whose attestation was kept last, if it was new
 
     def admits(self, journal: str, author: bytes) -> bool:
@@ -102,16 +102,19 @@ class Admission:
         return node == self._me or self._policy.author_admitted(journal, node)
 
     def claim_log(self, author: bytes) -> Full | None:
-        """Count one more log of the author's node; return `Full` if it has too many."""
+        """Count one more log for the sponsor of the author's node; `Full` if it has too many."""
         if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
             return Full(f"{EPOCHS_PER_AUTHOR_MAX} epochs of one journal author are kept, no more")
         node = self._store.vouched_by(author) or author
-        if self._logs.get(node, LOGS_PER_NODE_MAX) >= LOGS_PER_NODE_MAX:
+        sponsor = node if node == self._me else self._policy.sponsor_of(node)
+        if self._logs.get(sponsor, LOGS_PER_NODE_MAX) >= LOGS_PER_NODE_MAX:
             # The number is unknown, or too high because a transaction has failed.
-            self._logs[node] = self._store.logs_of(node)
-        if self._logs[node] >= LOGS_PER_NODE_MAX:
+            self._logs[sponsor] = self._store.logs_of(sponsor)
+        if self._logs[sponsor] >= LOGS_PER_NODE_MAX:
             return Full(f"{LOGS_PER_NODE_MAX} journal logs of one node are kept, no more")
-        self._logs[node] += 1
+        self._logs[sponsor] += 1
+        if sponsor != node:
+            self._store.count_sponsored_log(sponsor)
         return None
 
     def take_attestation(self, attestation: bytes, log: LogName, now: Moment) -> None:

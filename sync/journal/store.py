@@ -78,6 +78,10 @@ JOURNALS_SCHEMA: Final = (
         author BLOB PRIMARY KEY, node BLOB NOT NULL, data BLOB NOT NULL,
         mutual INTEGER NOT NULL DEFAULT 0   -- the author's key has signed for the node, too
     ) STRICT, WITHOUT ROWID""",
+    """CREATE TABLE IF NOT EXISTS journal_sponsors (
+        sponsor BLOB PRIMARY KEY,
+        logs INTEGER NOT NULL   -- of the nodes to which it has passed on a grant
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS journal_unsealed (
         id INTEGER PRIMARY KEY, journal TEXT NOT NULL, author BLOB NOT NULL, time INTEGER NOT NULL,
         data BLOB NOT NULL
@@ -221,14 +225,22 @@ class JournalStore:
         return int(self._db.value(sql, (author,)))
 
     def logs_of(self, node: bytes) -> int:
-        """Return the number of logs of this node and of the agents that it vouches for."""
+        """Return the number of logs of this node, of its agents, and of nodes it has sponsored."""
         return int(
             self._db.value(
                 "SELECT (SELECT count(*) FROM journal_logs WHERE author = ?1) + (SELECT count(*)"
                 " FROM journal_attestations a JOIN journal_logs l ON l.author = a.author"
-                " WHERE a.node = ?1 AND a.author <> ?1)",
+                " WHERE a.node = ?1 AND a.author <> ?1)"
+                " + (SELECT total(logs) FROM journal_sponsors WHERE sponsor = ?1)",
                 (node,),
             )
+        )
+
+    def count_sponsored_log(self, sponsor: bytes) -> None:
+        """Count a log for `sponsor`, also after the grant that it has passed on has ended."""
+        self._db.execute(
+            "INSERT INTO journal_sponsors VALUES (?, 1) ON CONFLICT DO UPDATE SET logs = logs + 1",
+            (sponsor,),
         )
 
     def create(self, name: LogName, previous: Previous | None, run: bytes | None) -> Log:

@@ -26,6 +26,7 @@ class OpenPolicy:
     names: set[str] = field(default_factory=lambda: {"notes"})
     strangers: set[bytes] = field(default_factory=set)
     barred: set[tuple[bytes, str]] = field(default_factory=set)
+    sponsors: dict[bytes, bytes] = field(default_factory=dict)
 
     def mesh_journals(self) -> Collection[str]:
         return self.names
@@ -35,6 +36,9 @@ class OpenPolicy:
 
     def author_admitted(self, journal: str, node: bytes) -> bool:
         return node not in self.strangers
+
+    def sponsor_of(self, peer: bytes) -> bytes:
+        return self.sponsors.get(peer, peer)
 
 
 class Node:

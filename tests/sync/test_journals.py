@@ -535,6 +535,21 @@ def test_the_keys_of_agents_get_a_node_no_further_logs(monkeypatch: pytest.Monke
     assert EntryNotKept(one.id, "3 journal logs of one node are kept, no more") in two.effects
 
 
+def test_passing_a_grant_on_gets_its_holder_no_further_logs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("sync.journal.receiver.LOGS_PER_NODE_MAX", 2)
+    mesh = Mesh(5)
+    keeper, *writers = mesh.nodes
+    mesh.connect_all()
+    for writer in writers:
+        # The node knows only the latest key, as after the earlier grants have ended.
+        keeper.policy.sponsors = {writer.id: writers[0].id}
+        mesh.perform(writer, writer.write("a line", mesh.now))
+        mesh.settle(1)
+    assert len(keeper.texts(mesh.now)) == 2
+
+
 def test_an_attestation_is_kept_only_with_a_log_of_its_agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
