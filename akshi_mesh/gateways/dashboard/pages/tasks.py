@@ -1,5 +1,6 @@
 """Tasks: the list, one task on a line of time with all that it led to, and sending one."""
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -99,7 +100,7 @@ async def tasks(view: View) -> Response:
         state=wanted["state"] if wanted["state"] in STATES else None,
         agent=wanted["agent"],
         text=wanted["text"],
-        before_ms=int(before) if before.isascii() and before.isdigit() else None,
+        before_ms=int(before) if re.fullmatch(r"[0-9]{1,18}", before) else None,
         is_brief=True,
         limit=PAGE,
     )

@@ -56,9 +56,11 @@ async def test_the_filter_is_passed_on_and_nonsense_is_left_out() -> None:
         await browser.log_in()
         await browser.ask("/tasks?text=tax&agent=clerk&state=open&before=1000")
         await browser.ask("/tasks?state=nonsense&before=-1")
-    first, second = [asked for name, asked in api.calls if name == operations.list_.name]
+        await browser.ask(f"/tasks?before={2**63}")
+    first, second, third = [asked for name, asked in api.calls if name == operations.list_.name]
     assert (first["text"], first["agent"], first["state"], first["before_ms"]) == (
         *("tax", "clerk", "open"),
         1_000,
     )
     assert (second["state"], second["before_ms"]) == (None, None)
+    assert third["before_ms"] is None, "SQLite takes no such number"
