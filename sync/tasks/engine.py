@@ -232,7 +232,7 @@ class TaskEngine:
         return self._sender.cancel(task_id, now)
 
     def release(self, client: str, now: Moment) -> list[Effect]:
-        """Cancel the tasks of a client, and forget which tasks it has sent."""
+        """Cancel the tasks of a client with their subtasks, and forget which tasks it has sent."""
         unfinished = self._store.sent.release(client)
         return [effect for task_id in unfinished for effect in self.cancel(task_id, now)]
 

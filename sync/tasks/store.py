@@ -599,14 +599,21 @@ class SentTable:
         return [row[0] for row in rows]
 
     def release(self, client: str) -> list[bytes]:
-        """Forget which tasks a client has sent; return those that have not ended."""
+        """Forget which tasks a client has sent; return those that have not ended.
+
+        Their subtasks are returned, too: a subtask may outlive the task that has sent it.
+        """
         self._new.clear()
         rows = self._db.rows(
-            "UPDATE tasks_sent SET client = NULL WHERE client = ?"
-            " RETURNING iif(ended_ms IS NULL, id, NULL)",
+            "WITH RECURSIVE work (id, ended_ms) AS ("
+            " SELECT id, ended_ms FROM tasks_sent WHERE client = ? UNION"
+            " SELECT made.id, made.ended_ms"
+            " FROM work JOIN tasks_sent AS made ON made.origin_task = work.id"
+            ") SELECT id FROM work WHERE ended_ms IS NULL",
             (client,),
         )
-        return [row[0] for row in rows if row[0] is not None]
+        self._db.execute("UPDATE tasks_sent SET client = NULL WHERE client = ?", (client,))
+        return [row[0] for row in rows]
 
     def queued(self, peer: bytes | None) -> int:
         """Count the queued tasks from their rows, not from the account; None: those for all."""

@@ -434,6 +434,18 @@ def test_a_task_is_for_the_client_that_began_the_work(ann: Node) -> None:
     assert [client_of(task) for task in (own, b"of a peer")] == ["", ""]
 
 
+def test_subtasks_of_a_finished_task_end_with_its_client(ann: Node, bob: Node) -> None:
+    ready(ann)
+    first, own = ann.submit(ann, client="editor"), ann.submit(ann)
+    middle = ann.submit(ann, origin=Origin(first, 1))
+    behind = ann.submit(bob, origin=Origin(middle, 1))
+    ann.submit(bob, origin=Origin(own, 1))
+    with ann.db.transaction():
+        ann.db.execute("UPDATE tasks_sent SET ended_ms = 1 WHERE id IN (?, ?)", (first, middle))
+        assert SentTable(ann.db).release("editor") == [behind]
+    assert SentTable(ann.db).client_of(behind) == ""
+
+
 def test_a_client_with_many_tasks_is_answered_in_turns(ann: Node) -> None:
     """Each of its answers may be long, and is read for its state: 5,000 took 0.4 s."""
     sent = [ann.submit(ann, client="editor") for _ in range(CLIENT_ROWS + 1)]

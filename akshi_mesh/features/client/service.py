@@ -216,12 +216,18 @@ class ClientService:
     def serving(self, client: str, request: trio.CancelScope) -> Iterator[None]:
         """Cancel `request` if the client's token is removed or replaced, or ends, in this block."""
         self._requests[request] = client
+        token_hash = self._token_hash(client)
         try:
             yield
         finally:
             del self._requests[request]
-            if client not in self._clients:  # its last task may have waited for a commit
+            # Its last task may have waited for a commit.
+            if token_hash is None or token_hash != self._token_hash(client):
                 self._end_work(client)
+
+    def _token_hash(self, name: str) -> bytes | None:
+        client = self._clients.get(name)
+        return None if client is None else client.token_hash
 
     def _valid(self) -> Iterator[Caller]:
         now_ms = self._trust.now_ms()
@@ -261,7 +267,7 @@ class ClientService:
         spend: str | None,
         until_ms: int | None,
     ) -> NewClient:
-        """Add a client, or give one other rights and a new token.
+        """Add a client, or give one other rights and a new token; the work of its old one ends.
 
         Raises:
             BadRequest: the name or a right is malformed, or the token would have ended already.
@@ -291,6 +297,8 @@ class ClientService:
             self._trust.now_ms(),
         )
         self._note("client-added", name, rights)
+        if name in self._clients:  # first, so that no crash leaves this work to the new token
+            self._end_work(name)
         with self._database.transaction(fsync=True):
             self._database.execute(
                 "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?)",

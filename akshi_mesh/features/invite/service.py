@@ -26,7 +26,7 @@ from akshi_mesh.transport.handshake import INVITATION_SECRET_BYTES, invitation_k
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.errors import IdentityError
 from identity.keys import Did
-from identity.trust import Right
+from identity.trust import CapRight, Right, Scope, Trusted
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
 from sandbox.rules.permissions import read_scope
@@ -174,6 +174,13 @@ class InviteService:
         known = self._trust.store.get(peer)
         if known is not None and one.peer == peer:
             return  # it joins again, since it did not hear that it was let in
+        if known is not None and _would_combine(known, one):
+            why = (
+                "it is trusted already, and an agent would get capabilities that neither this trust"
+                f" nor the invitation allows for it; to decide: akshi-node trust show {did}"
+            )
+            log.warning("invitation.refused", did=did, why=why)
+            return
         name = None if known and known.petname else one.name
         if name is not None and self._trust.store.by_petname(name) is not None:
             name = None  # another node has got it since
@@ -417,6 +424,24 @@ def build(node: "NodeContext") -> InviteService:
     )
     node.links.authenticator.invitations = service
     return service
+
+
+def _would_combine(known: Trusted, invitation: _Stored) -> bool:
+    """Return True if adding an invitation to a trust entry would allow more than each of them.
+
+    An entry has one scope for all its agents.
+    """
+    rights = frozenset(map(Right.parse, invitation.rights.split()))
+    scope = Scope.of(map(CapRight.parse, invitation.caps.splitlines()))
+    return (_has_other_agents(rights, known.rights) and not scope.covers(known.scope)) or (
+        _has_other_agents(known.rights, rights) and not known.scope.covers(scope)
+    )
+
+
+def _has_other_agents(rights: frozenset[Right], others: frozenset[Right]) -> bool:
+    """Return True if `rights` allow tasks to an agent that `others` do not allow."""
+    agents = (right.glob for right in rights if right.act == "a2a")
+    return any(not any(other.covers("a2a", glob) for other in others) for glob in agents)
 
 
 def _short(invitation: bytes) -> str:

@@ -94,6 +94,8 @@ class TrustEffects:
             if were.get(key) != trusted:
                 self._expired.discard(key)
                 self.keep(key, trusted.address)
+            if key in were and were[key].rights - trusted.rights:
+                self._do(partial(self.mesh.handle_task_event, RightsChanged(key)))
         self.journals_changed()
 
     def keep(self, key: bytes, address: str | None) -> None:

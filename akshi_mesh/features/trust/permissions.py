@@ -19,7 +19,7 @@ from identity.grants import Grant, GrantHop
 from identity.keys import Did
 from identity.trust import NOTHING, Right, Scope, Trusted, TrustStore
 from sandbox.rules.budget import Money
-from sandbox.rules.permissions import Permissions, permissions_of, permissions_of_client
+from sandbox.rules.permissions import Permissions, client_in, permissions_of, permissions_of_client
 from sync.clock import latest_ms
 from sync.errors import StorageUnavailable, StoreFull, StoreReadOnly, store_error
 from sync.tasks.messages import REFUSED_RIGHT
@@ -120,38 +120,41 @@ class TrustManager:
         return trusted.public_key
 
     def scope(self, public_key: bytes, agent: str | None = None) -> Scope | None:
-        """Return the scope for tasks of a node to `agent`, or to any; None if it is not trusted.
+        """Return the scope for tasks of a node to `agent`, or to any; None if it may send none.
 
-        The capabilities of a grant are for the agents of that grant, and those of a trust entry for
-        the agents of that entry. Otherwise a node with both could use an agent with capabilities
-        that neither allows for it.
+        A trust entry and a grant each give their scope only to the agents that they allow now. So
+        no agent gets capabilities that neither allows for it, and the end of a right adds nothing.
         """
-        now_ms = self.now_ms()
-        entry, grant = self._store.lookup(public_key, now_ms), self._shown(public_key, now_ms)
-        if entry and grant and agent is not None:
-            if not _allows(grant, agent):
-                return entry.scope
-            if not _is_for(entry, agent):
-                return grant.last.scope
-        trusted = self.lookup(public_key)
-        return None if trusted is None else trusted.scope
+        entry, grant = self._allowing(public_key, agent)
+        if entry and grant:
+            return entry.scope.join(grant.last.scope)
+        if grant:
+            return grant.last.scope
+        return entry.scope if entry else None
 
     def money_links(self, public_key: bytes, agent: str) -> tuple[GrantHop, ...]:
         """Return the links before its own of the grant that gives a node its amount a day."""
-        now_ms = self.now_ms()
-        grant = self._shown(public_key, now_ms)
+        entry, grant = self._allowing(public_key, agent)
         if grant is None or grant.last.scope.spend is None:
             return ()
-        trusted = self._store.lookup(public_key, now_ms)
-        if trusted and not _allows(grant, agent):
-            return ()
-        if (
-            trusted
-            and _is_for(trusted, agent)
-            and trusted.scope.join(grant.last.scope).spend == trusted.scope.spend
-        ):
+        if entry and entry.scope.join(grant.last.scope).spend == entry.scope.spend:
             return ()  # it has as much from this node itself
         return grant.links[:-1]
+
+    def entry_allows(self, public_key: bytes, agent: str) -> bool:
+        """Return whether the trust file lets a node send tasks to `agent`."""
+        return self._allowing(public_key, agent)[0] is not None
+
+    def _allowing(self, key: bytes, agent: str | None) -> tuple[Trusted | None, Grant | None]:
+        """Return the valid entry and grant of a node, each only if it allows tasks to `agent`."""
+        now_ms = self.now_ms()
+        entry, grant = self._store.lookup(key, now_ms), self._shown(key, now_ms)
+        if agent is not None:
+            if entry and not _allows(entry.rights, agent):
+                entry = None
+            if grant and not _allows(grant.last.rights, agent):
+                grant = None
+        return entry, grant
 
     def sponsor_of(self, public_key: bytes) -> bytes:
         """Return the node to which this node itself gave the rights of `public_key`.
@@ -256,18 +259,9 @@ class TrustManager:
         return True
 
 
-def _allows(grant: Grant, agent: str) -> bool:
-    """Return True if the holder of `grant` may send tasks to `agent`."""
-    return any(right.covers("a2a", agent) for right in grant.last.rights)
-
-
-def _is_for(entry: Trusted, agent: str) -> bool:
-    """Return True if the capabilities of a trust entry are also for tasks to `agent`.
-
-    An entry that allows no agent adds capabilities to all that a grant allows.
-    """
-    agents = [right for right in entry.rights if right.act == "a2a"]
-    return not agents or any(right.covers("a2a", agent) for right in agents)
+def _allows(rights: Collection[Right], agent: str) -> bool:
+    """Return True if `rights` allow tasks to `agent`."""
+    return any(right.covers("a2a", agent) for right in rights)
 
 
 class PeerPolicy:
@@ -341,14 +335,16 @@ class WorkPermissions:
     Work that began on this node has no limits but a scope that it was sent with. What a chain
     says before its proven end is a claim, so it is only ever used to narrow.
 
-    `client_of` returns the program with a token for which a task runs, or an empty text.
+    `client_of` returns the program with a token for which a task runs, or an empty text,
+    also after that token has ended.
     """
 
     def __init__(self, me: Did, trust: TrustManager, *, client_of: Callable[[bytes], str]) -> None:
         self._me = str(me)
         self._trust = trust
         self._client_of = client_of
-        self._made: dict[str, tuple[Scope, Permissions]] = {}  # the last of each party
+        # The last permissions of each party at each agent, and what they were made from.
+        self._made: dict[tuple[str, str | None], tuple[Scope, TrustStore, Permissions]] = {}
 
     def permissions(self, run: "TaskRun") -> tuple[Permissions, ...]:
         """Return the permissions of `run`, from each node that limits it; () for the owner's.
@@ -391,19 +387,21 @@ class WorkPermissions:
         return agent
 
     def _of(self, did: str, agent: str | None = None) -> Permissions:
-        scope = self._trust.scope(_key(did), agent)
+        key, hint = _key(did), f"akshi-node trust add {did}"
+        scope = self._trust.scope(key, agent)
+        if scope is None and not self._trust.is_trusted(key):
+            return Permissions(did, hint=hint, gone="is not trusted here any more")
+        made = self._made.get((did, agent))
+        if made is not None and made[0] is scope and made[1] is self._trust.store:
+            return made[2]
+        if agent is not None and not self._trust.entry_allows(key, agent):
+            hint += f" --allow a2a:{agent}"  # or the `--cap` of the hint would not count
         if scope is None:
-            return Permissions(
-                did, hint=f"akshi-node trust add {did}", gone="is not trusted here any more"
-            )
-        made = self._made.get(did)
-        if made is not None and made[0] is scope:
-            return made[1]
-        hint = f"akshi-node trust add {did}"
+            return Permissions(did, hint=hint, gone=f"may not send tasks to {agent} any more")
         permissions = permissions_of(did, scope.resolve_self(self._me), hint=hint)
         if len(self._made) >= MADE_MAX:
             self._made.clear()
-        self._made[did] = scope, permissions
+        self._made[did, agent] = scope, self._trust.store, permissions
         return permissions
 
     def _grantors(self, did: str, agent: str, its: Permissions) -> Iterator[Permissions]:
@@ -424,7 +422,10 @@ class WorkPermissions:
         whose = _node(run.chain[0]) if run.chain else _node(run.originator)
         claiming_node = _node(run.originator)
         if claiming_node == self._me:  # each client has a daily amount of its own
-            return permissions_of_client(self._client_of(run.id) or whose, scope)
+            client = self._client_of(run.id)
+            if not client and client_in(run.chain):
+                return Permissions("the token that began this task", gone="works no more")
+            return permissions_of_client(client or whose, scope)
         hint = f"on {claiming_node}: akshi-node trust add {whose}"
         return permissions_of(f"the task of {whose}", scope, hint=hint)
 

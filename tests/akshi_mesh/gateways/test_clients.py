@@ -183,7 +183,23 @@ async def test_requests_and_pushes_end_with_their_token(
     ) as http:
         assert (await http.post("http://node/mcp", headers=headers)).status_code == 401
     assert service.pushes.all() == []
-    assert service.is_exposed(f"{NODE}/reader") == (not released) == (how == "replaced")
+    assert set(released) == {"editor"}
+    assert service.is_exposed(f"{NODE}/reader") == (how == "replaced")
+
+
+async def test_new_token_ends_the_work_of_the_old_one(tmp_path: Path) -> None:
+    released: list[str] = []
+    service = clients_at(tmp_path, [1_000], released)
+    service._served.set()
+    add = partial(service.add, "editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=None)
+    await add()
+    with service.serving("editor", trio.CancelScope()):
+        pass
+    assert released == []
+    with service.serving("editor", trio.CancelScope()):
+        await add()
+        assert released == ["editor"]
+    assert released == ["editor"] * 2, "the task of that request may have waited for a commit"
 
 
 @pytest.mark.parametrize(

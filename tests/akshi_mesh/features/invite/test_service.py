@@ -82,6 +82,29 @@ def test_invitation_admits_one_of_two_concurrent_joiners(
     assert [trusted.public_key for trusted in ada.trust.store] == [eve.pk]
 
 
+@pytest.mark.parametrize(
+    ("first", "second", "is_added"),
+    [
+        ("a2a:echo filesystem", "a2a:reader", False),
+        ("a2a:reader", "a2a:echo filesystem", False),
+        ("a2a:*", "a2a:echo filesystem", False),
+        ("a2a:echo", "a2a:* filesystem", True),
+        ("a2a:echo filesystem", "a2a:reader filesystem", True),
+        ("a2a:echo filesystem", "journal:notes", True),
+        ("journal:notes", "a2a:echo filesystem", True),
+    ],
+)
+def test_two_invitations_give_no_agent_more_than_one_of_them(
+    ada: InvitingNode, bob: InvitingNode, first: str, second: str, is_added: bool
+) -> None:
+    entries = []
+    for right, *caps in (first.split(), second.split()):
+        join(bob, ada.line(right, caps=tuple(caps)))
+        entries.append(ada.trust.store.get(bob.pk))
+    assert (entries[0] != entries[1]) is is_added
+    assert ada.invite.listed()[0].state == ("used" if is_added else "open")
+
+
 def test_a_stolen_invitation_is_undone_with_one_command(
     ada: InvitingNode, eve: InvitingNode
 ) -> None:

@@ -61,10 +61,10 @@ class InvitingNode:
             draw=lambda size: next(draws).to_bytes(size, "big"),
         )
 
-    def line(self, *allow: str, name: str | None = None) -> str:
+    def line(self, *allow: str, name: str | None = None, caps: tuple[str, ...] = ()) -> str:
         """Make an invitation for an hour."""
         return self.invite.make(
-            name=name, allow=allow, caps=(), addresses=(), until_ms=self.now_ms + HOUR_MS
+            name=name, allow=allow, caps=caps, addresses=(), until_ms=self.now_ms + HOUR_MS
         ).line
 
     async def _dial_once(self, peer: bytes, addresses: tuple[Address, ...]) -> str:

@@ -21,9 +21,11 @@ from akshi_mesh.features.trust.service import TABLES, TrustService, keep
 from identity.errors import KeyFileError
 from identity.files import create_node_key
 from identity.keys import Did, SigningKey, twin
+from identity.trust import Right
 from sync.clock import EARLIEST_MS
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
+from sync.tasks.events import RightsChanged
 
 LOST = SigningKey.from_seed(b"l" * 32).public_key
 AUTHOR = b"a" * 32
@@ -219,6 +221,19 @@ def test_a_fork_is_accepted_only_when_the_disk_has_it(
     is_full, syncs = False, database.syncs
     book.replace(book.store.with_accepted_fork(LOST))
     assert (book.store.accepted_forks, database.syncs) == ({LOST}, syncs + 1)
+
+
+def test_removal_of_a_right_stops_the_tasks_that_needed_it(tmp_path: Path) -> None:
+    create_node_key(tmp_path)
+    trust, mesh, right = TrustManager(tmp_path, now_ms=int), Mock(), Right.parse("a2a:reader")
+    effects = TrustEffects(
+        me=PEER, mesh=mesh, links=Mock(), addresses=Mock(), trust=trust, settled_ms=int
+    )
+    trust.listen(effects.changed)
+    trust.replace(trust.store.add(LOST, rights=[right]))
+    mesh.handle_task_event.assert_not_called()
+    trust.replace(trust.store.without_right(LOST, right))
+    mesh.handle_task_event.assert_called_once_with(RightsChanged(LOST))
 
 
 async def test_trust_from_a_clock_that_was_ahead_lasts_no_longer_for_it(

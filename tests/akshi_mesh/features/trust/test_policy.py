@@ -1,6 +1,7 @@
 """What peers may do: rights first, then existence; each no is a sentence with its remedy."""
 
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -341,6 +342,79 @@ def test_money_of_a_trust_entry_is_for_the_agents_of_that_entry(world: World) ->
     assert world.caps(ANN) == {str(ANN.did): "2.00EUR", str(BEN.did): "2.00EUR"}
 
 
+AGENTS = ("reader", "writer")
+agent_rights = st.sampled_from(["a2a:reader", "a2a:writer", "a2a:*", "journal:notes"])
+file_scopes = st.sampled_from([NOTHING, FILES])
+
+
+@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=60)
+@given(st.sets(agent_rights), file_scopes, agent_rights, file_scopes, st.data())
+def test_taking_something_away_never_lets_a_task_use_more(
+    world: World,
+    rights: set[str],
+    of_entry: Scope,
+    right: str,
+    of_grant: Scope,
+    data: st.DataObject,
+) -> None:
+    """Ann loses each right, her entry and her grant, in any order, while her tasks run."""
+    ann, key, grant = str(ANN.did), ANN.public_key, granted(right=right, scope=of_grant)
+    world.trust.replace(TrustStore().add(key, rights=map(Right.parse, rights), caps=of_entry.caps))
+    world.grants.keep("shown", grant)
+
+    def allowed() -> set[tuple[str, Use | None]]:
+        found = set()
+        for agent in AGENTS:
+            direct = TaskRun(bytes(32), agent, ann, ann, (), "{}", NOW_MS, None)
+            subtask = replace(direct, agent="helper", chain=(ann, f"{ME.did}/{agent}"))
+            for run, use in product((direct, subtask), (USE, None)):
+                if refusal(world.work.permissions(run), use) is None:
+                    assert world.trust.covers(key, "a2a", agent)
+                    found.add((f"{agent} {run.agent}", use))
+        return found
+
+    for lost in data.draw(st.permutations([*sorted(rights), "entry", "grant"])):
+        before, store = allowed(), world.trust.store
+        if lost == "grant":
+            world.grants.drop("shown", grant)
+        elif lost == "entry":
+            world.trust.replace(store.remove(key))
+        elif store.get(key):
+            world.trust.replace(store.without_right(key, Right.parse(lost)))
+        assert allowed() <= before
+    assert allowed() == set()
+
+
+def test_task_gets_nothing_of_the_trust_entry_when_its_grant_ends(world: World) -> None:
+    ann, rights = str(ANN.did), [Right.parse("a2a:writer")]
+    world.trust.replace(TrustStore().add(ANN.public_key, rights=rights, caps=FILES.caps))
+    world.grants.keep("shown", granted(scope=NOTHING))
+    world.now_ms += HOUR_MS
+    hint = f"akshi-node trust add {ann} --allow a2a:reader"
+    assert world.why(ann) == f"{ann} may not send tasks to reader any more; {hint}"
+    assert world.work.scope_of("reader", ann, (), None) == NOTHING
+
+
+def test_trust_entry_without_agents_gives_its_capabilities_to_none(world: World) -> None:
+    """Else the removal of its last right would give them to the agents of a grant."""
+    ann = str(ANN.did)
+    world.trust.replace(TrustStore().add(ANN.public_key, caps=FILES.caps))
+    world.grants.keep("shown", granted(scope=NOTHING))
+    hint = f"akshi-node trust add {ann} --allow a2a:reader --cap filesystem"
+    assert world.why(ann) == f"{ann} may not use filesystem here; {hint}"
+    world.trust.replace(world.trust.store.add(ANN.public_key, rights=[Right.parse("a2a:reader")]))
+    assert world.why(ann) is None
+
+
+def test_work_of_a_token_that_has_ended_may_use_nothing(world: World) -> None:
+    me = str(ME.did)
+    chain = (me, f"{me}/client.editor", f"{me}/relay")
+    world.clients[bytes(32)] = "editor"
+    assert world.why(me, *chain, scope=FILES) is None
+    world.clients.clear()
+    assert world.why(me, *chain, scope=FILES) == "the token that began this task works no more"
+
+
 def test_grant_ends_with_any_of_its_links(world: World) -> None:
     root = granted()
     chain = granted(BEN, ANN, root)
@@ -374,7 +448,11 @@ def test_passed_on_grants_share_the_amount_of_their_parent(world: World) -> None
     )
     assert world.caps(BEN)[str(ANN.did)] == "5.00EUR", "it has more from the node itself"
     world.trust.replace(
-        world.trust.store.add(BEN.public_key, spend=DailySpend.parse("3.00EUR/day"))
+        world.trust.store.add(
+            BEN.public_key,
+            rights=[Right.parse("a2a:reader")],
+            spend=DailySpend.parse("3.00EUR/day"),
+        )
     )
     assert world.caps(BEN) == {str(BEN.did): "3.00EUR"}, "and owes none of that to a grant"
 
