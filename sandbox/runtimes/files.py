@@ -2,12 +2,14 @@
 
 import os
 import stat
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 from sandbox.errors import InvalidAgent
 
 WASM_BYTES_MAX: Final = 32 << 20  # the largest measured toolchain (Python) produces 18 MiB
+DEPTH_MAX: Final = 64  # of folders in folders; `os.walk` recurses, and fails at about 1,000
 
 
 def read_file(path: Path, *, bytes_max: int, is_ours: bool = False) -> bytes:
@@ -29,3 +31,15 @@ def read_file(path: Path, *, bytes_max: int, is_ours: bool = False) -> bytes:
     if len(data) > bytes_max:
         raise InvalidAgent(str(path), why=f"larger than {bytes_max >> 20} MiB")
     return data
+
+
+def walk_folder(folder: Path) -> Iterator[tuple[str, list[str], list[str]]]:
+    """Walk through `folder` as `os.walk` does.
+
+    Raises:
+        InvalidAgent: its folders nest too deep.
+    """
+    for place, inside, files in os.walk(folder):
+        if len(Path(place).parts) - len(folder.parts) > DEPTH_MAX:
+            raise InvalidAgent(str(folder), why=f"its folders nest over {DEPTH_MAX} levels deep")
+        yield place, inside, files

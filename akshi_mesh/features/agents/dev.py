@@ -28,6 +28,7 @@ from akshi_mesh.features.agents.rights import (
     spec_of,
 )
 from sandbox.errors import InvalidAgent
+from sandbox.runtimes.files import walk_folder
 from sync.tasks.states import TaskState
 
 TRACE_MS: Final = 1_000  # how long a traceback waits for the end of its task
@@ -311,7 +312,7 @@ def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
     if not path.is_dir():
         yield from _state(path)
         return
-    for place, folders, files in os.walk(path):
+    for place, folders, files in walk_folder(path):
         folders[:] = [name for name in folders if name.isidentifier() and name != "__pycache__"]
         for name in files:
             if name.endswith(".py"):

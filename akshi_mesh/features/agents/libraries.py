@@ -36,7 +36,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
 from sandbox.agent_spec import PYTHON_MEMORY_MB
 from sandbox.errors import InvalidAgent
-from sandbox.runtimes.files import read_file
+from sandbox.runtimes.files import read_file, walk_folder
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import LIBRARIES, NATIVE, SDK, SOURCE_BYTES_MAX
 
@@ -314,7 +314,8 @@ def _imports(source: Path) -> list[tuple[str, str]]:
 
     A module that cannot be parsed has none: whoever runs it gets the error.
     """
-    files = [source] if source.is_file() else sorted(source.glob("**/*.py"))
+    below = (Path(place, name) for place, _, names in walk_folder(source) for name in names)
+    files = [source] if source.is_file() else sorted(one for one in below if one.suffix == ".py")
     files = [file for file in files if LIBRARIES not in file.relative_to(source.parent).parts]
     own = {file.stem for file in files} | {file.parent.name for file in files}
     known = own | set(sys.stdlib_module_names) | {path.stem for path in SDK.glob("akshi*.py")}

@@ -25,6 +25,7 @@ from akshi_mesh.features.agents.libraries import (
 from akshi_mesh.features.agents.rights import COMPILED
 from identity.trust import Capability
 from sandbox.errors import InvalidAgent
+from sandbox.runtimes.files import walk_folder
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import MAIN_NAMES
 
@@ -74,7 +75,7 @@ class NativeProject:
         return found | ({Capability.HTTP_FETCH: hosts} if hosts else {})
 
     def _sources(self) -> Iterator[Path]:
-        for place, inside, files in os.walk(self.folder):
+        for place, inside, files in walk_folder(self.folder):
             others = ("node_modules", "tests", *_ENVIRONMENTS)
             inside[:] = sorted(name for name in inside if name[0] != "." and name not in others)
             for path in (Path(place, name) for name in sorted(files)):

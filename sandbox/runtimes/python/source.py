@@ -7,7 +7,6 @@ all its own files. The guest gets the modules as data, so nothing here runs or p
 import hashlib
 import json
 import lzma
-import os
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
@@ -16,7 +15,7 @@ from typing import Final
 from identity.cid import wasm_cid
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
-from sandbox.runtimes.files import read_file
+from sandbox.runtimes.files import read_file, walk_folder
 
 RUNTIME: Final = Path(__file__).with_name("runtime.wasm.xz")
 GUEST: Final = Path(__file__).with_name("guest")  # its akshi_*.py come as data, too
@@ -78,7 +77,7 @@ def read_source(path: Path, *, url: str = "") -> Source:
     `url` is the A2A server that this source asks.
 
     Raises:
-        InvalidAgent: too large, not UTF-8, or nothing in it can answer tasks.
+        InvalidAgent: too large or deep, not UTF-8, or nothing in it can answer tasks.
         OSError: a file cannot be read.
     """
     if path.is_dir():
@@ -146,7 +145,7 @@ def _modules_in(folder: Path) -> dict[str, Module]:
     modules: dict[str, Module] = {}
     size = 0
     homes: list[Path] = []
-    for place, inside, files in os.walk(folder):
+    for place, inside, files in walk_folder(folder):
         if (Path(place) / HOME_MARK).exists():
             homes.append(Path(place))
         inside[:] = sorted(name for name in inside if _is_read(Path(place, name)))

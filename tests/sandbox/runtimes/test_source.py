@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from sandbox.errors import InvalidAgent
+from sandbox.runtimes.files import DEPTH_MAX
 from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import HOME_MARK, read_source
 
@@ -78,6 +79,16 @@ def test_source_that_cannot_run_is_refused_with_the_reason(
     write(tmp_path / name).write_bytes(text)
     with pytest.raises(InvalidAgent, match=why):
         read_source(tmp_path / Path(name).parts[0])
+
+
+def test_folders_that_nest_too_deep_are_refused(tmp_path: Path) -> None:
+    """A thousand levels raise a RecursionError, which would keep the whole node from starting."""
+    write(tmp_path / "agent.py")
+    deepest = write(tmp_path.joinpath(*["d"] * DEPTH_MAX, "helper.py")).parent
+    read_source(tmp_path)
+    (deepest / "d").mkdir()
+    with pytest.raises(InvalidAgent, match="nest over 64 levels"):
+        read_source(tmp_path)
 
 
 def test_a_pipe_among_the_modules_does_not_block_the_node(tmp_path: Path) -> None:
