@@ -258,12 +258,13 @@ class InviteService:
         """Prove the secret of an invitation to the node that made it; then trust that node.
 
         The other node gets a right only to journals that the invitation names without `*`, and that
-        are new here.
+        are new here. A node that is trusted already keeps its name and its address.
 
         Raises:
             BadRequest: the line is damaged, is for another network, or was made by this node.
             PeerSilent: the other node cannot be reached.
-            Denied: the other node does not accept the invitation, or refuses for now.
+            Denied: the other node does not accept the invitation, refuses for now, or is trusted
+                already under another name.
         """
         invitation = Invitation.parse(line)
         peer, did = invitation.inviter, str(Did(invitation.inviter))
@@ -285,7 +286,12 @@ class InviteService:
         store.add(peer, petname=name, rights=journals)
         if known and store.lookup(peer, self._trust.now_ms()) is None:
             raise Denied(f"the trust in {did} has ended", hint=f"akshi-node trust remove {did}")
-        address = await self._show(invitation)
+        if known and known.petname and name not in (None, known.petname):
+            why = f"the line names {did}, which is trusted here already as {known.petname}"
+            raise Denied(why, hint=f"akshi-node trust show {did}")
+        answered_at = await self._show(invitation)
+        # Anybody can write a line that names a trusted node, and pass the connection on to it.
+        address = (known and known.address) or answered_at
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)
         may, allow = tuple(map(str, invitation.rights)), tuple(map(str, journals))

@@ -105,6 +105,18 @@ def test_two_invitations_give_no_agent_more_than_one_of_them(
     assert ada.invite.listed()[0].state == ("used" if is_added else "open")
 
 
+def test_line_changes_neither_name_nor_address_of_a_trusted_node(
+    ada: InvitingNode, bob: InvitingNode
+) -> None:
+    """Lines are not signed, so anybody may have written the address of a proxy into one."""
+    bob.trust.add(ada.did, name="ada", address="198.51.100.1:4820")
+    before, line = bob.trust.store, ada.line()
+    with pytest.raises(Denied, match="trusted here already as ada"):
+        join(bob, line, "mallory")
+    assert join(bob, line, "ada").address == "198.51.100.1:4820"
+    assert bob.trust.store == before
+
+
 def test_a_stolen_invitation_is_undone_with_one_command(
     ada: InvitingNode, eve: InvitingNode
 ) -> None:
