@@ -424,7 +424,8 @@ class WorkPermissions:
         if claiming_node == self._me:  # each client has a daily amount of its own
             client = self._client_of(run.id)
             if not client and client_in(run.chain):
-                return Permissions("the token that began this task", gone="works no more")
+                # Not `gone`: a guest that is refused its own task traps before it is cancelled.
+                return Permissions("the task of a token that has ended")
             return permissions_of_client(client or whose, scope)
         hint = f"on {claiming_node}: akshi-node trust add {whose}"
         return permissions_of(f"the task of {whose}", scope, hint=hint)

@@ -412,7 +412,8 @@ def test_work_of_a_token_that_has_ended_may_use_nothing(world: World) -> None:
     world.clients[bytes(32)] = "editor"
     assert world.why(me, *chain, scope=FILES) is None
     world.clients.clear()
-    assert world.why(me, *chain, scope=FILES) == "the token that began this task works no more"
+    why = "the task of a token that has ended may not use filesystem here"
+    assert world.why(me, *chain, scope=FILES) == why
 
 
 def test_grant_ends_with_any_of_its_links(world: World) -> None:
