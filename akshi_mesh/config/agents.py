@@ -127,14 +127,21 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
         spec, named = _read_agent(section, voters=voters)
         secrets += named
         if spec is not None:
-            if spec.name.lower().startswith(CLIENT):
-                section.wrong("name", why=f"names with {CLIENT} are those of programs with a token")
+            if why := why_reserved(spec.name):
+                section.wrong("name", why=why)
             # Some file systems ignore case, so two such names would share a journal.
             if spec.name.lower() in agents:
                 section.wrong("name", why=f"agent {spec.name!r} is there twice")
             agents[spec.name.lower()] = spec
     _refuse_replaceable(root, agents.values())
     return tuple(agents.values()), secrets
+
+
+def why_reserved(name: str) -> str | None:
+    """Return the reason why no agent may have this name, or None."""
+    if name.lower().startswith(CLIENT):
+        return f"names with {CLIENT} are those of programs with a token"
+    return None
 
 
 def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:

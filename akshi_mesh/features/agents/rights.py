@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.config.agents import why_replaceable
+from akshi_mesh.config.agents import why_replaceable, why_reserved
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import UsageError
@@ -62,7 +62,10 @@ def spec_of(name: str, source: str, allowed: Allowed) -> AgentSpec:
 
     Raises:
         MalformedInput: the name or a line of an allowlist is invalid.
+        BadRequest: the name is reserved.
     """
+    if why := why_reserved(name):
+        raise BadRequest(f"{why}; choose another --name")
     is_compiled = source.endswith(COMPILED)
     return AgentSpec(
         name,

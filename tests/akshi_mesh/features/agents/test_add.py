@@ -12,10 +12,11 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.cli.main import main
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.add import _asked, _uses, entry, uses_of
-from akshi_mesh.features.agents.rights import read_allowed, refuse_journal_of_others
+from akshi_mesh.features.agents.rights import read_allowed, refuse_journal_of_others, spec_of
 from identity.trust import Capability
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import read_source
@@ -183,6 +184,13 @@ def test_a_new_agent_cannot_read_what_others_have_written_to_a_journal_with_its_
     refuse("self/diary")
     refuse()
     refuse("self", allow=["database"])
+
+
+@pytest.mark.parametrize("name", ["client.editor", "Client.editor"])
+def test_no_new_agent_gets_the_name_of_a_program_with_a_token(name: str) -> None:
+    """`agents dev` does not read its agent from runtime.toml, which refuses such names."""
+    with pytest.raises(BadRequest, match="programs with a token"):
+        spec_of(name, "/clerk.py", {})
 
 
 def test_the_owner_is_told_what_a_program_could_read_outside_its_folder(
