@@ -353,7 +353,8 @@ class InvalidAgent(SandboxError):
     hint = "akshi-node agents list"
 
     def __init__(self, path: str, *, why: str) -> None:
-        super().__init__(f"{path}: {why}")
+        # A file name that is not UTF-8 has surrogates, which no answer of the API can hold.
+        super().__init__(f"{path}: {why}".encode(errors="backslashreplace").decode())
         self.path = path
         self.why = why
 

@@ -133,6 +133,11 @@ class TaskSender:
         if order.message_id is not None:
             for same in self._store.sent.by_message_id(message_id):
                 if (same.peer, same.agent) == (order.peer, order.agent):
+                    if order.client is not None and same.client is None:  # it was released
+                        raise SubmitRefused(
+                            "an earlier token with this name has used the message id",
+                            hint="give each new message an id of its own",
+                        )
                     if same.body_hash != body_hash:
                         raise SubmitRefused(
                             f"message id {message_id!r} belongs to task {same.id.hex()}",

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from sync.errors import SubmitRefused
 from sync.tasks.events import (
     AgentStopped,
     AttemptEnded,
@@ -444,6 +445,16 @@ def test_subtasks_of_a_finished_task_end_with_its_client(ann: Node, bob: Node) -
         ann.db.execute("UPDATE tasks_sent SET ended_ms = 1 WHERE id IN (?, ?)", (first, middle))
         assert SentTable(ann.db).release("editor") == [behind]
     assert SentTable(ann.db).client_of(behind) == ""
+
+
+def test_new_token_does_not_get_a_task_of_the_old_one_by_its_message_id(ann: Node) -> None:
+    ready(ann)
+    first = ann.submit(ann, client="editor", message_id="one")
+    assert ann.submit(ann, client="editor", message_id="one") == first
+    with ann.db.transaction():
+        SentTable(ann.db).release("editor")
+    with pytest.raises(SubmitRefused, match="an earlier token"):
+        ann.submit(ann, client="editor", message_id="one")
 
 
 def test_a_client_with_many_tasks_is_answered_in_turns(ann: Node) -> None:

@@ -34,6 +34,7 @@ from akshi_mesh.cli.init import did_of
 from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.escape import escape_text
 from akshi_mesh.feature import has, load
 from akshi_mesh.process.home import Home
 from identity.files import create_anew, make_private_directory, move_away
@@ -47,6 +48,7 @@ SALT_BYTES: Final = 16
 FACTS: Final = "backup.json"
 PROGRAMS: Final = "programs"  # agents whose files are not beside runtime.toml
 COPIES_MAX: Final = 10  # of a database that its agent keeps changing
+LEVELS_MAX: Final = 128  # of a path in the backup; `tarfile` recurses, and fails at about 1,000
 STALE_S: Final = 86_400.0  # after which the files of a backup that was killed are deleted
 _TAG_BYTES: Final = sodium.crypto_secretstream_xchacha20poly1305_ABYTES
 _LAST: Final = sodium.crypto_secretstream_xchacha20poly1305_TAG_FINAL
@@ -191,8 +193,11 @@ def _secrets(home: Home, folder: Path) -> list[str]:
 
 
 def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-    """Leave out links, hidden files and caches, and the names of users."""
-    name = PurePosixPath(member.name).name
+    """Leave out links, hidden files and caches, too deep folders, and the names of users."""
+    *folders, name = PurePosixPath(member.name).parts
+    if len(folders) >= LEVELS_MAX:
+        output.note(escape_text(f"{'/'.join(folders[:3])}: left out what is nested too deep"))
+        return None
     if name.startswith(".") or name in _UNREAD or not (member.isreg() or member.isdir()):
         return None
     member.uid = member.gid = 0

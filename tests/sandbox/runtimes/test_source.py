@@ -91,6 +91,15 @@ def test_folders_that_nest_too_deep_are_refused(tmp_path: Path) -> None:
         read_source(tmp_path)
 
 
+def test_refusal_of_a_file_whose_name_is_not_utf8_can_be_encoded(tmp_path: Path) -> None:
+    """Else `status` fails for the whole node, since it shows why an agent has stopped."""
+    write(tmp_path / "agent.py")
+    (tmp_path / os.fsdecode(b"\xff.py")).write_bytes(b"\xff")
+    with pytest.raises(InvalidAgent) as refusal:
+        read_source(tmp_path)
+    assert rb"\udcff.py" in str(refusal.value).encode()
+
+
 def test_a_pipe_among_the_modules_does_not_block_the_node(tmp_path: Path) -> None:
     write(tmp_path / "agent.py")
     os.mkfifo(tmp_path / "helper.py")

@@ -170,6 +170,18 @@ def test_a_native_program_stays_outside_the_restored_home(tmp_path: Path, run: R
     assert (new.path / "programs/clerk/clerk/agent.py").read_text() == AGENT
 
 
+def test_a_backup_leaves_out_folders_that_nest_too_deep(
+    tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """With a thousand levels, one agent would make every backup fail."""
+    assert run("old", "init") == 0
+    tmp_path.joinpath("clerk", *["d"] * 130).mkdir(parents=True)
+    agent = 'name = "clerk"\nsource = "../clerk"\ntier = 2\ncommand = ["python3", "agent.py"]\n'
+    Home(tmp_path / "old").config_path.write_text(f"[[agents]]\n{agent}")
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert "programs/clerk/clerk: left out what is nested too deep" in capsys.readouterr().err
+
+
 def test_a_backup_has_every_agent_that_the_node_can_read(tmp_path: Path, run: Run) -> None:
     """Files behind links were left out without a word."""
     assert run("old", "init") == 0
