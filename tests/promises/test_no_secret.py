@@ -4,6 +4,7 @@ What is looked at is what the kernel says of the processes of a running node.
 """
 
 import base64
+import errno
 import hashlib
 import json
 import os
@@ -166,7 +167,12 @@ def found_in(pid: int, secrets: dict[str, bytes]) -> set[str]:
             begin, end = (int(edge, 16) for edge in span.split("-"))
             for at in range(begin, end, CHUNK_BYTES):
                 memory.seek(at)
-                data = memory.read(min(CHUNK_BYTES + 64, end - at))
+                try:
+                    data = memory.read(min(CHUNK_BYTES + 64, end - at))
+                except OSError as failure:
+                    if failure.errno != errno.EIO:
+                        raise
+                    break  # the process runs, and has released this memory meanwhile
                 found |= {name for name, secret in secrets.items() if secret in data}
     return found
 
