@@ -121,7 +121,7 @@ class DeliveryStatus(enum.IntEnum):
 
 
 class SenderPhase(enum.Enum):
-    """How far the sender has got with a task; each value is what the row of such a task holds."""
+    """The phases of a sent task. Each value has the three columns that store this phase."""
 
     # Each line: status, is_ended, is_answered.
 

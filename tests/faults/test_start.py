@@ -26,7 +26,7 @@ def test_a_port_in_use(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("config", "told"),
+    ("config", "expected"),
     [
         ("[mesh\n", "line 1"),
         ("\n[mesh]\nlisten = 7\n", "line 3"),
@@ -34,12 +34,12 @@ def test_a_port_in_use(tmp_path: Path) -> None:
         ("\x00\x01", "line 1"),
     ],
 )
-def test_start_refuses_a_corrupt_configuration(tmp_path: Path, config: str, told: str) -> None:
+def test_start_refuses_a_corrupt_configuration(tmp_path: Path, config: str, expected: str) -> None:
     node = ForkedNode.create("n", tmp_path / "n", config)
     code, error, _ = _refused(node)
     assert code == 2
     assert "runtime.toml" in error
-    assert told in error
+    assert expected in error
 
 
 def test_a_second_node_of_the_same_home(tmp_path: Path) -> None:
@@ -109,9 +109,9 @@ def _refused(node: NodeProcess, *options: str) -> tuple[int, str, str]:
         [*COMMAND, "run", "--home", str(node.home.path), *(options or ("--listen", "off"))],
         timeout=LIMIT_S,
     )
-    told = ran.stderr.splitlines()
-    errors = [line for line in told if line.startswith("akshi-node: error: ")]
-    hints = [line for line in told if line.startswith("akshi-node: hint: ")]
+    lines = ran.stderr.splitlines()
+    errors = [line for line in lines if line.startswith("akshi-node: error: ")]
+    hints = [line for line in lines if line.startswith("akshi-node: hint: ")]
     assert len(errors) == 1, ran.stderr
     assert "Traceback" not in ran.stderr
     assert "internal error" not in ran.stderr

@@ -75,7 +75,7 @@ def test_nothing_is_paid_where_the_price_is_nothing() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "told"),
+    ("before", "after", "expected"),
     [
         ('name = "big"', 'name = "b g"', "'name' wants"),
         ('name = "big"', "", "needs 'name'"),
@@ -96,9 +96,9 @@ def test_nothing_is_paid_where_the_price_is_nothing() -> None:
         ("max_tokens = 2048", "max_token = 1", "unknown key 'max_token'"),
     ],
 )
-def test_invalid_section_is_refused(before: str, after: str, told: str) -> None:
+def test_invalid_section_is_refused(before: str, after: str, expected: str) -> None:
     assert before in FAR
-    assert told in wrong(FAR.replace(before, after))
+    assert expected in wrong(FAR.replace(before, after))
 
 
 def test_names_are_there_once_and_the_default_is_one_of_them() -> None:
