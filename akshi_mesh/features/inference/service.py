@@ -32,7 +32,7 @@ from akshi_mesh.features.inference.stream import (
     TextStream,
     in_utf8,
 )
-from akshi_mesh.line_splitter import LineSplitter, LineTooLong
+from akshi_mesh.line_splitter import EventLines, LineTooLong
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
 from sandbox import guest_json, long_json
@@ -457,7 +457,7 @@ async def _read_answer(
         RequestFailed: it broke off before the text was complete.
     """
     events = Events(values_max=VECTOR_VALUES_MAX) if received.vectors_wanted else Events()
-    lines = LineSplitter(bytes_max=EVENT_BYTES_MAX)
+    lines = EventLines(bytes_max=EVENT_BYTES_MAX)
     with trio.CancelScope() as patience:
         try:
             async for piece in response:

@@ -27,7 +27,7 @@ from akshi_mesh.features.mcp.transports import (
     messages_in,
     server_failed,
 )
-from akshi_mesh.line_splitter import LineSplitter, LineTooLong
+from akshi_mesh.line_splitter import EventLines, LineTooLong
 from identity.errors import AkshiError
 from sandbox.agent_spec import McpServerSpec
 from sandbox.endpoint import EndpointRule, Url
@@ -36,7 +36,6 @@ from sandbox.http.client import HttpClient, HttpResponse, RequestContext
 from sandbox.ports import SecretsPort
 from sandbox.rate import settle
 
-BYTE_ORDER_MARK: Final = b"\xef\xbb\xbf"
 ANSWER_BYTES_MAX: Final = 64 << 20  # of one response, which may be a stream of events for hours
 CONNECTIONS_MAX: Final = 16  # a server may ask back in each of its answers
 EVENT_ID_CHARS_MAX: Final = 1_000
@@ -210,7 +209,7 @@ class _AnswerReader:
         if not _header(response, "content-type").lower().startswith("text/event-stream"):
             await self._read_text(await _whole(response))
             return
-        lines = _EventLines()
+        lines = EventLines(bytes_max=LINE_BYTES_MAX)
         data: list[bytes] = []
         size = 0
         try:
@@ -248,25 +247,6 @@ class _AnswerReader:
             self.last_event = value
         elif name == b"retry" and value.isdecimal() and len(value) < 9:
             self.again_s = min(max(int(value) / 1_000, AGAIN_S[0]), AGAIN_S[1])
-
-
-class _EventLines:
-    r"""The lines of an event stream, which may end with ``\n``, ``\r\n`` or ``\r``."""
-
-    def __init__(self) -> None:
-        self._lines = LineSplitter(bytes_max=LINE_BYTES_MAX)
-        self._held = b""  # a return at the end, which a newline may follow
-        self._is_first = True
-
-    def feed(self, piece: bytes) -> list[bytes]:
-        """Return the lines that `piece` completes. Raises LineTooLong."""
-        piece = self._held + piece
-        self._held = piece[-1:] if piece.endswith(b"\r") else b""
-        piece = piece[: len(piece) - len(self._held)]
-        found = self._lines.feed(piece.replace(b"\r\n", b"\n").replace(b"\r", b"\n"))
-        if found and self._is_first:
-            found[0], self._is_first = found[0].removeprefix(BYTE_ORDER_MARK), False
-        return found
 
 
 async def _messages(text: bytes) -> list[Message]:

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from akshi_mesh.features.inference import service as module
 from akshi_mesh.features.inference.stream import Events, PartialAnswer
-from akshi_mesh.line_splitter import LineSplitter
+from akshi_mesh.line_splitter import EventLines
 from sandbox.errors import ActFailed, FaultCode, RequestFailed
 from tests.akshi_mesh.features.inference.test_service import (
     HELLO,
@@ -56,6 +56,7 @@ ODD: dict[str, bytes] = {
     + DONE,
     "no end but the last reason": TEXT + sse({**delta("", "stop"), "usage": USAGE["usage"]}),
     "no empty line at the end": TEXT + END.removesuffix(DONE) + b"data: [DONE]",
+    "only carriage returns": (TEXT + END).replace(b"\n", b"\r"),
     "carriage returns": (TEXT + END).replace(b"\n", b"\r\n"),
     "no space": (TEXT + END).replace(b"data: ", b"data:"),
     "no empty lines": (TEXT + END).replace(b"\n\n", b"\n"),
@@ -152,7 +153,7 @@ async def test_a_connection_that_stays_open_after_the_end_is_left(
 
 
 def read(data: bytes, cut: Callable[[bytes], list[bytes]]) -> PartialAnswer:
-    received, events, lines = PartialAnswer(), Events(), LineSplitter(bytes_max=1 << 20)
+    received, events, lines = PartialAnswer(), Events(), EventLines(bytes_max=1 << 20)
     for piece in cut(data):
         for line in lines.feed(piece):
             for event in trio.run(events.read, line):
