@@ -84,7 +84,7 @@ class NodeContext(ABC):
         self.tasks = TaskStore(database)
         go_on_from(self.tasks.clock_high_ms())
         # A wall clock that also counts the time while the node is stopped: a new day has its new
-        # budget at once, and a scheduled task that was missed starts at once.
+        # budget at once.
         start_ms = max(wall_ms(), self.tasks.clock_high_ms())
         self.passed_ms = SettledClock(now_with_sleep, start_ms=start_ms).ms
         self.started = now()
@@ -105,6 +105,8 @@ class NodeContext(ABC):
         self.spent_today: Callable[[], SpentToday] = lambda: (False, ())
         # Returns the budget of a program with a token, such as `client.editor`.
         self.budget_of_client: Callable[[str], SpendPolicy | None] = lambda _: None
+        # Returns the hash of the token of `did:key:…/client.NAME`; empty for that of another node.
+        self.token_of_client: Callable[[str], bytes] = lambda _: b""
         self.has_discovery = False  # True if something looks for the addresses of peers
 
         # Features add to these; the node uses the first five in this order when it starts.

@@ -59,6 +59,11 @@ class StoppedNode:
             cleaned=lambda text: self.cleaned(text),  # noqa: PLW0108 - may be set later
         )
 
+    @property
+    def me(self) -> bytes:
+        """The public key of the node."""
+        return self._names[0]
+
     def name_of(self, public_key: bytes) -> str:
         """Return the name of a node for people: `self`, its petname, or its DID."""
         me, trusted = self._names

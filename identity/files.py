@@ -10,6 +10,7 @@ after a power cut there is either the old file or the new one. Files that other 
 refused.
 """
 
+import errno
 import os
 import secrets
 import shlex
@@ -158,6 +159,23 @@ def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:
     """
     path.unlink(missing_ok=True)
     return os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode), "wb")
+
+
+def write_own(path: Path, data: bytes) -> None:
+    """Write a file that a person has named, but not through a link or into another user's file.
+
+    Raises:
+        OSError: it cannot be written, or somebody else has prepared it.
+    """
+    flags = os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
+    if path.is_symlink():
+        raise PermissionError(errno.EPERM, "it is a link; choose another name")
+    with os.fdopen(os.open(path, flags, 0o666), "wb") as file:
+        found = os.fstat(file.fileno())
+        if found.st_uid != os.geteuid() or found.st_nlink > 1 or not stat.S_ISREG(found.st_mode):
+            raise PermissionError(errno.EPERM, "it is no file of your own; choose another name")
+        file.truncate()
+        file.write(data)
 
 
 def read_private(path: Path, *, bytes_max: int) -> bytes:

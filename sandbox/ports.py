@@ -57,6 +57,7 @@ class TaskRun:
         message_json: the A2A Message.
         expires_ms: wall clock; the task neither runs nor waits after this time.
         scope: the most that it may use, according to its sender; None: no limit.
+        principal: whom the task is for, as `principal_of` returns it; empty: for the sender.
     """
 
     id: bytes
@@ -67,6 +68,7 @@ class TaskRun:
     message_json: str
     expires_ms: int
     scope: Scope | None = None
+    principal: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,10 +229,11 @@ class SecretsPort(Protocol):
     def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
         """Return the headers to inject into a request that has passed all checks."""
 
-    async def leaks(self, agent: str, *texts: bytes) -> str | None:
+    async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
         """Return the name of a secret in the guest's texts, or None. Yields only in long texts.
 
         Secrets that can be guessed are not reported, because a refusal would confirm the guess.
+        They are only recorded, and only if the texts `are_sent` to a server.
         """
 
     def are_known_to(self, url: Url) -> bool:

@@ -321,11 +321,17 @@ class Authenticator:
             self._half_open.message_1_arrived(ticket)
             version = common_version(initiation.versions)
             refusal = self._refusal(initiation) if version else Refusal(Reason.VERSION, VERSIONS)
+            why = ""
+            if initiation.proof and not refusal:  # or a forged line would work for trusted nodes
+                why = self.invitations.why_not(initiation.key, initiation.invitation) or ""
+                refusal = Refusal(Reason.INVITATION) if why else None
             with trio.fail_after(ANSWER_S):
                 if version is None or refusal:
                     assert refusal is not None, "no common version is a refusal"
                     await _send_message(stream, answering.refuse(refusal))
-                    raise CallerRefused(initiation.key, why=Reason(refusal.reason).name.lower())
+                    raise CallerRefused(
+                        initiation.key, why=why or Reason(refusal.reason).name.lower()
+                    )
                 answer, keys = answering.accept(version)
                 await _send_message(stream, answer)
                 writer, reader = _halves(keys)

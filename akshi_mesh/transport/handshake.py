@@ -248,6 +248,7 @@ class Reason(IntEnum):
     BANNED = 4
     NO_GRANT = 5
     SHARED = 6
+    INVITATION = 7
 
 
 @dataclass(frozen=True, slots=True)
@@ -305,6 +306,8 @@ class Refusal:
                 return DialFailed("it asks for a grant that this node does not have")
             case Reason.SHARED, _:
                 return key_shared("this node", is_claim=True)
+            case Reason.INVITATION, _:
+                return DialFailed("it knows this node, but refuses the invitation; see its log")
         return DialFailed(f"it refused for reason {self.reason}")
 
 

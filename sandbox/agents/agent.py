@@ -624,7 +624,8 @@ def _worker_owner(task: TaskRun) -> str:
     The sending node comes first, because the other hops are only its claims.
     """
     nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
-    return " ".join((*nodes, task.originator, client_in(task.chain)))
+    client = client_in(task.chain)
+    return " ".join((*nodes, task.originator, client, task.principal if client else ""))
 
 
 class Supervisor:

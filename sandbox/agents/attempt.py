@@ -221,6 +221,7 @@ class Attempt:
             self._context.module_cid,
             tuple(self._answered_calls),
             end,
+            task.principal,
         ).encode()
         return data if len(data) <= TRACE_BYTES_MAX else None
 
@@ -376,7 +377,9 @@ class Attempt:
             why = f"a person must read the request: {size} bytes, at most {SHOWN_BYTES_MAX}"
             raise ActFailed(FaultCode.INVALID, why)
         secrets = self._ports.secrets
-        if secrets and await secrets.leaks(question.subject.agent, question.request):
+        if secrets and await secrets.leaks(
+            question.subject.agent, question.request, are_sent=False
+        ):
             # Otherwise people would see the secret, and it would be stored and sent to operators on
             # other nodes.
             raise ActFailed(FaultCode.NOT_ALLOWED, "the request holds a secret of this node")
@@ -647,8 +650,9 @@ def _completed(text: str) -> Outcome:
 
 def task_json(task: TaskRun) -> str:
     """Return the argument for the guest's `run`. The message is JSON already."""
-    sender = guest_json.write(task.sender)
-    return f'{{"id":"{task.id.hex()}","from":{sender},"message":{task.message_json}}}'
+    sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
+    head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
+    return f'{{{head},"message":{task.message_json}}}'
 
 
 def limits_of(spec: AgentSpec) -> AttemptLimits:

@@ -45,6 +45,7 @@ class Rerun:
             chain=(),
             message_json=trace.message_json,
             expires_ms=0,
+            principal=trace.principal,
         )
         self.is_cancelled = False
         self.deadline_s = math.inf  # `rerun` enforces the time limit

@@ -477,7 +477,7 @@ class TaskContext:
             for argument in request.arguments
             if not isinstance(argument, int)
         ]
-        found = await secrets.leaks(self.task.agent, *texts)
+        found = await secrets.leaks(self.task.agent, *texts, are_sent=False)
         if found is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"the request holds the secret {found}")
 

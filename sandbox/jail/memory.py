@@ -6,6 +6,9 @@ one. So the launcher adds up their memory, and ends the program if it is too muc
 The kernel does not say how full the buffers of a process are. So each socket and each descriptor
 counts as if its buffer were full, and `sandbox.jail.calls` keeps the program from enlarging one.
 `PinnedPages` covers what TCP holds beyond the size of its buffers.
+
+A watch of epoll needs only 200 bytes, but counts as a page: all programs of a user, and so the
+node, share a quota for them of 4 % of the memory (epoll(7)).
 """
 
 import contextlib
@@ -98,6 +101,7 @@ class TreeMemory:
         resident = {}
         for thread, status in self._tree(root):
             left -= self._descriptors(thread) * _PIPE_BYTES + (_after(b"\nVmPTE:", status) << 10)
+            left -= self._watches(thread, left // _PAGE_BYTES) * _PAGE_BYTES
             resident[thread] = _after(b"\nVmRSS:", status) << 10
         if sum(resident.values()) <= left:
             return False
@@ -153,6 +157,16 @@ class TreeMemory:
             return self._descriptors_max if self._resident(thread) else 0
         except OSError:
             return 0
+
+    def _watches(self, thread: str, enough: int) -> int:
+        """Count the watches of epoll in a process, until there are more than `enough`."""
+        count = 0
+        with contextlib.suppress(OSError):  # it has ended
+            for number in self._list(f"{thread}/fdinfo"):
+                if count > enough:
+                    break
+                count += self._read(f"{thread}/fdinfo/{number}").count(b"\ntfd:")
+        return count
 
     def _resident(self, thread: str) -> int:
         return _after(b"\nVmRSS:", self._read(f"{thread}/status")) << 10

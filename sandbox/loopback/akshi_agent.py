@@ -28,8 +28,8 @@ def serve(answer: Callable[[Any], Any]) -> None:
     """Answer one task after the other until the node ends this program.
 
     `answer` is a function or a coroutine function. It gets a task with `text`, `parts` (of A2A),
-    `sender` and `id`, and returns a text, a dict (as data), or a list of parts. If it raises an
-    exception, the task fails with it.
+    `sender`, `principal` and `id`, and returns a text, a dict (as data), or a list of parts. If it
+    raises an exception, the task fails with it.
     """
     loop = asyncio.new_event_loop()
     while True:

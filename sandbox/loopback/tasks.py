@@ -65,8 +65,8 @@ class TaskQueue:
             case "GET", "/task":
                 task = await self.next()
                 parts = task["message"]["parts"]
-                fields = {"id": task["id"], "sender": task["from"], "parts": parts}
-                return json_response(fields | {"text": text_of(parts)})
+                head = {"id": task["id"], "sender": task["from"], "principal": task["principal"]}
+                return json_response(head | {"parts": parts, "text": text_of(parts)})
             case "POST", "/answer":
                 try:
                     self._end(_read_answer(request.body))

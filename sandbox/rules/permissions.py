@@ -7,6 +7,7 @@ work has none. They are computed again for every call, so that a revoked permiss
 next call. `sandbox.rules.budget` checks the money that was already spent.
 """
 
+import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
@@ -187,6 +188,38 @@ def _cap(text: str, store: TrustStore) -> CapRight:
     if why is not None:
         raise Malformed("capability", why, text=text)
     return cap
+
+
+def claimed_hops(chain: Sequence[str], node: str) -> int:
+    """Return how many hops at the start of `chain` are only claims, for the node `node`.
+
+    It knows its own hops at the end, and which node gave it the task.
+
+    >>> claimed_hops(["ann", "ann/client.ed", "bob/z", "ann/front"], "ann")
+    2
+    """
+    nodes = [hop.partition("/")[0] for hop in chain]
+    while nodes and nodes[-1] == node:
+        nodes.pop()
+    sender = nodes[-1] if nodes else ""
+    while nodes and nodes[-1] == sender:
+        nodes.pop()
+    return len(nodes)
+
+
+def principal_of(sender: str, chain: Sequence[str], token: bytes) -> str:
+    """Return the name under which an agent may remember a task without mixing up its callers.
+
+    The sender is not enough: it may pass on the tasks of many, and the name of a program can be
+    given to another one. `token` tells the programs with one name apart, or is empty.
+
+    >>> principal_of("did:key:zAnn", (), b"")
+    'did:key:zAnn'
+    """
+    if not chain:
+        return sender
+    way = hashlib.sha256(" ".join((*chain, token.hex())).encode())
+    return f"{sender}#{way.hexdigest()[:32]}"
 
 
 def client_in(chain: Sequence[str]) -> str:

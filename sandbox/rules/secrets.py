@@ -186,7 +186,6 @@ class Redactor:
     Args:
         search: the search for the watches.
         on_found: called once for each watch that is found.
-        wanted: returns whether to remove a watch; None: remove all.
         with_parts: also remove the beginning of a secret, see `Search.beginnings`, and a secret of
             which only some letters are percent-encoded.
     """
@@ -196,12 +195,10 @@ class Redactor:
         search: Search,
         on_found: Callable[[Watch], None] | None = None,
         *,
-        wanted: Callable[[Watch], bool] | None = None,
         with_parts: bool = False,
     ) -> None:
         self._search = search
         self._on_found = on_found
-        self._wanted = wanted
         self._with_parts = with_parts
         self._hold = search.longest - 1
         self._buffer = b""
@@ -252,11 +249,7 @@ class Redactor:
         """
         search = self._search
         parts = (*search.beginnings(data), *search.escaped_hits(data)) if self._with_parts else ()
-        hits = [
-            hit
-            for hit in (*search.hits(data), *parts)
-            if hit.start < cut and (self._wanted is None or self._wanted(hit.watch))
-        ]
+        hits = [hit for hit in (*search.hits(data), *parts) if hit.start < cut]
         hits.sort(key=lambda hit: (hit.start, hit.end))
         ends: dict[str, int] = {}
         for hit in hits:

@@ -33,7 +33,7 @@ export class GiveUp extends Error {}
 
 /**
  * @typedef {{text?: string, raw?: string, url?: string, data?: unknown}} Part an A2A 1.0 part
- * @typedef {{id: string, sender: string, parts: Part[], text: string}} Task
+ * @typedef {{id: string, sender: string, principal: string, parts: Part[], text: string}} Task
  * @typedef {{id: string, tag: string, text: string, originator: string, author?: string,
  *   at_ms?: number, score?: number}} Entry without author and at_ms while it is staged
  * @typedef {null|boolean|number|string|Uint8Array} Value what a database holds
@@ -47,7 +47,8 @@ export function agent(answer) {
   return (text) => {
     const given = JSON.parse(text);
     const parts = given.message.parts;
-    const task = { id: given.id, sender: given.from, parts, text: joined(parts) };
+    const { id, from: sender, principal = sender } = given;
+    const task = { id, sender, principal, parts, text: joined(parts) };
     return JSON.stringify(asParts(answer(task)));
   };
 }

@@ -86,6 +86,8 @@ pub type Answer<T> = Result<T, Fault>;
 pub struct Task {
     pub id: String,
     pub sender: String,
+    /// Whom it is for: the key under which to remember a caller.
+    pub principal: String,
     /// The text parts, joined by line feeds.
     pub text: String,
     /// A2A 1.0 parts.
@@ -96,9 +98,11 @@ pub struct Task {
 pub fn enter(json: &str, answer: fn(&Task) -> Answer<String>) -> Result<String, String> {
     let given = Json::parse(json).ok_or("the task is not JSON")?;
     let parts = given.get("message").get("parts");
+    let (sender, principal) = (given.get("from").words(), given.get("principal").words());
     let task = Task {
         id: given.get("id").words(),
-        sender: given.get("from").words(),
+        principal: if principal.is_empty() { sender.clone() } else { principal },
+        sender,
         text: joined(parts),
         parts: parts.items().to_vec(),
     };

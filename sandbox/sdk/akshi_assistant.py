@@ -176,7 +176,7 @@ class Assistant:
             tools: functions, `akshi.mcp.tools(server)` and `akshi.agents(target)`.
             returns: the type of the answer, such as a dataclass.
             model: the name of a route of the node.
-            memory: the tag under which the agent's journal keeps the conversation with each sender.
+            memory: the tag under which the agent's journal keeps the conversation with each caller.
             max_turns: answers of the model in one run.
             max_tokens: of all prompts and answers in one run; no turn begins after it.
             max_cost: of all turns in one run, such as "0.50USD"; no turn begins after it.
@@ -204,15 +204,15 @@ class Assistant:
             Unfinished: a limit was reached; the message says which.
             Fault: the node refused to ask the model, or the task was cancelled.
         """
-        sender = task.sender if isinstance(task, Task) else ""
+        principal = (task.principal or task.sender) if isinstance(task, Task) else ""
         asked = _message_of(task.parts) if isinstance(task, Task) else _user(task)
         run = _Run(self, [{"role": "system", "content": self._instructions}])
         if self._memory:
-            run.remember(_remembered(self._memory, sender))
+            run.remember(_remembered(self._memory, principal))
         run.messages.append(asked)
         answer, text = run.answer()
         if self._memory:
-            kept = {"from": sender, "task": asked["content"], "answer": text}
+            kept = {"from": principal, "task": asked["content"], "answer": text}
             entry = {key: str(value)[:KEPT_CHARS_MAX] for key, value in kept.items()}
             akshi.journal.append(self._memory, json.dumps(entry, ensure_ascii=False))
         return answer
@@ -375,14 +375,14 @@ def _marked(source: str, text: str) -> str:
     return f"<outside {mark} from={source}>\n{text or '(nothing)'}\n</outside {mark}>"
 
 
-def _remembered(tag: str, sender: str) -> list[Json]:
-    """Return the latest exchanges with `sender` in the journal, oldest first."""
+def _remembered(tag: str, principal: str) -> list[Json]:
+    """Return the latest exchanges with `principal` in the journal, oldest first."""
     found: deque[Json] = deque(maxlen=EXCHANGES_MAX)
     after: str | None = ""
     while after is not None:
         entries, after = akshi.journal.read(after, PAGE)
         for entry in entries:
-            if entry.tag == tag and (kept := _kept(entry.text)).get("from") == sender:
+            if entry.tag == tag and (kept := _kept(entry.text)).get("from") == principal:
                 found.append(kept)
     return [
         message

@@ -24,16 +24,22 @@ class GiveUp(Exception):
 
 @dataclass(frozen=True)
 class Task:
-    """The task that the agent was given."""
+    """The task that the agent was given.
+
+    `sender` may be an agent that passes on the tasks of many. Keep what one caller has told you
+    under `principal`, which tells them apart.
+    """
 
     id: str
     sender: str
     parts: Parts
+    principal: str = ""
 
     @classmethod
     def parse(cls, text: str) -> "Task":
         task = json.loads(text)
-        return cls(task["id"], task["from"], task["message"]["parts"])
+        principal = task.get("principal", task["from"])
+        return cls(task["id"], task["from"], task["message"]["parts"], principal)
 
     @property
     def text(self) -> str:

@@ -567,11 +567,11 @@ class JournalEngine(JournalWriter):
             link.note_size(row.log, row.size)
             if row in same:
                 continue
-            log = self._store.log(row.log)
+            log = self._store.shared_log(row.log, link.shared)
             if log is None:
                 # Request even an empty log: a fork at its first entry has a proof.
                 self._wants.note(row.log, link.peer, max(row.size, 1))
-            elif log.name.journal in link.shared:
+            else:
                 pushed = link.pushed.get(log.id, math.inf)
                 if have.bounds is None and pushed <= row.size <= log.size:
                     self._sharing.set_eager(link, log, is_eager=False)  # PRUNE: another was faster
@@ -615,9 +615,7 @@ class JournalEngine(JournalWriter):
     def _on_entries(
         self, link: JournalLink, message: messages.Entries, now: Moment
     ) -> list[Effect]:
-        known = self._store.log(message.log)
-        if known is not None and known.name.journal not in link.shared:
-            return []
+        known = self._store.shared_log(message.log, link.shared)
         if known is not None:
             # Only new entries are verified, and this node answers for what it passes on.
             message = message.beyond(known.size)
@@ -732,7 +730,7 @@ class JournalEngine(JournalWriter):
         effects: list[Effect] = []
         links = self._sharing.links
         for peer, log_id in self._wants.asks(now.mono_s, lambda peer, _: peer in links):
-            log = self._store.log(log_id)
+            log = self._store.shared_log(log_id, links[peer].shared)
             start = 0 if log is None else log.size
             want = messages.Want(log_id, start, needs_attestation=log is None)
             effects.append(links[peer].send_effect(want))

@@ -170,7 +170,7 @@ class EntryReceiver:
         return intake
 
     def _take(self, message: Entries, *, shared: frozenset[str], now: Moment) -> Intake:
-        log = self._store.log(message.log)
+        log = self._store.shared_log(message.log, shared)
         if log is not None and message.checkpoint is not None:
             beyond_fork = log.frozen_at is not None and message.end > log.frozen_at
             if message.end <= log.size or beyond_fork:
@@ -196,7 +196,6 @@ class EntryReceiver:
     def _refused(
         self, name: LogName, message: Entries, shared: frozenset[str], now: Moment
     ) -> NotAdmitted | None:
-        # An unknown log of a journal that is not shared with this peer.
         if name.journal not in shared:
             return NotAdmitted(name)
         if message.attestation is not None:

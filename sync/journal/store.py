@@ -200,6 +200,15 @@ class JournalStore:
     def log(self, log_id: bytes) -> Log | None:
         return _log(self._db.row(f"{_LOG} WHERE l.key = ?", (log_id,)))
 
+    def shared_log(self, log_id: bytes, journals: frozenset[str]) -> Log | None:
+        """Return a log as a peer with these `journals` may know it.
+
+        The id is a hash of the name. If a private log were treated differently from one that does
+        not exist, the peer could test guesses of its name.
+        """
+        log = self.log(log_id)
+        return log if log is not None and log.name.journal in journals else None
+
     def own_log(self, journal: str, author: bytes, run: bytes) -> Log | None:
         """Return the log that this run writes, or None if there is none or it is frozen."""
         return _log(

@@ -1,4 +1,4 @@
-"""A native agent keeps whole pages with single bytes in buffers of TCP."""
+"""A native agent keeps memory of the kernel that no process is charged for."""
 
 from pathlib import Path
 
@@ -27,6 +27,19 @@ for _ in range(50):  # 600 MiB at most
         drain.recv(4_095, socket.MSG_WAITALL)
 time.sleep(20)
 """
+WATCH = """
+import ctypes, os, select, time
+assert os.getppid() == 1 and not os.path.exists("/proc/self"), "only in the jail"
+ctypes.CDLL(None).prctl(4, {is_dumpable})  # PR_SET_DUMPABLE: 0 hides /proc/PID/fd
+polls = [select.epoll() for _ in range(40)]
+files, numbers = [os.eventfd(0) for _ in range(40)], range(200, 250)
+for file in files:  # 80,000 watches
+    for number in numbers:
+        os.dup2(file, number)
+        for poll in polls:
+            poll.register(number)
+time.sleep(20)
+"""
 
 
 @needs_jail
@@ -34,5 +47,17 @@ time.sleep(20)
 async def test_pages_that_its_sockets_keep_count(nursery: trio.Nursery, folder: Path) -> None:
     clerk = Clerk(nursery, COMMAND)
     await clerk.start(native(folder, PIN))
+    why = "its processes used more than 256 MiB of memory"
+    assert await clerk.run() == AttemptFailed("guest-error", why)
+
+
+@needs_jail
+@pytest.mark.parametrize("is_dumpable", [1, 0])
+async def test_watches_of_epoll_count(
+    nursery: trio.Nursery, folder: Path, is_dumpable: int
+) -> None:
+    """All programs of a user share one quota, so the node could not accept connections."""
+    clerk = Clerk(nursery, COMMAND)
+    await clerk.start(native(folder, WATCH.format(is_dumpable=is_dumpable)))
     why = "its processes used more than 256 MiB of memory"
     assert await clerk.run() == AttemptFailed("guest-error", why)

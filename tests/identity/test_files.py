@@ -4,6 +4,7 @@ import os
 import shutil
 import stat
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -238,3 +239,25 @@ def test_write_syncs_the_file_before_its_name(home: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(Path, "replace", noted_replace)
     files.save_trust(home, TrustStore())
     assert steps == ["fsync file", "rename", "fsync directory"]
+
+
+@pytest.mark.parametrize("prepare", [Path.symlink_to, Path.hardlink_to])
+def test_write_own_follows_no_link(tmp_path: Path, prepare: Callable[[Path, Path], None]) -> None:
+    theirs = tmp_path / "theirs"
+    theirs.write_text("kept")
+    prepare(tmp_path / "out", theirs)
+    with pytest.raises(PermissionError, match="choose another name"):
+        files.write_own(tmp_path / "out", b"new")
+    assert theirs.read_text() == "kept"
+
+
+def test_write_own_replaces_only_a_file_of_this_user(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    path, user = tmp_path / "out", os.geteuid()
+    for data in (b"a long text", b"own"):
+        files.write_own(path, data)
+    monkeypatch.setattr(os, "geteuid", lambda: user + 1)
+    with pytest.raises(PermissionError, match="choose another name"):
+        files.write_own(path, b"new")
+    assert path.read_bytes() == b"own"

@@ -310,8 +310,8 @@ def test_memory_keeps_a_conversation_for_each_sender(akshi: Any, play: Any) -> N
     entries.append({"id": "x", "tag": "other", "text": "no JSON"})
     entries.append({"id": "x", "tag": "talk", "text": "of somebody else"})
 
-    def said(sender: str, text: str) -> list[str]:
-        clerk.run(akshi.Task("1", sender, [{"text": text}]))
+    def said(principal: str, text: str) -> list[str]:
+        clerk.run(akshi.Task("1", "front", [{"text": text}], principal))
         return [one["content"] for one in model.prompts[-1]["messages"][1:]]
 
     assert said("ann", "I am Ann") == ["I am Ann"]

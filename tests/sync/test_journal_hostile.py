@@ -151,6 +151,23 @@ def test_invented_sizes_cause_few_requests() -> None:
     assert "good" in two.texts(mesh.now)
 
 
+def test_a_private_log_is_answered_like_one_that_does_not_exist() -> None:
+    """Its id is a hash of the name of its journal, which a peer can guess."""
+
+    def answers(*, exists: bool) -> list[Any]:
+        mesh, one, two = linked()
+        two.policy.barred.add((one.id, "layoffs"))
+        guess = LogName("layoffs", two.id, two.run).id
+        if exists:
+            two.write("private", mesh.now, journal="layoffs")
+            assert two.store.log(guess) is not None
+        have = Have((Row(guess, 5, bytes(8)),), None)
+        entries = Entries(guess, 0, (b"x",), b"no checkpoint", None, None)
+        return [tell(mesh, two, one, message) for message in (have, entries)]
+
+    assert answers(exists=True) == answers(exists=False)
+
+
 def test_unrequested_leaves_are_ignored() -> None:
     mesh, one, two = linked()
     log = next(log for log in two.view.logs("notes") if log.author == one.id)

@@ -50,6 +50,7 @@ from sandbox.errors import (
     PortRefused,
 )
 from sandbox.ports import EndedTask, RememberedAnswer
+from sandbox.rules.permissions import client_in, principal_of
 from sandbox.spans import CURRENT, OFF, SpanContext, SpanKind, Tracer, current_traceparent
 from sandbox.tracebacks import first_of, place_of
 from sync.clock import Moment
@@ -116,6 +117,7 @@ class Attempts:
     secrets: SecretCleaner
     commit: SharedCommit
     tracer: Tracer = OFF
+    token_of: Callable[[str], bytes] = lambda _: b""  # as `NodeContext.token_of_client`
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}
@@ -316,7 +318,7 @@ class Attempts:
         self._begun.discard(attempt.task_id)
         if attempt.task_id in self._cancelled:
             return messages.Cancelled()
-        task = task_run(attempt, self.mesh.me)
+        task = task_run(attempt, self.mesh.me, self.token_of)
         try:
             ended = await self.supervisor.run_task(task, is_begun=is_begun)
         except AgentBusy as busy:
@@ -398,18 +400,22 @@ def _log_unsaved(attempt: StartAttempt, trouble: StoreError | ActFailed) -> None
     log.error("task.unsaved", id=task, why=str(trouble), hint=trouble.hint)
 
 
-def task_run(attempt: StartAttempt, me: bytes) -> ports.TaskRun:
+def task_run(
+    attempt: StartAttempt, me: bytes, token_of: Callable[[str], bytes] = lambda _: b""
+) -> ports.TaskRun:
     """Return the task of `attempt` as the sandbox gets it; `me` is the key of this node."""
-    sender = str(Did(attempt.peer))
+    peer, chain = str(Did(attempt.peer)), attempt.chain
+    sender, client = chain[-1] if chain else peer, client_in(chain)
     return ports.TaskRun(
         id=attempt.task_id,
         agent=attempt.agent,
-        sender=attempt.chain[-1] if attempt.chain else sender,
-        originator=originator_of(sender, str(Did(me)), attempt.chain),
-        chain=attempt.chain,
+        sender=sender,
+        originator=originator_of(peer, str(Did(me)), chain),
+        chain=chain,
         message_json=attempt.message,
         expires_ms=attempt.expires_ms,
         scope=attempt.scope,
+        principal=principal_of(sender, chain, token_of(client) if client else b""),
     )
 
 

@@ -12,7 +12,13 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, operation_command
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.dev import AllowOption, NameOption, dev, print_log_line
+from akshi_mesh.features.agents.dev import (
+    AllowOption,
+    InheritOption,
+    NameOption,
+    dev,
+    print_log_line,
+)
 from akshi_mesh.features.agents.operations import AgentCaps
 
 if TYPE_CHECKING:
@@ -175,6 +181,7 @@ def add(
     *,
     name: NameOption = None,
     allow: AllowOption = None,
+    inherit: InheritOption = False,
     tier: Annotated[
         int | None,
         Option(
@@ -200,14 +207,19 @@ def add(
     from akshi_mesh.features.agents.add import write_agent, write_program
     from akshi_mesh.features.agents.libraries import install_libraries
     from akshi_mesh.features.agents.project import needs_process, recognise
+    from akshi_mesh.features.agents.rights import refuse_inheritance
 
     session.require_home()
     source = Path(placed(str(source), base=Path.cwd()))
     if not source.exists():
         raise UsageError(f"{source}: no such file")
     name = name or source.stem
-    if command is not None or (needs_process(source) if tier is None else tier != 1):
-        cid = write_program(session, recognise(source, command), name, allow or (), tier)
+    is_native = command is not None or (needs_process(source) if tier is None else tier != 1)
+    project = recognise(source, command) if is_native else None
+    if not inherit and all(spec.name != name for spec in session.last_config().agents):
+        refuse_inheritance(session, name, project.folder if project else source)
+    if project:
+        cid = write_program(session, project, name, allow or (), tier)
     else:
         install_libraries(source)
         cid = write_agent(session, source, name, allow or ())

@@ -24,6 +24,7 @@ from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.rights import (
     from_here,
     read_allowed,
+    refuse_inheritance,
     refuse_journal_of_others,
     spec_of,
 )
@@ -60,6 +61,10 @@ AllowOption = Annotated[
         help="Let it use this: journal, http_fetch:HOST, filesystem:DIR, …; repeatable.",
     ),
 ]
+InheritOption = Annotated[
+    bool,
+    Option("--inherit", help="Give it the data and secrets of an earlier agent with this name."),
+]
 
 
 def dev(
@@ -69,6 +74,7 @@ def dev(
     *,
     name: NameOption = None,
     allow: AllowOption = None,
+    inherit: InheritOption = False,
     once: Annotated[bool, Option("--once", help="Run it once, and end.")] = False,
     plain: Annotated[
         bool,
@@ -96,7 +102,7 @@ def dev(
     install_libraries(source)
     try:
         with some_node(session) as node:
-            loop = DevLoop(session, node, source, text, name=name, allow=allowed)
+            loop = DevLoop(session, node, source, text, name=name, allow=allowed, inherit=inherit)
             try:
                 if plain:
                     loop.run_plain(once=once)
@@ -135,6 +141,7 @@ class DevLoop:
         *,
         name: str | None,
         allow: list[str],
+        inherit: bool = False,
     ) -> None:
         config = session.last_config()
         configured = [spec.name for spec in config.agents if spec.source == str(source)]
@@ -152,6 +159,8 @@ class DevLoop:
             raise UsageError(f"{self._name} is in {settings}: write there what it may use")
         if not self._is_configured:
             refuse_journal_of_others(session, self._name, read_allowed(allow))
+            if not inherit:
+                refuse_inheritance(session, self._name, source)
 
     def run(self, *, once: bool) -> None:
         """Run the agent, and again after each change, until Ctrl-C."""

@@ -130,6 +130,7 @@ class AgentHost:
             secrets=secrets,
             commit=node.router.commit,
             tracer=node.ports.tracer,
+            token_of=lambda hop: node.token_of_client(hop),  # noqa: PLW0108 - may be set later
         )
         node.early_runs += self.supervisor.run, self.attempts.run
         self.service = self._service()

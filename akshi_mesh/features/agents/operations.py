@@ -183,6 +183,12 @@ async def logs(
     return await agents.logs(agent, after=after, task=task, wait_s=wait_s, limit=limit)
 
 
+@operations.reads(offline=True)
+async def was_another(agents: "StoppedAgents", agent: str, source: str) -> bool:
+    """Say whether the last agent with this name ran from another place than `source`."""
+    return agents.components.was_another(agent, source)
+
+
 @operations.changes(offline=True)
 async def approve(agents: "StoppedAgents", agent: str, cid: str) -> ApprovedAgent:
     """Approve the file of an agent, which must be the component `cid`, for its next start."""

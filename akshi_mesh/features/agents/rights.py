@@ -92,6 +92,27 @@ def refuse_journal_of_others(session: "Session", name: str, allowed: Allowed) ->
             raise UsageError(f"{why}; choose another --name")
 
 
+def refuse_inheritance(session: "Session", name: str, source: Path) -> None:
+    """Raise UsageError if a new agent would get what another program with its name has left.
+
+    Its name may be the file name that a stranger chose.
+    """
+    if not session.call(load("agents", "operations").was_another, name, str(source)):
+        return
+    writers = session.call(load("journal", "operations").writers, name)
+    secrets = session.call(load("secrets", "operations").list_)
+    left = {
+        "database": (session.home.databases_path / f"{name}.db").exists(),
+        "journal": any(found["writer"] == f"self/{name}" for found in writers),
+        "secrets": any(secret.agent == name for secret in secrets),
+    }
+    if kinds := " and ".join(kind for kind, is_left in left.items() if is_left):
+        raise UsageError(
+            f"an earlier agent {name} ran from another place, and this one would get its {kinds};"
+            " choose another --name, or agree with --inherit"
+        )
+
+
 class ConfiguredAgents:
     """The agents in the file of the running configuration, as the file is now.
 

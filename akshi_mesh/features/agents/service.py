@@ -6,7 +6,9 @@ owner runs `akshi-node agents reload NAME --cid CID`.
 """
 
 import hashlib
+import os
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -30,7 +32,7 @@ from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 from sandbox.runtimes.folder import ProgramFolder
 from sandbox.runtimes.python.source import agent_source, shared_digest
-from sync.errors import DatabaseDamaged, StoreError
+from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
@@ -46,6 +48,8 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     approved_ms INTEGER NOT NULL
 ) STRICT
 """,
+    # The file or folder from which the agent with this name ran last.
+    "CREATE TABLE IF NOT EXISTS agent_paths (agent TEXT PRIMARY KEY, path BLOB NOT NULL) STRICT",
     # The `shared_digest` of each Python runtime with which approved agents have run.
     "CREATE TABLE IF NOT EXISTS python_runtimes (digest BLOB PRIMARY KEY) STRICT",
 )
@@ -192,7 +196,20 @@ class ApprovedComponents:
         if problem is None and spec.is_python and shared_digest() not in self._runtimes():
             with self.database.transaction():
                 self.database.execute("INSERT INTO python_runtimes VALUES (?)", (shared_digest(),))
+        if problem is None and self._path(spec.name) != spec.path:
+            with suppress(StorageUnavailable), self.database.transaction():  # or at the next start
+                row = (spec.name, os.fsencode(spec.path))
+                self.database.execute("INSERT OR REPLACE INTO agent_paths VALUES (?, ?)", row)
         return problem
+
+    def was_another(self, agent: str, path: str) -> bool:
+        """Return whether the last agent with this name ran from another place than `path`."""
+        last = self._path(agent)
+        return self._approved(agent) is not None if last is None else last != path
+
+    def _path(self, agent: str) -> str | None:
+        found = self.database.value("SELECT path FROM agent_paths WHERE agent = ?", (agent,))
+        return None if found is None else os.fsdecode(found)
 
     def unchanged(self, spec: AgentSpec) -> str | None:
         """Return the new CID of a Python agent if only the runtime has changed, else None.

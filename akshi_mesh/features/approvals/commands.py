@@ -274,8 +274,9 @@ def page(info: ApprovalInfo, width: int) -> Iterator[str]:
     if info["secrets"]:
         yield from _untrusted_lines("secrets", ", ".join(info["secrets"]), width)
     yield from _untrusted_lines("for", info["client"] or info["originator"], width)
-    for hop in info["chain"]:
-        yield from _untrusted_lines("through", hop, width)
+    for number, hop in enumerate(info["chain"]):
+        label = "claimed" if number < info["claimed_hops"] else "through"
+        yield from _untrusted_lines(label, hop, width)
     yield from _untrusted_lines("module", info["module_cid"], width)
     yield _trusted_line("task", f"{info['task_id']}, call {info['number']}")
     yield _trusted_line(

@@ -35,6 +35,7 @@ class ApprovalInfo(TypedDict):
     request, and `request_sha256` its hash. If `is_cut` is true, only the start of the request is
     there, and the question can only be denied.
     `client` is the program with a token that sent the task to this node, or empty.
+    `chain` is the way of the task; the first `claimed_hops` of it are only what a peer says.
     `answer` is the answer of this node: null, ``approve`` or ``deny``. `answer_state` is empty,
     ``waits for the link``, ``counted``, or the reason why the answer did not count.
     """
@@ -64,6 +65,7 @@ class ApprovalInfo(TypedDict):
     originator: str
     client: str
     chain: list[str]
+    claimed_hops: int
     policy_hash: str
     price: str
     payee: str

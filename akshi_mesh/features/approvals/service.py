@@ -43,6 +43,7 @@ from sandbox.errors import AuditUnavailable, SandboxError
 from sandbox.ports import AuditPort
 from sandbox.rate import LoopShare
 from sandbox.rules.approvals import HASH_BYTES, Approval, ApprovalState
+from sandbox.rules.permissions import claimed_hops
 from sync.clock import Moment, SteadyClock
 from sync.errors import StoreError
 from sync.messages import ENVELOPE
@@ -239,6 +240,7 @@ class ApprovalViews:
             "originator": subject.originator,
             "client": "",
             "chain": list(subject.chain),
+            "claimed_hops": claimed_hops((*subject.chain, str(Did(node))), str(self.me)),
             "policy_hash": subject.policy_hash.hex(),
             "price": subject.price,
             "payee": subject.payee,

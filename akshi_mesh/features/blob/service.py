@@ -5,6 +5,7 @@ Spec: docs/spec/blobs.md.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final, NoReturn
 
 import trio
@@ -157,7 +158,7 @@ def build(node: NodeContext) -> BlobService:
         if peer in node.router.is_linked:
             await node.router.messages(peer, [(ENVELOPE, envelope)])
 
-    store = BlobStore(node.database, node.secrets.leaks)
+    store = BlobStore(node.database, partial(node.secrets.leaks, are_sent=False))
     service = BlobService(store, node.tasks, node.trust.sponsor_of, me=node.key.public_key)
     exchange = BlobExchange(
         store,

@@ -245,6 +245,10 @@ class ClientService:
         spend = DailySpend.parse(client.spend)
         return SpendPolicy(Money(spend.micro, spend.currency))
 
+    def token_of(self, hop: str) -> bytes:
+        """Return the hash of the token of the client that is `hop` in a chain, or nothing."""
+        return self._token_hash(hop.removeprefix(f"{self._me}/{CLIENT}")) or b""
+
     def is_exposed(self, target: str) -> bool:
         """Return whether any client may send tasks to `target`, such as ``did:key:…/agent``."""
         return any(caller.may_send_to(target) for caller in self._valid())
@@ -448,6 +452,7 @@ def build(node: NodeContext) -> ClientService:
         serve=serve,
     )
     node.budget_of_client = service.budget
+    node.token_of_client = service.token_of
     node.starts.append(lambda: service.release_removed(node.tasks.sent.clients()))
     node.gateways.append(service.run)
     return service

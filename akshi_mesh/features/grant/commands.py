@@ -15,6 +15,7 @@ from akshi_mesh.cli.session import AllowOption, CapOption, Session, command, ope
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.grant import operations
 from akshi_mesh.features.grant.operations import GrantInfo
+from identity.files import write_own
 
 TEXT_BYTES_MAX = 64 * 1024
 SHORT_DIGITS = 12
@@ -68,7 +69,7 @@ def make(
     )
     if out is not None:
         try:
-            out.write_text(grant.text + "\n")
+            write_own(out, f"{grant.text}\n".encode())
         except OSError as failure:
             raise UsageError(f"{out}: {(failure.strerror or 'unusable').lower()}") from failure
     session.answer(grant, text=f"written: {out}" if out else grant.text)

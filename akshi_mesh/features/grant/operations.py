@@ -8,7 +8,7 @@ from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.shapes import Done
 
 if TYPE_CHECKING:
-    from akshi_mesh.features.grant.service import GrantService
+    from akshi_mesh.features.grant.service import GrantService, StoredGrants
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,8 +63,8 @@ async def use(grants: "GrantService", chain: bytes) -> GrantInfo:
     return grants.use(chain)
 
 
-@operations.reads()
-async def list_(grants: "GrantService") -> list[GrantInfo]:
+@operations.reads(offline=True)
+async def list_(grants: "StoredGrants") -> list[GrantInfo]:
     """List the grants that this node gave, holds, or was shown, by the time of their end.
 
     Example: akshi-node grant list
@@ -72,8 +72,8 @@ async def list_(grants: "GrantService") -> list[GrantInfo]:
     return grants.listed()
 
 
-@operations.reads()
-async def show(grants: "GrantService", grant_id: GrantId) -> GrantInfo:
+@operations.reads(offline=True)
+async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
     """Show one grant. Its id may be its first digits.
 
     Example: akshi-node grant show 4c1e
@@ -81,8 +81,8 @@ async def show(grants: "GrantService", grant_id: GrantId) -> GrantInfo:
     return grants.show(grant_id)
 
 
-@operations.changes()
-async def drop(grants: "GrantService", grant_id: GrantId) -> Done:
+@operations.changes(offline=True)
+async def drop(grants: "StoredGrants", grant_id: GrantId) -> Done:
     """Withdraw a grant that this node gave or was shown, or delete one that it holds.
 
     Example: akshi-node grant drop 4c1e

@@ -10,6 +10,7 @@ import structlog
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.errors import Refused
+from akshi_mesh.feature import load
 from akshi_mesh.features.grant.operations import GrantInfo
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
@@ -307,14 +308,74 @@ class Effects(Protocol):
 
 
 @dataclass(eq=False, repr=False)
-class GrantService:
+class StoredGrants:
+    """The operations on grants that also work while the node is stopped."""
+
+    store: GrantStore
+    trust: TrustedNodes
+    audit: Callable[[], AuditLog]
+
+    def listed(self) -> list[GrantInfo]:
+        """Return all grants, the next to expire first."""
+        return [_info(kept) for kept in self._all()]
+
+    def show(self, grant_id: str) -> GrantInfo:
+        """Return the grant whose id begins with `grant_id`."""
+        return _info(self._one(grant_id))
+
+    def drop(self, grant_id: str) -> str:
+        """Delete a held grant; withdraw a given or shown one with all grants that derive from it.
+
+        Returns:
+            A sentence about the result.
+        """
+        kept = self._one(grant_id)
+        side, grant = kept.side, kept.grant
+        self._note("grant-dropped" if side == "held" else "grant-withdrawn", grant)
+        if side != "held":
+            self.store.withdraw([grant.id], grant.until_ms)
+        self.store.drop(side, grant)
+        self._dropped(kept)
+        return "deleted" if side == "held" else "withdrawn, with all grants that derive from it"
+
+    def _dropped(self, kept: StoredGrant) -> None:
+        """Do nothing: a stopped node has no links."""
+
+    def _all(self) -> list[StoredGrant]:
+        return self.store.all(self.trust.store, self.trust.now_ms())
+
+    def _one(self, grant_id: str) -> StoredGrant:
+        if len(grant_id) < PREFIX_DIGITS_MIN:
+            raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
+        found = [kept for kept in self._all() if kept.grant.id.hex().startswith(grant_id.lower())]
+        if not found:
+            raise NotKnown(f"no grant {grant_id[:64]} is known here", hint="akshi-node grant list")
+        if len({kept.grant.id for kept in found}) > 1:
+            raise BadRequest(f"several grants begin with {grant_id}: give more digits")
+        return found[0]
+
+    def _note(self, code: str, grant: Grant) -> None:
+        rights = " ".join(sorted(map(str, grant.last.rights)))
+        self.audit().note(
+            AuditEvent.TRUST,
+            subject=str(Did(grant.holder)),
+            code=code,
+            facts=(
+                ("rights", rights),
+                ("scope", str(grant.last.scope)),
+                ("until_ms", str(grant.until_ms)),
+                ("grant", grant.id.hex()),
+                ("through", " ".join(str(Did(key)) for key in grant.keys[:-1])),
+            ),
+        )
+
+
+@dataclass(eq=False, repr=False)
+class GrantService(StoredGrants):
     """The `GrantExchange` of the transport, and the operations of `akshi-node grant`."""
 
     key: SigningKey
-    store: GrantStore
-    trust: TrustedNodes
     effects: Callable[[], Effects]
-    audit: AuditLog
     _: KW_ONLY
     network: str
     nonce: Callable[[], bytes]
@@ -441,63 +502,15 @@ class GrantService:
         """Withdraw all grants to `key`; return False if there are none."""
         if not self.store.knows(key):
             return False
-        self.audit.note(AuditEvent.TRUST, subject=str(Did(key)), code="grant-withdrawn")
+        self.audit().note(AuditEvent.TRUST, subject=str(Did(key)), code="grant-withdrawn")
         is_withdrawn = self.store.withdraw_key(key)
         self.effects().expire()
         return is_withdrawn
 
-    def listed(self) -> list[GrantInfo]:
-        """Return all grants, the next to expire first."""
-        return [_info(kept) for kept in self._all()]
-
-    def show(self, grant_id: str) -> GrantInfo:
-        """Return the grant whose id begins with `grant_id`."""
-        return _info(self._one(grant_id))
-
-    def drop(self, grant_id: str) -> str:
-        """Delete a held grant; withdraw a given or shown one with all grants that derive from it.
-
-        Returns:
-            A sentence about the result.
-        """
-        kept = self._one(grant_id)
-        side, grant = kept.side, kept.grant
-        self._note("grant-dropped" if side == "held" else "grant-withdrawn", grant)
-        if side != "held":
-            self.store.withdraw([grant.id], grant.until_ms)
-        self.store.drop(side, grant)
-        if side == "held":
-            self.effects().present_grant_again(grant.issuer)
+    def _dropped(self, kept: StoredGrant) -> None:
+        if kept.side == "held":
+            self.effects().present_grant_again(kept.grant.issuer)
         self.effects().expire()
-        return "deleted" if side == "held" else "withdrawn, with all grants that derive from it"
-
-    def _all(self) -> list[StoredGrant]:
-        return self.store.all(self.trust.store, self.trust.now_ms())
-
-    def _one(self, grant_id: str) -> StoredGrant:
-        if len(grant_id) < PREFIX_DIGITS_MIN:
-            raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
-        found = [kept for kept in self._all() if kept.grant.id.hex().startswith(grant_id.lower())]
-        if not found:
-            raise NotKnown(f"no grant {grant_id[:64]} is known here", hint="akshi-node grant list")
-        if len({kept.grant.id for kept in found}) > 1:
-            raise BadRequest(f"several grants begin with {grant_id}: give more digits")
-        return found[0]
-
-    def _note(self, code: str, grant: Grant) -> None:
-        rights = " ".join(sorted(map(str, grant.last.rights)))
-        self.audit.note(
-            AuditEvent.TRUST,
-            subject=str(Did(grant.holder)),
-            code=code,
-            facts=(
-                ("rights", rights),
-                ("scope", str(grant.last.scope)),
-                ("until_ms", str(grant.until_ms)),
-                ("grant", grant.id.hex()),
-                ("through", " ".join(str(Did(key)) for key in grant.keys[:-1])),
-            ),
-        )
 
 
 def _info(kept: StoredGrant) -> GrantInfo:
@@ -529,12 +542,18 @@ def build(
 ) -> GrantService:
     """Construct the service of a running node."""
     return GrantService(
-        node.key,
         store,
         node.trust,
+        lambda: node.audit,
+        node.key,
         effects,
-        node.audit,
         network=node.network,
         nonce=node.nonce,
         wall_ms=wall_ms,
     )
+
+
+def build_offline(node: "StoppedNode") -> StoredGrants:
+    """Construct the service of a stopped node. Only a change opens its audit log."""
+    store = open_store(node, me=node.me)
+    return StoredGrants(store, load("trust", "service").build_offline(node), lambda: node.audit)

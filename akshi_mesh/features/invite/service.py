@@ -140,11 +140,10 @@ class InviteService:
         return self._secrets.get(peer, b"")
 
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
-        if self._trust.store.get(peer) is not None:  # it would be trusted, but for its `--until`
+        store = self._trust.store
+        known = store.get(peer)
+        if known is not None and store.lookup(peer, self._trust.now_ms()) is None:
             return "the trust in it has ended"
-        return self._why_invalid(peer, invitation)
-
-    def _why_invalid(self, peer: bytes, invitation: bytes) -> str | None:
         found = self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation)
         if not found:
             return "its invitation is not known here, or was withdrawn"
@@ -153,8 +152,13 @@ class InviteService:
             return f"its invitation was used before, by {Did(one.peer or b'')}"
         if self._is_over(one):
             return "its invitation has expired"
+        if known is not None and one.peer is None and _would_combine(known, one):
+            return (
+                "it is trusted already, and an agent would get capabilities that neither this trust"
+                f" nor the invitation allows for it; to decide: akshi-node trust show {Did(peer)}"
+            )
         try:
-            self._trust.store.add(peer)
+            store.add(peer)
         except IdentityError as refusal:  # its key was revoked, or is the twin of a trusted one
             return str(refusal)
         return None
@@ -166,7 +170,7 @@ class InviteService:
         `peer` can try again.
         """
         did = str(Did(peer))
-        why = self._why_invalid(peer, invitation)
+        why = self.why_not(peer, invitation)
         if why is not None:
             log.warning("invitation.refused", did=did, why=why)
             return
@@ -174,13 +178,6 @@ class InviteService:
         known = self._trust.store.get(peer)
         if known is not None and one.peer == peer:
             return  # it joins again, since it did not hear that it was let in
-        if known is not None and _would_combine(known, one):
-            why = (
-                "it is trusted already, and an agent would get capabilities that neither this trust"
-                f" nor the invitation allows for it; to decide: akshi-node trust show {did}"
-            )
-            log.warning("invitation.refused", did=did, why=why)
-            return
         name = None if known and known.petname else one.name
         if name is not None and self._trust.store.by_petname(name) is not None:
             name = None  # another node has got it since
@@ -290,7 +287,7 @@ class InviteService:
             why = f"the line names {did}, which is trusted here already as {known.petname}"
             raise Denied(why, hint=f"akshi-node trust show {did}")
         answered_at = await self._show(invitation)
-        # Anybody can write a line that names a trusted node, and pass the connection on to it.
+        # Whoever has an invitation of a trusted node can change its address, and relay to it.
         address = (known and known.address) or answered_at
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)

@@ -58,16 +58,26 @@ _UNREAD: Final = frozenset({"__pycache__", "node_modules"})  # by the runtime of
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """A node that was created from a backup; `tasks_held` wait for a person."""
+    """A node that was created from a backup.
+
+    Attributes:
+        tasks_held: wait for a person.
+        without_database: agents whose databases could not be copied.
+    """
 
     did: str
     home: str
     made_ms: int
     tasks_held: int
+    without_database: tuple[str, ...]
 
 
 def write_backup(session: Session, file: Path) -> int:
-    """Write the node of `session` into the new file `file`, and return its size in bytes."""
+    """Write the node of `session` into the new file `file`, and return its size in bytes.
+
+    Raises:
+        Refused: the file is written, but lacks the database of a busy agent.
+    """
     config = session.last_config()
     passphrase = ask_new()
     beside = file.with_name(f".{file.name}.part")
@@ -81,13 +91,18 @@ def write_backup(session: Session, file: Path) -> int:
                 tarfile.open(fileobj=packed, mode="w|") as archive,
                 output.progress("copying the node"),
             ):
-                _pack(archive, session.home, config)
+                busy = _pack(archive, session.home, config)
             sealed.end()
             target.flush()
             os.fsync(target.fileno())
         beside.rename(file)
     finally:
         beside.unlink(missing_ok=True)
+    if busy:
+        raise Refused(
+            f"{file} has everything but the database of {', '.join(busy)}, which kept changing",
+            hint=f"stop the agent during the next backup: akshi-node agents stop {busy[0]}",
+        )
     return file.stat().st_size
 
 
@@ -122,7 +137,8 @@ def read_backup(home: Home, file: Path) -> Restored:
             finally:
                 shutil.rmtree(staged, ignore_errors=True)
     home.create()
-    return Restored(str(did_of(home)), str(home.path), facts["made_ms"], waiting)
+    busy = tuple(facts.get("without_database", ()))
+    return Restored(str(did_of(home)), str(home.path), facts["made_ms"], waiting, busy)
 
 
 def _refuse_node(home: Home) -> None:
@@ -133,7 +149,8 @@ def _refuse_node(home: Home) -> None:
 # --- what is in it --------------------------------------------------------------------------------
 
 
-def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> None:
+def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
+    """Add the node to `archive`; return the agents whose databases had to be left out."""
     from sync.storage.database import Database
 
     def without_hard_links(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
@@ -148,8 +165,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> None:
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=home.cache_path, prefix="backup-") as folder:
         copies = Path(folder)
-        facts = {"home": str(home.path), "made_ms": time.time_ns() // 1_000_000}
-        (copies / FACTS).write_text(json.dumps(facts))
+        made_ms, busy = time.time_ns() // 1_000_000, []
         # The node's database first: a task that ended later than this copy is held after a restore,
         # but one whose changes are missing in the database of its agent would be lost.
         if home.database_path.exists():
@@ -159,12 +175,20 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> None:
             (copies / home.config_path.name).write_text(_with_agents(config, add))
         for path in sorted(copies.iterdir()):
             add(path, path.name)
-        for kept in sorted(home.databases_path.glob("*.kept")):
-            add(kept, f"agents/{kept.name}")
+        marks = sorted(home.databases_path.glob("*.kept"))  # first: none without its database
         for path in sorted(home.databases_path.glob("*.db")):
-            for copy in _copied(path, copies):
+            copied = _copied(path, copies)
+            if not copied:
+                busy.append(path.stem)
+            for copy in copied:
                 add(copy, f"agents/{copy.name}")
                 copy.unlink()
+        for kept in marks:
+            if kept.stem not in busy:  # or its database would count as lost
+                add(kept, f"agents/{kept.name}")
+        facts = {"home": str(home.path), "made_ms": made_ms, "without_database": busy}
+        (copies / FACTS).write_text(json.dumps(facts))
+        add(copies / FACTS, FACTS)
         secret_files = _secrets(home, copies)
         for path in sorted(home.security.iterdir()):
             if path != home.token_path and path.name not in secret_files:
@@ -173,6 +197,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> None:
             add(copies / name, f"security/{name}")
     if home.format_path.exists():
         add(home.format_path, home.format_path.name)
+    return busy
 
 
 def _secrets(home: Home, folder: Path) -> list[str]:
@@ -209,7 +234,8 @@ def _copied(path: Path, folder: Path) -> list[Path]:
     """Copy an agent's database and its log, which the agent may be changing.
 
     The node never opens these files. What SQLite copies from the log into the database is still in
-    the log, until it starts the log over: then the copy is made again.
+    the log, until it starts the log over: then the copy is made again. Returns nothing if that
+    happens each time.
     """
     log = Path(f"{path}-wal")
 
@@ -224,10 +250,7 @@ def _copied(path: Path, folder: Path) -> list[Path]:
         ]
         if state() == before:
             return copies
-    raise Refused(
-        f"the agent {path.stem} changes its database all the time",
-        hint=f"try again, or stop it during the backup: akshi-node agents stop {path.stem}",
-    )
+    return []
 
 
 def _with_agents(config: "Config", add: Any) -> str:

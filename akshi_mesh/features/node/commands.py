@@ -389,18 +389,27 @@ def restore(
         output.note(
             f"{output.plural(made.tasks_held, 'task')} may have gone on since, and will wait"
         )
-    output.note("its grants, secrets and budgets are as old as the backup, too")
-    _name_who_may_enter(session)
+    for agent in made.without_database:
+        output.note(f"the backup has no database of the agent {agent}, which begins with none")
+    output.note("its secrets and budgets are as old as the backup, too")
+    _name_what_is_allowed(session)
     output.note("never run the old home again: peers refuse two nodes with one key")
     output.hint("akshi-node config check")
 
 
-def _name_who_may_enter(session: Session) -> None:
-    """Name each peer and token of a restored node, since the owner may have removed it later."""
+def _name_what_is_allowed(session: Session) -> None:
+    """Name what a restored node allows, since the owner may have ended it after the backup."""
     for peer in session.call(load("trust", "operations").list_):
         if peer.state == "trusted":
             output.note(f"the node {peer.name or peer.did} is trusted; if you had removed it:")
             output.hint(f"akshi-node trust remove {peer.name or peer.did}")
+    for grant in session.call(load("grant", "operations").list_):
+        if grant.side != "held" and grant.state == "in force":
+            output.note(f"a grant of {grant.holder} is in force; if you had withdrawn it:")
+            output.hint(f"akshi-node grant drop {grant.id[:12]}")
+    if has("spend", "operations") and not session.call(load("spend", "operations").show).halted:
+        output.note("payments are not stopped; if you had stopped them:")
+        output.hint("akshi-node spend kill")
     if has("client", "operations"):
         for client in session.call(load("client", "operations").list_):
             if client.until_ms is None or client.until_ms > 1_000 * time.time():

@@ -26,8 +26,8 @@ from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.times import MACHINE_ZONE, Times, done_until
 from akshi_mesh.node_context import NodeContext
-from akshi_mesh.process.machine_clock import now
-from sync.clock import Moment, is_correction
+from akshi_mesh.process.machine_clock import now, now_with_sleep
+from sync.clock import Moment, SettledClock, is_correction
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, SubmitRefused, UnknownTask
 from sync.journal.view import JournalView
@@ -323,15 +323,30 @@ class ScheduleService:
         return task is not None and not task.is_ended
 
 
+def clock_of_schedules(
+    database: Database, schedules: Mapping[str, ScheduleConfig], clock: Callable[[], Moment]
+) -> SettledClock:
+    """Return a clock that counts the time in which the node was stopped, and repeats none.
+
+    It goes on from the schedules. Other stored times may be of a clock that was ahead for a moment.
+    """
+    database.create(TABLES)
+    done: dict[str, int] = dict(database.rows("SELECT agent, done_ms FROM schedules"))
+    # Only the row of a schedule with times follows a correction.
+    done_ms = [done.get(agent, 0) for agent, one in schedules.items() if one.times is not None]
+    return SettledClock(clock, start_ms=max([clock().wall_ms, *done_ms]))
+
+
 def build(node: NodeContext) -> ScheduleService:
     """Construct the service of a running node."""
+    schedules = node.config.of_agents(ScheduleConfig)
     service = ScheduleService(
         node.database,
         node.mesh,
-        node.config.of_agents(ScheduleConfig),
+        schedules,
         author_of=lambda name: node.agent_keys[name].public_key,
         clock=now,
-        settled_ms=node.passed_ms,
+        settled_ms=clock_of_schedules(node.database, schedules, now_with_sleep).ms,
         why_held=node.tasks.running.why_held,
         wait_grown=node.router.wait_changed,
     )

@@ -89,6 +89,7 @@ ROWS_MAX: Final = 4_096  # 64 secrets times 64 agents; guess
 FLUSH_S: Final = 1.0
 SEARCHED_BYTES: Final = 128 << 10  # in one turn of the loop: 1 to 5 ms
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
+PASSWORD_BYTES: Final = 4 << 10  # of a request; a text that only repeats one takes 1 ms more
 # A guest that holds a secret has it from somewhere, or has guessed it: after ten finds within a
 # minute it gets none for a minute, and no answer of a place that such a secret is sent to.
 FINDS_MAX: Final = 10
@@ -218,6 +219,7 @@ class KnownSecrets:
     def __post_init__(self) -> None:
         self._gone: list[_Value] = []
         self._search = NOTHING
+        self._for_others: dict[frozenset[str], Search] = {}
         self._places: dict[str, list[EndpointRule]] = {}
         self._fresh_until_ms: float = 0
         self.refresh()
@@ -257,6 +259,18 @@ class KnownSecrets:
         self._renew()
         return self._search
 
+    def search_for_others(self, passwords: frozenset[str] = frozenset()) -> Search:
+        """Return the search for the values that nobody can guess, and for these `passwords`.
+
+        It does not know the other passwords, so not even its speed confirms a guess.
+        """
+        watches = self.search.watches
+        if passwords not in self._for_others:
+            wanted = [one for one in watches if not one.is_guessable or one.name in passwords]
+            is_all = len(wanted) == len(watches)
+            self._for_others[passwords] = self._search if is_all else Search(wanted)
+        return self._for_others[passwords]
+
     def _renew(self) -> None:
         """Bring the search and the places up to date, if a value has changed or is too old."""
         now_ms = self.now_ms()
@@ -268,6 +282,7 @@ class KnownSecrets:
                 rules = [binding.endpoint for binding in value.bindings]
                 self._places.setdefault(value.name, []).extend(rules)
             self._search = Search([value.watch for value in values])
+            self._for_others = {}
             self._fresh_until_ms = min((value.until_ms for value in values), default=math.inf)
 
     def is_sent_to(self, name: str, url: Url) -> bool:
@@ -297,19 +312,12 @@ class KnownSecrets:
 
     def cleaned_for_others(self, text: str) -> str:
         """Return `text` as a peer may read it, who may have an agent here write guesses."""
-        search = self.search
-        if not search.watches:
-            return text
-        return Redactor(search, wanted=lambda watch: not watch.is_guessable).text(text)
+        search = self.search_for_others()
+        return Redactor(search).text(text) if search.watches else text
 
     def is_in(self, data: bytes) -> bool:
         """Return whether any secret is in `data`."""
-        return bool(self.found(data))
-
-    def found(self, *texts: bytes) -> list[Watch]:
-        """Return the secrets in `texts`."""
-        search = self.search
-        return search.found(*texts) if search.watches else []
+        return bool(self.search.found(data))
 
     def _in_use(self) -> list[_Value]:
         values: dict[tuple[str, str], list[SecretBinding]] = {}
@@ -483,14 +491,18 @@ class Broker:
             self._note_use(agent, held)
         return tuple(found)
 
-    async def leaks(self, agent: str, *texts: bytes) -> str | None:
-        """Return the name of a secret in `texts` that an agent wants to send, and record it.
+    async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
+        """Return the name of a secret in the `texts` of an agent, and record it.
 
         One that can be guessed is recorded and no more: a refusal would say which guess is right.
+        So does the time of a find. Therefore a password is looked for only in the beginning of
+        texts that `are_sent` to a server.
 
         Raises:
             AuditUnavailable: it was found and could not be recorded.
         """
+        if are_sent:
+            self._record_passwords(agent, texts)
         if sum(map(len, texts)) <= SEARCHED_BYTES:
             return self._leak(agent, *texts)
         for text in texts:
@@ -502,14 +514,22 @@ class Broker:
         return None
 
     def _leak(self, agent: str, *texts: bytes) -> str | None:
-        found = None
-        for watch in self.known.found(*texts):
+        found = self.known.search_for_others().found(*texts)
+        for watch in found:
             self._fold(agent, watch.name, "leak")
-            if found is None and not watch.is_guessable:
-                found = watch.name
-        if found is not None:
-            self._count_find(agent)
-        return found
+        if not found:
+            return None
+        self._count_find(agent)
+        return found[0].name
+
+    def _record_passwords(self, agent: str, texts: Sequence[bytes]) -> None:
+        search = self.known.search
+        if search is self.known.search_for_others():  # there is no password
+            return
+        beginning = b"\0".join(text[:PASSWORD_BYTES] for text in texts)[:PASSWORD_BYTES]
+        for watch in search.found(beginning):
+            if watch.is_guessable:
+                self._fold(agent, watch.name, "leak")
 
     def are_known_to(self, url: Url) -> bool:
         """Return whether the server of `url` gets a secret of this node, in whatever request."""
@@ -523,12 +543,11 @@ class Broker:
         Raises:
             PortRefused: the agent has found too much; it gets no more answers from there now.
         """
-        search = self.known.search
-        guessable = {
+        guessable = frozenset(
             watch.name
-            for watch in search.watches
+            for watch in self.known.search.watches
             if watch.is_guessable and any(self.known.is_sent_to(watch.name, url) for url in urls)
-        }
+        )
         if guessable and self._is_held_off(agent):
             why = "the answer is withheld: too many answers contained secrets"
             raise PortRefused(FaultCode.RATE_LIMITED, why)
@@ -538,9 +557,7 @@ class Broker:
             if watch.is_guessable:
                 self._count_find(agent)
 
-        return Redactor(
-            search, on_found, wanted=lambda watch: not watch.is_guessable or watch.name in guessable
-        )
+        return Redactor(self.known.search_for_others(guessable), on_found)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

@@ -138,6 +138,15 @@ async def test_a_program_with_a_token_shares_no_worker(start: ...) -> None:
     assert len(seen) == len(hops)
 
 
+async def test_a_new_token_with_an_old_name_gets_another_worker(start: ...) -> None:
+    world = await start(echo())
+    chain, seen = (f"{FRIEND}/client.a",), set[int]()
+    for number, principal in enumerate(["old token", "new token"]):
+        await world.run("hi", number, agent="echo", chain=chain, principal=principal)
+        seen |= {warm.worker.pid for warm in world.supervisor._runners["echo"]._pool._warm}
+    assert len(seen) == 2
+
+
 async def test_work_that_a_peer_passes_on_gets_no_worker_of_the_peers_own(start: ...) -> None:
     world = await start(echo())
     relay, seen = f"{FRIEND}/relay", set[int]()

@@ -83,8 +83,8 @@ async def test_session_runs_a_task_and_answers_its_calls() -> None:
 
 
 def test_a_task_is_json_around_the_message() -> None:
-    text = f'{{"id":"{task().id.hex()}","from":"{FRIEND}","message":{MESSAGE}}}'
-    assert task_json(task()) == text
+    head = f'"id":"{task().id.hex()}","from":"{FRIEND}","principal":"{FRIEND}"'
+    assert task_json(task()) == f'{{{head},"message":{MESSAGE}}}'
 
 
 @pytest.mark.parametrize(

@@ -191,7 +191,7 @@ class NoSecrets:
     def injections(self, agent: str, url: Url, method: str) -> tuple[Injection, ...]:
         return ()
 
-    async def leaks(self, agent: str, *texts: bytes) -> str | None:
+    async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
         return None
 
     def are_known_to(self, url: Url) -> bool:
@@ -221,7 +221,7 @@ class OneSecret(NoSecrets):
             return ()
         return (Injection("token", self.header, f"Bearer {self.value}"),)
 
-    async def leaks(self, agent: str, *texts: bytes) -> str | None:
+    async def leaks(self, agent: str, *texts: bytes, are_sent: bool = True) -> str | None:
         is_there = any(self.value.encode() in text for text in texts)
         return "token" if is_there and not self._is_others(agent) else None
 

@@ -10,6 +10,7 @@ from sandbox.errors import FaultCode
 from sandbox.rules.permissions import (
     Permissions,
     Use,
+    claimed_hops,
     permissions_of,
     read_scope,
     refusal,
@@ -185,3 +186,17 @@ def test_a_scope_of_tools_is_none_of_the_list_of_tools() -> None:
 def test_too_many_capabilities_are_refused_before_one_is_read() -> None:
     with raises_malformed("capability", match=f"at most {CAPS_MAX}"):
         read_scope(["no capability"] * (CAPS_MAX + 1), None, TrustStore())
+
+
+@pytest.mark.parametrize(
+    ("chain", "claimed"),
+    [
+        ("", 0),
+        ("ann ann/client.ed ann/front", 0),
+        ("bob bob/z ann/front", 0),
+        ("ann ann/client.ed bob/z", 2),
+        ("bob eve bob ann/front", 2),
+    ],
+)
+def test_claimed_hops_are_those_before_the_sending_node(chain: str, claimed: int) -> None:
+    assert claimed_hops(chain.split(), "ann") == claimed

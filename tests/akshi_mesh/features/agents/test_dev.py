@@ -118,7 +118,7 @@ def test_a_file_whose_name_no_agent_may_have(name: str, node: Node, tmp_path: Pa
     done = node.type("agents", "dev", "--once", "--", str(file))
     assert done.code == 2, done
     assert "\n[[agents]]" not in done.err
-    task, _ = dev(node, file, "--name", "fine", "--allow", "journal")
+    task, _ = dev(node, file, "--name", "fine", "--inherit", "--allow", "journal")
     assert task["text"] == "HELLO"
 
 

@@ -34,6 +34,7 @@ def question(**changes: object) -> ApprovalInfo:
         "originator": NODE,
         "client": "",
         "chain": [],
+        "claimed_hops": 0,
         "policy_hash": "ef" * 32,
         "price": "",
         "payee": "",

@@ -228,3 +228,9 @@ def test_show_prints_every_detail() -> None:
     shown = "\n".join(brief(elsewhere, 80))
     assert " on laptop" in shown
     assert "answer  | approve, waits for the link" in shown
+
+
+def test_hops_that_a_peer_only_claims_are_marked() -> None:
+    lines = [line.split() for line in page(question(chain=["you", "bob"], claimed_hops=1), 80)]
+    hops = [(words[0], words[-1]) for words in lines if words[-1] in ("you", "bob")]
+    assert hops == [("claimed", "you"), ("through", "bob")]

@@ -1,5 +1,6 @@
 """A grant as its giver sees it: made, listed, withdrawn."""
 
+from functools import cache
 from pathlib import Path
 from typing import Any, ClassVar
 
@@ -37,11 +38,11 @@ class NoEffects:
 def grants(tmp_path: Path) -> GrantService:
     store = GrantStore(Database.open(":memory:", schemas=()), me=ME.public_key, network="akshi")
     return GrantService(
-        ME,
         store,
         new_service(tmp_path / "home"),
+        cache(lambda: SmallLog().log),
+        ME,
         NoEffects,
-        SmallLog().log,
         network="akshi",
         nonce=lambda: bytes(16),
         wall_ms=lambda: NOW_MS,

@@ -1,5 +1,6 @@
 """An invitation lets one node in, once, and can be undone."""
 
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -99,7 +100,8 @@ def test_two_invitations_give_no_agent_more_than_one_of_them(
 ) -> None:
     entries = []
     for right, *caps in (first.split(), second.split()):
-        join(bob, ada.line(right, caps=tuple(caps)))
+        with nullcontext() if is_added or not entries else pytest.raises(Denied):
+            join(bob, ada.line(right, caps=tuple(caps)))
         entries.append(ada.trust.store.get(bob.pk))
     assert (entries[0] != entries[1]) is is_added
     assert ada.invite.listed()[0].state == ("used" if is_added else "open")

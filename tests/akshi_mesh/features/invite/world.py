@@ -75,7 +75,7 @@ class InvitingNode:
     def knocked(self, peer: bytes, secret: bytes) -> None:
         """Do what the listener of a handshake does; raise if `peer` gets no answer."""
         invitation = invitation_key(secret).public_key
-        if self.trust.lookup(peer) is None and self.invite.why_not(peer, invitation) is not None:
+        if self.invite.why_not(peer, invitation) is not None:
             raise Unanswered("no answer")
         self.invite.take(peer, invitation)
         if self.trust.lookup(peer) is None:

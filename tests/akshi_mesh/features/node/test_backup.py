@@ -23,6 +23,7 @@ from sandbox.rules.secrets import SecretBinding
 from sync.storage.database import Database
 from sync.tasks.store import SCHEMA
 from tests.akshi_mesh.features.secrets.world import VALUE, FakeKeyring
+from tests.promises import world
 from tests.sync.tasks.test_running import ONE, ROW
 
 AGENT = "def answer(task):\n    return task.text\n"
@@ -106,7 +107,7 @@ def test_a_backup_is_not_written_into_a_file_that_somebody_has_prepared(
     assert (tmp_path / "file").stat().st_mode & 0o777 == 0o600
 
 
-def test_a_database_that_keeps_changing_names_the_agent_to_stop(
+def test_a_database_that_keeps_changing_spoils_nothing_else(
     tmp_path: Path,
     run: Run,
     file: Path,
@@ -116,6 +117,23 @@ def test_a_database_that_keeps_changing_names_the_agent_to_stop(
     monkeypatch.setattr(backup, "COPIES_MAX", 0)
     assert run("old", "backup", f"{file}2") != 0
     assert " agents stop clerk" in capsys.readouterr().err
+    assert run("new", "restore", f"{file}2") == 0
+    assert "no database of the agent clerk" in capsys.readouterr().err
+    assert (tmp_path / "new" / "tasks.py").read_text() == AGENT
+    assert not list(Home(tmp_path / "new").databases_path.glob("clerk.*"))
+
+
+def test_a_restore_names_grants_and_payments_and_how_to_end_them(
+    tmp_path: Path, run: Run, capsys: pytest.CaptureFixture[str]
+) -> None:
+    old = world.node(tmp_path, "old")
+    with world.running(old):
+        old.must("grant", "make", str(SigningKey.from_seed(bytes(32)).did), "--allow", "a2a:x")
+    for home, hinted in (("new", 2), ("newer", 0)):
+        assert run("old" if hinted else "new", "backup", str(tmp_path / f"{home}.akshi")) == 0
+        assert run(home, "restore", str(tmp_path / f"{home}.akshi")) == 0
+        hints = re.findall("hint: akshi-node (.* (?:drop .*|kill))", capsys.readouterr().err)
+        assert [main(shlex.split(hint)) for hint in hints] == [0] * hinted
 
 
 def test_an_invitation_does_not_work_again_after_a_restore(tmp_path: Path, run: Run) -> None:

@@ -316,3 +316,15 @@ def test_schedule_waits_for_a_held_task(capsys: pytest.CaptureFixture[str]) -> N
     shown = capsys.readouterr()
     assert "submitted: the node crashed" in shown.out
     assert f" task resume {task.hex()[:8]}\n" in shown.err
+
+
+def test_a_clock_that_was_ahead_for_a_moment_starts_nothing_after_a_restart() -> None:
+    node = Node(digest=HOURLY, reader=ON_NOTES)
+    node.look()
+    node.wall_ms += 400 * DAY_S * 1_000
+    node.service._set_done("reader", node.wall_ms)  # as if it had begun with this clock
+    node.service.start_now("digest")  # a task stores the time
+    node.wall_ms = START_MS
+    node.restart()
+    node.look()
+    assert node.service.all()[0].next_ms == START_MS + HOUR_S * 1_000

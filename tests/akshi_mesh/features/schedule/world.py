@@ -5,12 +5,12 @@ import re
 from typing import Any
 
 from akshi_mesh.features.schedule.config import ScheduleConfig
-from akshi_mesh.features.schedule.service import TABLES, ScheduleService
+from akshi_mesh.features.schedule.service import TABLES, ScheduleService, clock_of_schedules
 from akshi_mesh.features.schedule.times import Interval
 from akshi_mesh.router import MessageRouter
 from identity.envelope import Author
 from identity.keys import SigningKey
-from sync.clock import Moment, SettledClock
+from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StoreFull
 from sync.journal.engine import JournalEngine
@@ -106,7 +106,6 @@ class Node:
             return task_id, effects
 
         tasks.submit = noted  # type: ignore[method-assign]
-        start_ms = max(self.wall_ms, tables.clock_high_ms())
         self.router = MessageRouter(me=NODE.public_key)
         self.service = ScheduleService(
             self.database,
@@ -114,7 +113,7 @@ class Node:
             self.schedules,
             author_of=lambda _: DIGEST.public_key,
             clock=self.now,
-            settled_ms=SettledClock(self.now, start_ms=start_ms).ms,
+            settled_ms=clock_of_schedules(self.database, self.schedules, self.now).ms,
             why_held=lambda task: self.held.get(task, ""),
             wait_grown=self.router.wait_changed,
         )

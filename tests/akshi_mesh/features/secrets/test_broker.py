@@ -7,7 +7,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from akshi_mesh.features.secrets.known import FINDS_MAX, HELD_OFF_MS, SEARCHED_BYTES
+from akshi_mesh.features.secrets.known import FINDS_MAX, HELD_OFF_MS, PASSWORD_BYTES, SEARCHED_BYTES
 from akshi_mesh.features.secrets.vault import RETIRED_MS
 from sandbox.endpoint import Url
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
@@ -225,6 +225,15 @@ async def test_guessed_passwords_are_not_confirmed_to_other_servers(world: World
             assert await world.broker.leaks("reader", guess.encode()) is None
     codes = {code for code, *_ in world.audit_log.told()}
     assert codes == {"set", "leak"}  # the owner sees that it went out
+
+
+async def test_no_search_that_an_agent_can_time_knows_a_password_of_others(world: World) -> None:
+    """A text that repeats the right guess took three times as long as others."""
+    world.set("token", PASSWORD, agent="writer", format=BASIC)
+    assert world.known.search_for_others().watches == ()
+    await world.broker.leaks("reader", PASSWORD.encode(), are_sent=False)
+    await world.broker.leaks("reader", bytes(PASSWORD_BYTES), PASSWORD.encode())
+    assert {code for code, *_ in world.audit_log.told()} == {"set"}
 
 
 def test_password_is_removed_from_answers_of_its_own_server(world: World) -> None:

@@ -48,6 +48,7 @@ def question(function: str, *said: object, **changed: Any) -> Any:
         "originator": STATUS["did"],
         "client": "",
         "chain": [],
+        "claimed_hops": 0,
         "price": "",
         "payee": "",
         "task_id": "0f" * 32,
@@ -117,6 +118,14 @@ def test_a_list_offers_yes_only_for_what_it_shows_completely() -> None:
 def test_a_request_that_cannot_be_read_is_shown_as_it_is(request_text: str) -> None:
     words = in_words(question("journal.append", request=request_text, is_cut=True))
     assert words.parts == (("", request_text),)
+
+
+async def test_hops_that_a_peer_only_claims_are_marked() -> None:
+    asked = question("journal.append", "", "milk", chain=["you", "bob"], claimed_hops=1)
+    async with serving(api_with(asked)) as browser:
+        await browser.log_in()
+        reply = await browser.ask("/approvals/self/apr-0123456789abcdef")
+    assert ", as a peer claims through <code>you</code>, through <code>bob</code>" in reply.text
 
 
 async def test_text_of_an_agent_or_a_peer_is_inert_in_every_field() -> None:
