@@ -50,9 +50,10 @@ _BUSY_PAUSE_S = 0.001
 _STEPS_ASKED = 10_000  # instructions of SQLite's virtual machine: about a millisecond
 CACHE_KIB = 16_384
 STATEMENTS_CACHED = 400
-# Above this size, a checkpoint truncates the log even while the node writes.
+# Above this size, a checkpoint starts the log over even while the node writes.
 WAL_BYTES_MAX = 64 * 1024 * 1024
-WAL_BYTES_KEPT = 8 * 1024 * 1024  # the size to which SQLite shrinks the log when it starts over
+WAL_BYTES_KEPT = 8 * 1024 * 1024  # a longer log is truncated when the node is idle
+_RESTARTS_TRIED = 4  # by one checkpoint; a transaction or a reader may be in the way
 
 # Each pragma is set alone and read back: a call with several statements only runs as far as its
 # rows are fetched, and SQLite ignores unknown pragmas.
@@ -67,7 +68,8 @@ _EVERYWHERE: tuple[tuple[str, str | int, str | int], ...] = (
 _ON_DISK: tuple[tuple[str, str | int, str | int], ...] = (
     ("journal_mode", "WAL", "wal"),
     ("wal_autocheckpoint", 0, 0),
-    ("journal_size_limit", WAL_BYTES_KEPT, WAL_BYTES_KEPT),
+    # A writer truncates the log to this size when it starts over, which takes 1 ms for each MiB.
+    ("journal_size_limit", 2 * WAL_BYTES_MAX, 2 * WAL_BYTES_MAX),
     ("mmap_size", 0, 0),  # reads of mapped pages would skip the checksum
 )
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
@@ -115,7 +117,7 @@ class Database:
         self._failure: Exception | None = None
         self._knows_vectors = False
         self._log: int | None = None  # descriptor of the write-ahead log, after its first fsync
-        self._is_truncating = False  # a checkpoint of this process is truncating the log
+        self._is_checkpointing = False  # a checkpoint of this process may keep writers out
         self.stops: Callable[[], bool] = bool
         self.migrated: Path | None = None  # the backup of a database that was migrated
         self.commits = 0  # outermost commits since the start
@@ -366,8 +368,9 @@ class Database:
         """Copy the write-ahead log into the database. Call this in a thread.
 
         The checkpoint blocks nobody: it copies as much as readers allow; a later call copies the
-        rest. Once all is copied, the next write starts the log over. If the node `is_idle`, or the
-        log is longer than `WAL_BYTES_MAX`, the log is truncated immediately.
+        rest. Once all is copied, the next write starts the log over. A node that writes all the
+        time never gets there, so beyond `WAL_BYTES_MAX` writers wait for the last few pages. Only
+        if the node `is_idle`, the file is truncated: that keeps writers out for much longer.
 
         Returns:
             True if nothing is left to do: everything is copied, and the log is short.
@@ -378,23 +381,33 @@ class Database:
         try:
             _configure(connection, self._path, (("synchronous", *_SYNCHRONOUS["normal"]),))
             frames, copied = connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_PASSIVE)
-            size = self.log_bytes
-            if copied == frames and (size > WAL_BYTES_MAX or (is_idle and size > WAL_BYTES_KEPT)):
-                self._truncate(connection)
-            return copied == frames and self.log_bytes <= WAL_BYTES_MAX
+            if copied < frames:
+                return False
+            if is_idle and self.log_bytes > WAL_BYTES_KEPT:
+                return self._without_writers(connection, apsw.SQLITE_CHECKPOINT_TRUNCATE)
+            if frames * connection.pragma("page_size") <= WAL_BYTES_MAX:
+                return True
+            for _ in range(_RESTARTS_TRIED):
+                # First copy what was written meanwhile, without the lock.
+                connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_PASSIVE)
+                if self._without_writers(connection, apsw.SQLITE_CHECKPOINT_RESTART):
+                    return True
+            return False
         except apsw.Error as error:
             raise _explained(error, connection) from error
         finally:
             connection.close()
 
-    def _truncate(self, connection: apsw.Connection) -> None:
-        """Truncate the log, unless it is in use: this connection does not wait."""
-        self._is_truncating = True
+    def _without_writers(self, connection: apsw.Connection, mode: int) -> bool:
+        """Make a checkpoint that keeps writers out; return False at once if the log is in use."""
+        self._is_checkpointing = True
         try:
-            with contextlib.suppress(apsw.BusyError):
-                connection.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
+            connection.wal_checkpoint("main", mode)
+        except apsw.BusyError:
+            return False
         finally:
-            self._is_truncating = False
+            self._is_checkpointing = False
+        return True
 
     @property
     def log_bytes(self) -> int:
@@ -468,7 +481,7 @@ class Database:
             began_s = now_s if times == 0 else began_s
             # A checkpoint of this process ends within milliseconds, so wait for it instead of
             # failing.
-            if now_s - began_s >= (PATIENCE_S if self._is_truncating else patience_s):
+            if now_s - began_s >= (PATIENCE_S if self._is_checkpointing else patience_s):
                 return False
             time.sleep(_BUSY_PAUSE_S)
             return True

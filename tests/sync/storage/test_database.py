@@ -1,6 +1,7 @@
 """The store keeps what it says, notices what the disk lost, and names the remedy."""
 
 import contextlib
+import itertools
 import resource
 import shutil
 import signal
@@ -245,13 +246,34 @@ def test_a_checkpoint_leaves_nothing_in_the_log(tmp_path: Path) -> None:
     db.close()
 
 
-def test_an_overgrown_log_is_truncated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_overgrown_log_starts_over_and_is_truncated_only_when_idle(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Writers wait while it is truncated: 80 ms for 64 MiB."""
     db = Database.open(str(tmp_path / "node.db"), schemas=SCHEMA)
-    with db.transaction():
-        add(db, *range(100))
     monkeypatch.setattr("sync.storage.database.WAL_BYTES_MAX", 4096)
-    db.checkpoint()
-    assert (tmp_path / "node.db-wal").stat().st_size == 0
+    monkeypatch.setattr("sync.storage.database.WAL_BYTES_KEPT", 4096)
+    checkpoint, written = apsw.Connection.wal_checkpoint, itertools.count()
+
+    class Busy(apsw.Connection):
+        """A connection beside which the node writes after each passive checkpoint."""
+
+        def wal_checkpoint(self, name: str, mode: int) -> tuple[int, int]:
+            done = checkpoint(self, name, mode)
+            if mode == apsw.SQLITE_CHECKPOINT_PASSIVE:
+                with db.transaction():
+                    add(db, next(written))
+            modes.append(mode)
+            return done
+
+    modes: list[int] = []
+    with monkeypatch.context() as patch:
+        patch.setattr(apsw, "Connection", Busy)
+        assert db.checkpoint()
+    assert modes[-1] == apsw.SQLITE_CHECKPOINT_RESTART
+    assert db.log_bytes > 4096
+    assert db.checkpoint(is_idle=True)
+    assert db.log_bytes == 0
     with db.transaction(fsync=True):
         add(db, 1000)
     assert numbers(db)[-1] == 1000
