@@ -19,6 +19,7 @@ from akshi_mesh.features.journal.service import JournalSearch
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import CLOCK, now_with_sleep, wall_ms
 from identity.attestation import attest
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import InvalidAgent
 from sandbox.ticks import wait_tick
 from sync.clock import StepWatch
@@ -66,6 +67,13 @@ class Maintenance:
         """Attest all agents again at the next tick, because the clock was wrong at the last one."""
         self._is_attested = False
 
+    async def attest_new(self, spec: AgentSpec) -> None:
+        """Attest a new agent now: the node may end before the next tick, as after `agents dev`."""
+        try:
+            await self._attest(spec)
+        except StorageUnavailable:  # the next tick tries again, and reports it
+            self._is_attested = False
+
     async def _tick(self) -> None:
         database = self._node.database
         before, self._written = self._written, database.written
@@ -78,28 +86,31 @@ class Maintenance:
             self._checkpoint_at = database.commits + (COMMITS_A_CHECKPOINT if is_done else 1)
 
     async def _attest_agents(self) -> None:
-        """Sign an attestation of each agent's key, so that peers accept the agent's entries."""
+        for spec in tuple(self._node.agents.values()):
+            await self._attest(spec)
+
+    async def _attest(self, spec: AgentSpec) -> None:
+        """Sign an attestation of the agent's key, so that peers accept the agent's entries."""
         node = self._node
-        for spec in tuple(node.agents.values()):
-            try:
-                cid = await trio.to_thread.run_sync(partial(file_cid, spec))
-            except (OSError, InvalidAgent) as failure:
-                log.warning("agent.unread", agent=spec.name, why=str(failure))
-                continue
-            key, now_ms = node.agent_keys[spec.name], wall_ms()
-            data = attest(
-                node.key,
-                key,
-                name=spec.name,
-                wasm_cid=cid,
-                capabilities=[str(capability) for capability in spec.capabilities],
-                network=node.network,
-                nonce=node.nonce(),
-                issued_ms=now_ms,
-                until_ms=now_ms + ATTESTED_MS,
-            )
-            with node.mesh.transaction():
-                node.mesh.journals.introduce(key.public_key, node=node.me, attestation=data)
+        try:
+            cid = await trio.to_thread.run_sync(partial(file_cid, spec))
+        except (OSError, InvalidAgent) as failure:
+            log.warning("agent.unread", agent=spec.name, why=str(failure))
+            return
+        key, now_ms = node.agent_keys[spec.name], wall_ms()
+        data = attest(
+            node.key,
+            key,
+            name=spec.name,
+            wasm_cid=cid,
+            capabilities=[str(capability) for capability in spec.capabilities],
+            network=node.network,
+            nonce=node.nonce(),
+            issued_ms=now_ms,
+            until_ms=now_ms + ATTESTED_MS,
+        )
+        with node.mesh.transaction():
+            node.mesh.journals.introduce(key.public_key, node=node.me, attestation=data)
 
 
 class ClockSteps:

@@ -197,7 +197,7 @@ class NodeServices(NodeContext):
             search=self.journal.journal_search,
             approvals=self._approvals.local,
             note_past=self._audit.note_past,
-            on_added=maintenance.renew_attestations,
+            on_added=maintenance.attest_new,
         )
         self._services["agents"] = self._agent_host.service
         self.supervisor = self._agent_host.supervisor

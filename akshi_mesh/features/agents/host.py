@@ -89,7 +89,7 @@ class AgentHost:
         search: EntrySearch,
         approvals: ApprovalPort,
         note_past: Callable[..., None],
-        on_added: Callable[[], None],
+        on_added: Callable[[AgentSpec], Awaitable[None]],
     ) -> None:
         def note_database(agent: str, why: str) -> None:
             note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
@@ -237,4 +237,4 @@ class AgentHost:
             self._node.add_agent(spec)
             await self.supervisor.add(spec)
             self._node.mesh.handle_task_event(AgentReady(spec.name))
-            self._on_added()
+            await self._on_added(spec)

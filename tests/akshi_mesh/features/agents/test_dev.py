@@ -10,8 +10,12 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.dev import FileWatch
 from akshi_mesh.features.agents.plain import caller_of
+from akshi_mesh.features.journal import operations as journal
+from akshi_mesh.stopped_node import call_offline
 from tests.promises import world
 from tests.promises.world import Node
 
@@ -168,3 +172,15 @@ def test_a_watch_sees_a_save_in_a_folder_and_no_half_written_file(tmp_path: Path
     assert not watch.has_changed()
     (tmp_path / "notes.txt").write_text("nothing that runs")
     assert not watch.has_changed()
+
+
+def test_the_first_entry_of_a_new_agent_has_its_name(node: Node) -> None:
+    """The node may end at once, and `agents add` refuses a journal with an unknown writer."""
+    client, home = node.process.client, node.process.home
+    source = str(world.EXAMPLES / "scribe.wasm")
+    for name in ("first", "second", "third"):  # the node's next tick could name one by chance
+        client.call(operations.develop, name, source, allow=["journal"])
+        node.ask(f"self/{name}", "hi")
+        on_disk = call_offline(home, Config, journal.writers, {"journal": name})
+        assert [one["writer"] for one in on_disk] == [f"self/{name}"]
+        client.call(operations.forget, name)
