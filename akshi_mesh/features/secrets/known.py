@@ -317,7 +317,8 @@ class KnownSecrets:
 
     def is_in(self, data: bytes) -> bool:
         """Return whether any secret is in `data`."""
-        return bool(self.search.found(data))
+        search = self.search
+        return bool(search.watches and search.found(data))
 
     def _in_use(self) -> list[_Value]:
         values: dict[tuple[str, str], list[SecretBinding]] = {}
@@ -501,6 +502,8 @@ class Broker:
         Raises:
             AuditUnavailable: it was found and could not be recorded.
         """
+        if not self.known.search.watches:
+            return None
         if are_sent:
             self._record_passwords(agent, texts)
         if sum(map(len, texts)) <= SEARCHED_BYTES:
