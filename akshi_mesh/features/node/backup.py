@@ -175,7 +175,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
             (copies / home.config_path.name).write_text(_with_agents(config, add))
         for path in sorted(copies.iterdir()):
             add(path, path.name)
-        marks = sorted(home.databases_path.glob("*.kept"))  # first: none without its database
+        marks = sorted(home.databases_path.glob("*.kept"))  # a later one would lack its database
         for path in sorted(home.databases_path.glob("*.db")):
             copied = _copied(path, copies)
             if not copied:
@@ -184,7 +184,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
                 add(copy, f"agents/{copy.name}")
                 copy.unlink()
         for kept in marks:
-            if kept.stem not in busy:  # or its database would count as lost
+            if kept.stem not in busy:  # else its database would count as lost
                 add(kept, f"agents/{kept.name}")
         facts = {"home": str(home.path), "made_ms": made_ms, "without_database": busy}
         (copies / FACTS).write_text(json.dumps(facts))

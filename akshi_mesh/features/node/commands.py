@@ -390,7 +390,7 @@ def restore(
             f"{output.plural(made.tasks_held, 'task')} may have gone on since, and will wait"
         )
     for agent in made.without_database:
-        output.note(f"the backup has no database of the agent {agent}, which begins with none")
+        output.note(f"the backup has no database of the agent {agent}; it gets an empty one")
     output.note("its secrets and budgets are as old as the backup, too")
     _name_what_is_allowed(session)
     output.note("never run the old home again: peers refuse two nodes with one key")

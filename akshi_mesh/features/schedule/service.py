@@ -326,7 +326,7 @@ class ScheduleService:
 def clock_of_schedules(
     database: Database, schedules: Mapping[str, ScheduleConfig], clock: Callable[[], Moment]
 ) -> SettledClock:
-    """Return a clock that counts the time in which the node was stopped, and repeats none.
+    """Return a clock that includes the time while the node was stopped, and does not go back.
 
     It goes on from the schedules. Other stored times may be of a clock that was ahead for a moment.
     """
