@@ -213,9 +213,19 @@ class Assistant:
         answer, text = run.answer()
         if self._memory:
             kept = {"from": principal, "task": asked["content"], "answer": text}
-            entry = {key: str(value)[:KEPT_CHARS_MAX] for key, value in kept.items()}
-            akshi.journal.append(self._memory, json.dumps(entry, ensure_ascii=False))
+            _keep(self._memory, kept)
         return answer
+
+
+def _keep(tag: str, exchange: Json) -> None:
+    """Write an exchange into the journal. Without room there, the answer is still worth giving."""
+    entry = {key: str(value)[:KEPT_CHARS_MAX] for key, value in exchange.items()}
+    try:
+        akshi.journal.append(tag, json.dumps(entry, ensure_ascii=False))
+    except Fault as refusal:
+        if refusal.code != "invalid":
+            raise
+        akshi.task.log("warning", f"this exchange is not remembered: {refusal.why}")
 
 
 class _Run:

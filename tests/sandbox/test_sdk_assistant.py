@@ -321,6 +321,25 @@ def test_memory_keeps_a_conversation_for_each_sender(akshi: Any, play: Any) -> N
         assert len(said("ann", str(number))) <= 21
 
 
+def test_a_full_journal_does_not_cost_the_answer(
+    akshi: Any, play: Any, guest: tuple[ModuleType, ModuleType]
+) -> None:
+    """Otherwise one caller could break the assistant for all others."""
+    logged: list[tuple[str, str]] = []
+
+    def append(tag: str, text: str) -> str:
+        raise guest[1].Refusal("invalid", "it is full")
+
+    play(
+        "hello",
+        journal__append=append,
+        journal__read=lambda *_: json.dumps({"entries": [], "next": None}),
+        task__log=lambda level, text: logged.append((level, text)) or "",
+    )
+    assert akshi.Assistant("You talk.", memory="talk").run("hi") == "hello"
+    assert logged == [("warning", "this exchange is not remembered: it is full")]
+
+
 def test_a_prompt_that_is_too_long_for_the_model_is_shortened(
     akshi: Any, guest: tuple[ModuleType, ModuleType]
 ) -> None:
