@@ -19,6 +19,7 @@ from akshi_mesh.features.approvals import service as approvals
 from akshi_mesh.features.audit import service as audit
 from akshi_mesh.features.grant import service as grant
 from akshi_mesh.features.journal import service as journal
+from akshi_mesh.features.journal.config import QuotaConfig
 from akshi_mesh.features.node import service as node
 from akshi_mesh.features.secrets import service as secret
 from akshi_mesh.features.secrets.known import KnownSecrets
@@ -215,6 +216,7 @@ class NodeServices(NodeContext):
                 authors=self.authors.get,
                 random=secrets.SystemRandom(),
                 now=now(),
+                quota_mb=self.config.section(QuotaConfig).journal_mb,
             )
         tasks = TaskEngine(
             store=self.tasks,

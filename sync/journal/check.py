@@ -90,6 +90,7 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
         checks.append(check)
         if not check.is_sound:
             _cut(database, log, edge)
+            store.forget_received_bytes()  # peers must be able to send the lost entries again
     return JournalCheck(tuple(checks))
 
 

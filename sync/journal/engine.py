@@ -16,6 +16,7 @@ them is bounded.
 
 import math
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final, assert_never
 
 from identity.envelope import Author
@@ -51,10 +52,18 @@ from sync.journal.messages import (
     Received,
     Row,
 )
+from sync.journal.quota import (
+    ENTRY_OVERHEAD_BYTES,
+    QUOTA_MB_DEFAULT,
+    RAISE_QUOTA,
+    Full,
+    NodeQuotas,
+    Quota,
+    counted_bytes,
+)
 from sync.journal.receiver import (
     Diverges,
     EntryReceiver,
-    Full,
     Gap,
     NotAdmitted,
     NothingNew,
@@ -84,7 +93,6 @@ SOON_S: Final = 0.2  # pause after a full link has room again
 # Or this long for each row, if that is more; reading a row takes a hundredth of it.
 SOON_ROW_S: Final = 0.001
 STAGED_BYTES_MAX: Final = 16 << 20  # staged entries of one task; beyond this, an entry is refused
-TASKS_COUNTED_MAX: Final = 1_024  # tasks whose size is cached; beyond this, all are counted again
 RELEASED_MAX: Final = 128  # entries of ended tasks that one flush signs: 5 to 10 ms (measured)
 RELEASED_BYTES_MAX: Final = 192 * 1024  # the same limit in bytes
 
@@ -109,6 +117,7 @@ class JournalWriter:
         authors: Callable[[bytes], Author | None],
         random: Randomness,
         now: Moment,
+        quota_mb: int,
     ) -> None:
         assert len(run) == EPOCH_BYTES
         self._store = store
@@ -120,7 +129,11 @@ class JournalWriter:
         # transactions need not check again.
         self.may_have_unsealed = True
         self.has_more = False  # entries of ended tasks need another flush
-        self._staged_bytes: dict[bytes, int] = {}
+        self._quota_mb = quota_mb
+        self._staged_bytes = Quota(STAGED_BYTES_MAX, store.staged_bytes)
+        self._written_bytes = Quota(
+            quota_mb << 20, partial(store.written_bytes, overhead_bytes=ENTRY_OVERHEAD_BYTES)
+        )
         self._staging: set[bytes] | None = None  # see `_staging_tasks`
 
     def append(
@@ -155,14 +168,14 @@ class JournalWriter:
 
         Staging the same call (task and number) again changes nothing.
 
-        Returns, raises: as `append`.
+        Returns, raises: as `append`; also if the task or its agent has written too much.
         """
         nonce = self._random.randbytes(NONCE_BYTES)
         staged = Staged(check_name(journal), author, nonce, originator, tag, text)
         # Encode the entry now, so that one that is too large is refused while the task still runs.
-        _entry(staged, task_id, self._clock.tick(now.wall_ms)).encode()
+        encoded = _entry(staged, task_id, self._clock.tick(now.wall_ms)).encode()
         self._check_epochs(journal, author)
-        self._count_staged(task_id, len(text))
+        self._claim(task_id, staged, encoded)
         self._staging_tasks().add(task_id)
         return self._store.stage(task_id, number, staged).nonce.hex()
 
@@ -172,18 +185,17 @@ class JournalWriter:
             self._staging = self._store.staging_tasks()
         return self._staging
 
-    def _count_staged(self, task_id: bytes, size: int) -> None:
-        held = self._staged_bytes.get(task_id, STAGED_BYTES_MAX) + size
-        if held > STAGED_BYTES_MAX:  # or the size is not cached, or too high after a rollback
-            held = self._store.staged_bytes(task_id) + size
-        if held > STAGED_BYTES_MAX:
+    def _claim(self, task_id: bytes, staged: Staged, encoded: bytes) -> None:
+        if not self._staged_bytes.claim(task_id, len(staged.text)):
             raise JournalError(
                 f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
                 hint="write less in one task, or do the work in several",
             )
-        if len(self._staged_bytes) >= TASKS_COUNTED_MAX:
-            self._staged_bytes.clear()
-        self._staged_bytes[task_id] = held
+        # Only signed entries are counted again, so each running task may go beyond the quota.
+        if not self._written_bytes.claim(staged.author, counted_bytes(encoded)):
+            raise JournalError(
+                f"the journal of this agent fills its {self._quota_mb} MiB; {RAISE_QUOTA}"
+            )
 
     def check_staged(self, task_id: bytes) -> None:
         """Raise the errors that `commit_staged` would raise, without changing anything."""
@@ -198,7 +210,7 @@ class JournalWriter:
         The cost does not grow with the number of entries: each flush signs a few of them, and
         `has_more` tells that another flush is needed.
         """
-        self._staged_bytes.pop(task_id, None)
+        self._staged_bytes.forget(task_id)
         if task_id not in self._staging_tasks():
             return []
         self._staging_tasks().remove(task_id)
@@ -208,7 +220,7 @@ class JournalWriter:
 
     def drop_staged(self, task_id: bytes) -> None:
         """Drop the staged entries of a task that has failed."""
-        self._staged_bytes.pop(task_id, None)
+        self._staged_bytes.forget(task_id)
         self._staging_tasks().discard(task_id)
         self._store.drop_staged(task_id)
 
@@ -328,18 +340,20 @@ class JournalEngine(JournalWriter):
         authors: Callable[[bytes], Author | None],
         random: Randomness,
         now: Moment,
+        quota_mb: int = QUOTA_MB_DEFAULT,
     ) -> None:
         """Create an engine for one run of one process.
 
         `me` is the public key of this node; its logs and those of its agents are always kept. `run`
         is 16 random bytes that were never used before: the epoch of all logs that this run writes.
         `authors` returns the `Author` for a key of this node or its agents, and None for any other
-        key.
+        key. `quota_mb` limits, in MiB, the entries of each other node and of each own agent.
         """
-        super().__init__(store, run=run, authors=authors, random=random, now=now)
+        super().__init__(store, run=run, authors=authors, random=random, now=now, quota_mb=quota_mb)
         self._me = me
         self._sharing = Sharing(store, policy, me=me, network=network)
-        self._receiver = EntryReceiver(store, self._sharing.admission, network=network)
+        quotas = NodeQuotas(store, policy, me=me, quota_mb=quota_mb)
+        self._receiver = EntryReceiver(store, self._sharing.admission, quotas, network=network)
         self._wants = Wants()
         self._search = ForkSearch(store, network=network)
         self._deadline: float | None = None  # each commit asks, and few are about journals
@@ -461,6 +475,7 @@ class JournalEngine(JournalWriter):
         self._search.lost(peer)
 
     def _policy_changed(self) -> list[Effect]:
+        self._wants.skip_none()  # an author may count for another quota now
         effects: list[Effect] = []
         for link in self._sharing.links.values():
             link.mine = self._sharing.names(link.peer, link.theirs or ())
@@ -639,7 +654,7 @@ class JournalEngine(JournalWriter):
             case Gap(size):
                 self._wants.note(message.log, link.peer, size)
             case Full(why):
-                self._wants.failed(message.log, link.peer)
+                self._wants.skip(message.log)
                 return [EntryNotKept(link.peer, why), *self._ask(now)]
             case NotAdmitted(name):
                 return self._not_admitted(link, message, name)

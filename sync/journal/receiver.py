@@ -1,6 +1,6 @@
 """Check entries of peers, and store them if their author is admitted.
 
-    size, form ─▶ known already? ─▶ shared, admitted ─▶ signature ─▶ entries ─▶ root ─▶ stored
+    size, form ─▶ known already? ─▶ shared, admitted ─▶ signature ─▶ entries ─▶ root ─▶ quota
 
 Only entries that their author has signed are stored. A message is stored whole or not at all, so no
 unverified entries wait.
@@ -13,15 +13,9 @@ from identity.attestation import open_attestation
 from identity.errors import Expired, FromTheFuture, IdentityError
 from sync.clock import Moment
 from sync.errors import JournalError
-from sync.journal.entry import (
-    EPOCHS_PER_AUTHOR_MAX,
-    LOGS_PER_NODE_MAX,
-    Checkpoint,
-    Entry,
-    ForkProof,
-    LogName,
-)
+from sync.journal.entry import Checkpoint, Entry, ForkProof, LogName
 from sync.journal.messages import Entries, Policy
+from sync.journal.quota import Full, NodeQuotas
 from sync.journal.store import Batch, JournalStore, Log
 from sync.merkle import Frontier, leaf_hash
 
@@ -57,13 +51,6 @@ class NotAdmitted:
 
 
 @dataclass(frozen=True, slots=True)
-class Full:
-    """The author's node has reached the number of logs that are stored for one node."""
-
-    why: str
-
-
-@dataclass(frozen=True, slots=True)
 class Diverges:
     """The signed entries do not continue our log: the peer lies, or the author forked."""
 
@@ -92,7 +79,6 @@ class Admission:
         # For authors that are not admitted: the node that vouches for them. Only for messages to
         # people.
         self.claims: dict[bytes, bytes] = {}
-        self._logs: dict[bytes, int] = {}  # the number of logs that count for each sponsor
         self._new_author: bytes | None = None  # whose attestation was kept last, if it was new
 
     def admits(self, journal: str, author: bytes) -> bool:
@@ -100,22 +86,6 @@ class Admission:
 
     def admits_node(self, journal: str, node: bytes) -> bool:
         return node == self._me or self._policy.author_admitted(journal, node)
-
-    def claim_log(self, author: bytes) -> Full | None:
-        """Count one more log for the sponsor of the author's node; `Full` if it has too many."""
-        if self._store.epochs(author) >= EPOCHS_PER_AUTHOR_MAX:
-            return Full(f"{EPOCHS_PER_AUTHOR_MAX} epochs of one journal author are kept, no more")
-        node = self._store.vouched_by(author) or author
-        sponsor = node if node == self._me else self._policy.sponsor_of(node)
-        if self._logs.get(sponsor, LOGS_PER_NODE_MAX) >= LOGS_PER_NODE_MAX:
-            # The number is unknown, or too high because a transaction has failed.
-            self._logs[sponsor] = self._store.logs_of(sponsor)
-        if self._logs[sponsor] >= LOGS_PER_NODE_MAX:
-            return Full(f"{LOGS_PER_NODE_MAX} journal logs of one node are kept, no more")
-        self._logs[sponsor] += 1
-        if sponsor != node:
-            self._store.count_sponsored_log(sponsor)
-        return None
 
     def take_attestation(self, attestation: bytes, log: LogName, now: Moment) -> None:
         """Store the attestation of the author of `log`, if it is needed.
@@ -157,9 +127,12 @@ class Admission:
 class EntryReceiver:
     """Verifies messages with entries, and stores the new entries."""
 
-    def __init__(self, store: JournalStore, admission: Admission, *, network: str) -> None:
+    def __init__(
+        self, store: JournalStore, admission: Admission, quotas: NodeQuotas, *, network: str
+    ) -> None:
         self._store = store
         self._admission = admission
+        self._quotas = quotas
         self._network = network
 
     def take(self, message: Entries, *, shared: frozenset[str], now: Moment) -> Intake:
@@ -215,9 +188,10 @@ class EntryReceiver:
             if log is None or not size:
                 return ProtocolViolation("the entries do not have the signed root")
             return Diverges(log, checkpoint.size)
+        full = self._quotas.claim(checkpoint.log.author, batch.entries, is_new_log=log is None)
+        if full is not None:
+            return full
         if log is None:
-            if (full := self._admission.claim_log(checkpoint.log.author)) is not None:
-                return full
             log = self._store.create(checkpoint.log, checkpoint.previous, None)
         grown = self._store.extend(log, batch, checkpoint)
         return Stored(self._checked_at_fork(grown), tuple(batch.times))
@@ -233,7 +207,7 @@ class EntryReceiver:
     def _with_proof(self, proof: ForkProof, message: Entries, log: Log | None) -> Intake:
         fresh: ForkProof | None = None
         if log is None:
-            if (full := self._admission.claim_log(proof.log.author)) is not None:
+            if (full := self._quotas.claim(proof.log.author, is_new_log=True)) is not None:
                 return full
             log = self._store.create(proof.log, proof.previous, None)
         proof = self._two_heads(log, proof.head) or proof
@@ -244,6 +218,8 @@ class EntryReceiver:
         if wanted and message.start <= log.size < message.end:
             batch = _batch(message, log.frontier)
             if proof.frontier is not None and batch.frontier == proof.frontier:
+                if (full := self._quotas.claim(proof.log.author, batch.entries)) is not None:
+                    return full if fresh is None else Stored(log, (), fresh)
                 log = self._checked_at_fork(self._store.extend(log, batch, None))
                 times = tuple(batch.times)
             elif log.size:

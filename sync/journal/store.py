@@ -82,6 +82,10 @@ JOURNALS_SCHEMA: Final = (
         sponsor BLOB PRIMARY KEY,
         logs INTEGER NOT NULL   -- of the nodes to which it has passed on a grant
     ) STRICT, WITHOUT ROWID""",
+    # Counted on arrival: a fork shortens a log, but its entries stay on the disk.
+    """CREATE TABLE IF NOT EXISTS journal_received (
+        sponsor BLOB PRIMARY KEY, bytes INTEGER NOT NULL
+    ) STRICT, WITHOUT ROWID""",
     """CREATE TABLE IF NOT EXISTS journal_unsealed (
         id INTEGER PRIMARY KEY, journal TEXT NOT NULL, author BLOB NOT NULL, time INTEGER NOT NULL,
         data BLOB NOT NULL
@@ -251,6 +255,26 @@ class JournalStore:
             "INSERT INTO journal_sponsors VALUES (?, 1) ON CONFLICT DO UPDATE SET logs = logs + 1",
             (sponsor,),
         )
+
+    def received_bytes(self, sponsor: bytes) -> int:
+        """Return the sum of all `count_received_bytes` for `sponsor`."""
+        sql = "SELECT bytes FROM journal_received WHERE sponsor = ?"
+        return int(self._db.value(sql, (sponsor,)) or 0)
+
+    def count_received_bytes(self, sponsor: bytes, size: int) -> None:
+        self._db.execute(
+            "INSERT INTO journal_received VALUES (?1, ?2)"
+            " ON CONFLICT DO UPDATE SET bytes = bytes + ?2",
+            (sponsor, size),
+        )
+
+    def forget_received_bytes(self) -> None:
+        self._db.execute("DELETE FROM journal_received")
+
+    def written_bytes(self, author: bytes, *, overhead_bytes: int) -> int:
+        """Return the length of all signed entries of `author`, with an overhead for each."""
+        sql = "SELECT total(total_bytes + size * ?) FROM journal_logs WHERE author = ?"
+        return int(self._db.value(sql, (overhead_bytes, author)))
 
     def create(self, name: LogName, previous: Previous | None, run: bytes | None) -> Log:
         self._db.execute("INSERT OR IGNORE INTO journal_names (name) VALUES (?)", (name.journal,))

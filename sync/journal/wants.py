@@ -20,6 +20,7 @@ from typing import Final
 WANTS_MAX: Final = 4_096
 # Wanted logs that one peer may hold, so that it cannot crowd out other peers.
 OF_A_PEER_MAX: Final = 1_024
+SKIPPED_MAX: Final = 65_536  # all logs of four nodes, in 6 MB; then each is requested once more
 ASKED_MAX: Final = 8  # open requests to one peer
 RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connection
 
@@ -41,6 +42,7 @@ class Wants:
         self._held_by: Counter[bytes] = Counter()  # the number of wanted logs, by holder
         # Linked peers that have answered a request with nothing; others are asked first.
         self._unreliable: set[bytes] = set()
+        self._skipped: set[bytes] = set()  # logs for which this node has no room
 
     @property
     def deadline(self) -> float:
@@ -52,6 +54,8 @@ class Wants:
 
     def note(self, log: bytes, peer: bytes, size: int) -> None:
         """Remember that `peer` has `size` entries of `log`, more than this node."""
+        if log in self._skipped:
+            return
         want, slots = self._wants.get(log), self._held_by[peer]
         if (want is None or peer not in want.holders) and slots >= OF_A_PEER_MAX:
             return
@@ -99,6 +103,19 @@ class Wants:
         if want is not None and peer in want.holders:
             self._remove_holder(want, peer)
             self._end_request(log, want)
+
+    def skip(self, log: bytes) -> None:
+        """Stop asking anybody for `log`; its requests would take the slots of other logs."""
+        if len(self._skipped) >= SKIPPED_MAX:
+            self._skipped.clear()
+        self._skipped.add(log)
+        want = self._wants.get(log)
+        for peer in list(want.holders if want else ()):
+            self.failed(log, peer)
+
+    def skip_none(self) -> None:
+        """Undo every `skip`."""
+        self._skipped.clear()
 
     def lost(self, peer: bytes) -> None:
         """Forget `peer`, whose link has closed."""

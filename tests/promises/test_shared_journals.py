@@ -110,3 +110,20 @@ def test_invitation_and_offer_take_no_private_journal() -> None:
 
             refused = bob.type("journal", "accept", "scribe")
             assert (refused.code, "eve would read it" in refused.err) == (3, True)
+
+
+def test_a_full_quota_is_reported_and_a_larger_one_brings_the_rest() -> None:
+    with world.directory() as parent:
+        ada = world.node(parent, "ada")
+        bob = world.node(parent, "bob", "[quota]\njournal_mb = 1\n")
+        with world.running(ada, bob):
+            ada.trust(bob, "journal:notes", address=False)
+            bob.trust(ada, "journal:notes")
+            for _ in range(70):
+                ada.must("journal", "append", "notes", "x" * 16_000)
+            assert "raise journal_mb in [quota]" in bob.wait_event("envelope.refused")["why"]
+            assert f"{ada.did} fill its 1 MiB" in bob.must("status").out
+            config = bob.process.config
+            config.write_text(config.read_text().replace("journal_mb = 1", "journal_mb = 2"))
+            bob.start()
+            world.wait_until(lambda: (journal(bob, "notes") or {}).get("entries") == 70, "the rest")

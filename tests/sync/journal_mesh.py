@@ -9,6 +9,7 @@ from identity.keys import SigningKey
 from sync.clock import Moment
 from sync.journal.engine import JournalEngine
 from sync.journal.messages import Effect, Event, Received, SendSync
+from sync.journal.quota import QUOTA_MB_DEFAULT
 from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.store import JournalStore as Store
 from sync.journal.view import JournalView
@@ -62,7 +63,9 @@ class Node:
     def view(self) -> JournalView:
         return JournalView(self.database)
 
-    def start(self, now: Moment, *, run: bytes | None = None) -> None:
+    def start(
+        self, now: Moment, *, run: bytes | None = None, quota_mb: int = QUOTA_MB_DEFAULT
+    ) -> None:
         """A new run of the process."""
         self.run = self.random.randbytes(16) if run is None else run
         self.store = Store(self.database, network=NETWORK)
@@ -75,6 +78,7 @@ class Node:
             authors=self.keys.get,
             random=self.random,
             now=now,
+            quota_mb=quota_mb,
         )
 
     def become(self, author: SigningKey, image: bytes, run: bytes, now: Moment) -> None:

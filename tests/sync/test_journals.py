@@ -518,7 +518,7 @@ def test_one_task_writes_a_bounded_number_of_bytes(monkeypatch: pytest.MonkeyPat
 
 
 def test_the_keys_of_agents_get_a_node_no_further_logs(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("sync.journal.receiver.LOGS_PER_NODE_MAX", 3)
+    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 3)
     mesh = Mesh(2)
     one, two = mesh.nodes
     mesh.connect_all()
@@ -538,7 +538,7 @@ def test_the_keys_of_agents_get_a_node_no_further_logs(monkeypatch: pytest.Monke
 def test_passing_a_grant_on_gets_its_holder_no_further_logs(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("sync.journal.receiver.LOGS_PER_NODE_MAX", 2)
+    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 2)
     mesh = Mesh(5)
     keeper, *writers = mesh.nodes
     mesh.connect_all()
@@ -554,7 +554,7 @@ def test_an_attestation_is_kept_only_with_a_log_of_its_agent(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Keys of agents cost nothing: a peer could else fill the disk with them."""
-    monkeypatch.setattr("sync.journal.receiver.LOGS_PER_NODE_MAX", 0)
+    monkeypatch.setattr("sync.journal.quota.LOGS_PER_NODE_MAX", 0)
     mesh = Mesh(2)
     one, two = mesh.nodes
     mesh.connect_all()

@@ -1,10 +1,12 @@
-"""[embeddings] of runtime.toml: the model for the search by meaning."""
+"""[embeddings] and [quota] of runtime.toml: the search by meaning, and the size of journals."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.section import Directory, Section
+from identity.cbor import Between
+from sync.journal.quota import QUOTA_MB_DEFAULT
 
 
 @dataclass(frozen=True, slots=True)
@@ -14,7 +16,14 @@ class EmbeddingsConfig:
     model_path: Annotated[str | None, Directory()] = None
 
 
-SECTIONS: Final = {"embeddings": EmbeddingsConfig}
+@dataclass(frozen=True, slots=True)
+class QuotaConfig:
+    """[quota]: the MiB of journal entries that each other node and each own agent may store."""
+
+    journal_mb: Annotated[int, Between(1, 1 << 20)] = QUOTA_MB_DEFAULT
+
+
+SECTIONS: Final = {"embeddings": EmbeddingsConfig, "quota": QuotaConfig}
 
 
 def check(root: Section, config: Config) -> None:
