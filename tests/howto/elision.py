@@ -1,7 +1,7 @@
 """What differs from run to run, by name: the page shows one that could be.
 
-`…` stands for any characters, on a line of its own for any lines. An id of a page stands for the
-id that was printed where it first occurs, and for no other one from there on.
+`…` stands for any characters, on a line of its own for any lines but errors. An id of a page
+stands for the id that was printed where it first occurs, and for no other one from there on.
 """
 
 import re
@@ -53,7 +53,7 @@ class Elision:
 
     def _line(self, line: str, new: dict[str, str]) -> str:
         if line == "…":
-            return r"(?:.*\n)*"
+            return r"(?:(?!akshi-node: error: ).*\n)*"
         pattern, end = "", 0
         for token in _TOKEN.finditer(line):
             pattern += re.escape(line[end : token.start()]) + self._token(token, new)

@@ -96,6 +96,7 @@ def test_output_that_differs_from_the_page_is_noticed() -> None:
     told = "2027-01-02 03:04:05  apr-{0}  {1}  wasm b40c may\n{2}end 12.5 s\n"
     assert not elision.fits(shown, told.format("00", "aa" * 8, ""))
     assert not elision.fits(shown, told.format("00" * 8, "aa" * 8, "x\n").replace("may", "may not"))
+    assert not elision.fits(shown, told.format("00" * 8, "aa" * 8, "akshi-node: error: x\n"))
     assert elision.fits(shown, told.format("00" * 8, "aa" * 8, "x\ny\n"))
     assert (
         elision.typed("approve apr-3f0c9a1e5b7d2468 9b1c02de") == f"approve apr-{'00' * 8} aaaaaaaa"
