@@ -97,19 +97,13 @@ def test_refused_file_changes_nothing(running: Node, config: str | None, why: st
     assert state(running) == before
 
 
-def hang_up(node: Node, event: str) -> None:
-    """Send SIGHUP, and wait until `node` has said `event` once more: others used it before."""
-    said = len(node.events(event))
-    os.kill(node.pid, signal.SIGHUP)
-    world.wait_until(lambda: len(node.events(event)) > said, event)
-
-
 def test_hangup_reloads(running: Node) -> None:
     write(running, CLERK + agent("second", "echo"))
-    hang_up(running, "config.reloaded")
-    assert agents(running).keys() == {"clerk", "second"}
+    os.kill(running.pid, signal.SIGHUP)
+    world.wait_until(lambda: agents(running).keys() == {"clerk", "second"}, "reload")
     write(running, "nonsense")
-    hang_up(running, "config.refused")
+    os.kill(running.pid, signal.SIGHUP)
+    running.wait_event("config.refused")
     assert agents(running).keys() == {"clerk", "second"}
 
 

@@ -23,6 +23,14 @@ def node(request: pytest.FixtureRequest) -> Iterator[Node]:
         yield node
 
 
+@pytest.fixture(scope="module")
+def idle_node() -> Iterator[Node]:
+    """A node whose agents have their workers, and where no test ends one."""
+    with pressed_node() as node:
+        node.wait_agents_ready()
+        yield node
+
+
 @pytest.mark.parametrize("way", GUEST_WAYS)
 def test_a_guest_at_full_effort_does_not_hold_the_loop(node: Node, way: str) -> None:
     client = node.process.client
@@ -55,21 +63,18 @@ def test_a_guest_that_floods_the_log_while_nobody_reads_it() -> None:
                 mute.kill()
 
 
-def test_a_guest_goes_behind_the_node_on_a_busy_machine(node: Node) -> None:
+def test_a_guest_goes_behind_the_node_on_a_busy_machine(idle_node: Node) -> None:
     """Four guests that compute without end made `whoami` seven times as slow."""
-    workers = node.workers()
-    assert workers
-    own = os.getpriority(os.PRIO_PROCESS, node.pid)
+    workers = idle_node.workers()
+    own = os.getpriority(os.PRIO_PROCESS, idle_node.pid)
     assert all(os.getpriority(os.PRIO_PROCESS, worker) > own for worker in workers)
     assert {os.sched_getscheduler(worker) for worker in workers} == {os.SCHED_BATCH}
 
 
-def test_a_guest_is_ended_before_the_node_when_memory_runs_out(node: Node) -> None:
+def test_a_guest_is_ended_before_the_node_when_memory_runs_out(idle_node: Node) -> None:
     """All agents together may be allowed more memory than the machine has."""
-    workers = node.workers()
-    assert workers
-    assert _ended_first(node.pid) < 1_000
-    assert {_ended_first(worker) for worker in workers} == {1_000}
+    assert _ended_first(idle_node.pid) < 1_000
+    assert {_ended_first(worker) for worker in idle_node.workers()} == {1_000}
 
 
 def _ended_first(pid: int) -> int:

@@ -5,6 +5,7 @@ import json
 import sqlite3
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -70,6 +71,9 @@ def test_damage_found_while_running_ends_the_node(tmp_path: Path) -> None:
     try:
         for number in range(ENTRIES):
             node.client.call(journals.append, "notes", tag="", text=f"{number} of b " + 900 * "x")
+        # Otherwise the index could read the damaged pages before this test does.
+        search = partial(node.client.call, journals.search, "notes", query="b", mode="vector")
+        wait_until(lambda: not search()["notes"], LIMIT_S, "complete index")
         node.stop()
         _checkpoint(node)
         node.launch()

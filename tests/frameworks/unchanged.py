@@ -7,6 +7,7 @@ import shutil
 import sys
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -122,9 +123,13 @@ def mesh(shop: tuple[str, dict[str, str]]) -> Iterator[Mesh]:
 def in_reach(mesh: Mesh, name: str) -> bytes:
     """Return the environment of a running program, and its files beside the libraries."""
     waiting = [mesh.alice.pid]
-    while f"with_{name}.py" not in Path(f"/proc/{waiting[-1]}/cmdline").read_text():
-        waiting += world.children(waiting.pop())
-    process = Path(f"/proc/{waiting[-1]}")
+    while True:
+        pid = waiting.pop()
+        process = Path(f"/proc/{pid}")
+        with suppress(FileNotFoundError, ProcessLookupError):  # a process of another agent ends
+            if f"with_{name}.py" in (process / "cmdline").read_text():
+                break
+            waiting += world.children(pid)
     assert not Path(f"{process}/root{mesh.alice.home}").exists()
     places = (Path(f"{process}/root{place}") for place in (mesh.folder, "/tmp", "/etc/akshi"))
     files = [path for place in places for path in place.iterdir() if path.is_file()]

@@ -57,10 +57,10 @@ def known(host: Node) -> SigningKey:
     return key
 
 
-def timestamps(node: Node) -> list[tuple[bytes, int, int]]:
-    """What the node has stored of handshakes."""
+def timestamps(node: Node) -> list[tuple[bytes, int]]:
+    """What the node has stored of handshakes of others. It may begin its own at any time."""
     with contextlib.closing(sqlite3.connect(node.home / "node.db")) as database:
-        return sorted(database.execute("SELECT peer, sent, accepted FROM stamps"))
+        return sorted(database.execute("SELECT peer, accepted FROM stamps WHERE accepted > 0"))
 
 
 def test_stranger_gets_no_answer_and_is_logged(host: Node) -> None:

@@ -85,7 +85,8 @@ def test_a_node_that_ends_in_order_runs_its_tasks_again(node: Node) -> None:
 
 def test_run_hold_starts_no_agent(node: Node) -> None:
     node.must("stop")
-    options = ("run", "--hold", "--home", str(node.home), "-c", str(node.process.config))
+    options = ("run", "--hold", "--listen", "off", "--home", str(node.home))
+    options += ("-c", str(node.process.config))
     with Fork([*node.process.command, *options], stdout=subprocess.PIPE) as process:
         try:
             assert process.stdout is not None

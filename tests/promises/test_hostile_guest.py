@@ -55,7 +55,7 @@ def host() -> Iterator[Node]:
         ]
         node = world.node(directory, "host", "".join(agents))
         with world.running(node):
-            assert node.ask("self/hostile", "count")["text"] == "1"
+            node.wait_agents_ready()
             yield node
 
 

@@ -105,7 +105,12 @@ def test_missing_right_has_a_hint(alice: Node, bob: Node) -> None:
     assert command in why.out
     assert command in why.err
     assert "the peer refused it" in why.out
-    assert bob.wait_event("envelope.refused", did=alice.did)["why"].endswith(command)
+    world.wait_until(
+        lambda: any(
+            line["why"].endswith(command) for line in bob.events("envelope.refused", did=alice.did)
+        ),
+        "refusal in the log",
+    )
     assert command in bob.must("status").out
     there = bob.must("why", task)
     assert command in there.out

@@ -71,12 +71,8 @@ def host() -> Iterator[Node]:
         with world.running(node):
             assert node.ask("self/echo", "hello")["text"] == "hello"
             node.process.client.call(task_operations.send, "self/spin", "spin")
-            world.wait_until(lambda: states(node) == {"ready"}, "three agents with workers")
+            node.wait_agents_ready()
             yield node
-
-
-def states(node: Node) -> set[str]:
-    return {line["state"] for line in node.must("agents", "list", "--json").objects}
 
 
 def test_a_worker_holds_no_descriptor_but_its_channel(host: Node) -> None:

@@ -96,6 +96,7 @@ def test_the_same_id_is_the_same_task(alice: Node, bob: Node) -> None:
 def test_a_cancelled_task_stops_where_it_runs(alice: Node, bob: Node) -> None:
     """Promise 3: cancel reaches the peer, ends the guest, and both sides say so."""
     task = alice.must("task", "send", "bob/spin", "spin", "--no-wait").out.strip()
+    world.wait_until(lambda: task in bob.must("task", "list", "--json").out, "task at bob")
     world.wait_until(lambda: state(bob, task) == "TASK_STATE_WORKING", "running task")
     alice.must("task", "cancel", task)
     for node in (bob, alice):

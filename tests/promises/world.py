@@ -167,6 +167,14 @@ class Node:
         wait_until(lambda: bool(self.events(name, **facts)), f"{name} {facts} of {self.name}")
         return self.events(name, **facts)[-1]
 
+    def wait_agents_ready(self) -> None:
+        """Wait until each agent has a worker. The node answers before that."""
+
+        def states() -> set[str]:
+            return {one["state"] for one in self.process.client.call(node_api.status)["agents"]}
+
+        wait_until(lambda: states() == {"ready"}, f"workers of {self.name}")
+
     def workers(self) -> list[int]:
         """Processes of guests: children of the zygote, which is the node's only child."""
         return [worker for zygote in children(self.pid) for worker in children(zygote)]

@@ -6,8 +6,9 @@ import socket
 import struct
 import threading
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 from unittest.mock import patch
@@ -314,8 +315,13 @@ def test_each_program_spends_its_own_money(served: Served) -> None:
 
 def test_a_program_that_leaves_ends_its_request_and_pays_for_it(served: Served) -> None:
     client = served.client("hasty", "inference:big", spend="10USD/day")
-    with pytest.raises(openai.APITimeoutError):
-        ask(client.with_options(timeout=2, max_retries=0), "big", "wait")
+    served.provider.gone.clear()
+    count = len(served.provider.asked)
+    body = json.dumps({"model": "big", "messages": [{"role": "user", "content": "wait"}]})
+    headers = {"authorization": f"Bearer {client.api_key}", "content-type": "application/json"}
+    with closing(HTTPConnection(client.base_url.host, client.base_url.port)) as connection:
+        connection.request("POST", "/v1/chat/completions", body, headers)
+        wait_until(lambda: len(served.provider.asked) > count, "prompt")
     assert served.provider.gone.wait(world.WAIT_S)
     wait_until(lambda: ("unknown", "unknown") in served.audit("hasty"), "end of the request")
     assert served.node.events("api.bug") == []

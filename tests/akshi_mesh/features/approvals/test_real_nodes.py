@@ -117,8 +117,12 @@ def test_a_person_says_no_and_the_agent_lives_on(pair: tuple[Node, Node]) -> Non
 
 def test_the_operator_answers_from_another_node(pair: tuple[Node, Node]) -> None:
     host, laptop = pair
-    world.wait_until(lambda: not host.must("approvals", "list", "--json").objects, "quiet")
     task_id = _asked_after_the_pause(host, "remember the bread")
+    wanted = [waiting(host)["id"]]
+    world.wait_until(  # the laptop may still have a question of an earlier test
+        lambda: [one["id"] for one in laptop.must("approvals", "list", "--json").objects] == wanted,
+        "this question alone",
+    )
     question = waiting(laptop)
     assert question["name"] == "host"
     assert question["node"] == host.did
@@ -179,6 +183,7 @@ def test_watch_tells_what_comes_and_goes(pair: tuple[Node, Node]) -> None:
     watcher = threading.Thread(target=look, daemon=True)
     watcher.start()
     task_id = _asked_after_the_pause(host, "remember the jam")
+    world.wait_until(lambda: told, "question in the watch")
     host.must("approvals", "approve", "--agent", "scribe", "--yes")
     ended(host, task_id)
     watcher.join(WAIT_S)

@@ -22,10 +22,11 @@ from identity.errors import KeyFileError
 from identity.files import create_node_key
 from identity.keys import Did, SigningKey, twin
 from identity.trust import Right
+from sandbox.agents.agent import CANCEL_GRACE_S
 from sync.clock import EARLIEST_MS
 from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
-from sync.tasks.events import RightsChanged
+from sync.tasks.events import RightsChanged, TrustLost
 
 LOST = SigningKey.from_seed(b"l" * 32).public_key
 AUTHOR = b"a" * 32
@@ -257,3 +258,28 @@ async def test_trust_from_a_clock_that_was_ahead_lasts_no_longer_for_it(
         await trio.sleep(2)
         ends += [one.until_ms for one in trust.store]
     assert ends == [2 * EARLIEST_MS + 1_000, EARLIEST_MS + 1_000]
+
+
+@pytest.mark.parametrize("by_grant", [False, True])
+async def test_tasks_are_gone_within_a_second_of_the_end_of_trust(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock, by_grant: bool
+) -> None:
+    """A cancelled task may run on for its grace period, so less than the second is left."""
+    create_node_key(tmp_path)
+    trust = TrustManager(tmp_path, now_ms=lambda: EARLIEST_MS + int(trio.current_time() * 1_000))
+    until_ms = EARLIEST_MS + 1_001  # just after a tick
+    if by_grant:
+        shown = [Mock(holder=LOST)]
+        trust.grants = Mock(shown=shown, **{"lookup.return_value": None})
+        trust.grants.shown_out = lambda _, now_ms: shown if now_ms >= until_ms else []
+    else:
+        trust.replace(trust.store.add(LOST, until_ms=until_ms))
+    mesh = Mock()
+    effects = TrustEffects(
+        me=PEER, mesh=mesh, links=Mock(), addresses=Mock(), trust=trust, settled_ms=int
+    )
+    await nursery.start(effects.run)
+    await trio.sleep_until(1.001)
+    mesh.handle_task_event.assert_not_called()
+    await trio.sleep(1 - CANCEL_GRACE_S)
+    mesh.handle_task_event.assert_called_with(TrustLost(LOST))

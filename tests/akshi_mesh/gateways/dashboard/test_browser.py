@@ -342,6 +342,7 @@ def test_an_agent_is_stopped_and_started(page: Page, node: Node) -> None:
 
 
 def test_a_new_build_of_an_agent_is_approved(page: Page, node: Node) -> None:
+    assert node.ask("self/porter", "hello")["text"] == "hello"  # the first build is approved now
     build = node.home.parent / "porter.wasm"
     build.write_bytes(build.read_bytes() + b"\x00\x02\x01x")  # a section that nobody reads
     page.goto(home_of(page) + "/agents/porter")
