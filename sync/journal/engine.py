@@ -191,7 +191,7 @@ class JournalWriter:
                 f"one task may write at most {STAGED_BYTES_MAX} bytes into journals",
                 hint="write less in one task, or do the work in several",
             )
-        # Only signed entries are counted again, so each running task may go beyond the quota.
+        # The database counts only signed entries, so each running task may exceed the quota.
         if not self._written_bytes.claim(staged.author, counted_bytes(encoded)):
             raise JournalError(
                 f"the journal of this agent fills its {self._quota_mb} MiB; {RAISE_QUOTA}"

@@ -55,10 +55,10 @@ class Quota:
 
 
 class NodeQuotas:
-    """Counts received logs and entries for the node that answers for their author.
+    """Counts received logs and entries against the quota of a node.
 
-    This is the author, or the node that vouches for it, or the sponsor of either. Keys cost
-    nothing, so a quota for each key would limit nothing.
+    An agent counts for its node, and the holder of a passed-on grant for the first holder. Keys
+    cost nothing, so a quota for each key would limit nothing.
     """
 
     def __init__(self, store: JournalStore, policy: Policy, *, me: bytes, quota_mb: int) -> None:

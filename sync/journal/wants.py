@@ -20,7 +20,7 @@ from typing import Final
 WANTS_MAX: Final = 4_096
 # Wanted logs that one peer may hold, so that it cannot crowd out other peers.
 OF_A_PEER_MAX: Final = 1_024
-SKIPPED_MAX: Final = 65_536  # all logs of four nodes, in 6 MB; then each is requested once more
+SKIPPED_MAX: Final = 65_536  # all logs of four nodes, about 6 MB; beyond this, the set is cleared
 ASKED_MAX: Final = 8  # open requests to one peer
 RETRY_S: Final = 5.0  # an estimate for one answer of 48 KiB over a slow connection
 

@@ -58,7 +58,7 @@ def known(host: Node) -> SigningKey:
 
 
 def timestamps(node: Node) -> list[tuple[bytes, int]]:
-    """What the node has stored of handshakes of others. It may begin its own at any time."""
+    """Return the accepted handshake timestamps. Sent ones change whenever the node dials."""
     with contextlib.closing(sqlite3.connect(node.home / "node.db")) as database:
         return sorted(database.execute("SELECT peer, accepted FROM stamps WHERE accepted > 0"))
 
