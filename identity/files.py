@@ -16,7 +16,9 @@ import secrets
 import shlex
 import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -146,22 +148,61 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
         OSError: the disk is full, read-only, or broken; what was at `path` is still there.
     """
     _check_directory(path.parent)
-    beside = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
-    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
     try:
-        with os.fdopen(os.open(beside, flags, 0o600), "wb") as file:
+        with replacing(path, must_be_new=not replace) as file:
             file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        if replace:
-            beside.replace(path)
-        else:
-            path.hardlink_to(beside)  # unlike a rename, a link never replaces a file
     except FileExistsError as failure:
         raise FileExists(str(path)) from failure
+
+
+def replace_file(path: Path, data: bytes, *, mode: int = 0o600, like_old: bool = False) -> None:
+    """Write `data` to `path` atomically and durably, as `replacing` does."""
+    with replacing(path, mode=mode, like_old=like_old) as file:
+        file.write(data)
+
+
+@contextmanager
+def replacing(
+    path: Path, *, mode: int = 0o600, like_old: bool = False, must_be_new: bool = False
+) -> Iterator[BinaryIO]:
+    """Yield a new file, which takes the place of `path` if the block ends without an error.
+
+    After a crash or a power cut, `path` is the old file or the whole new one. A link at `path` is
+    replaced, not followed. The `name` of the new file is its temporary path.
+
+    Args:
+        path: where the file belongs.
+        mode: the permissions of the file, less the umask.
+        like_old: keep the permissions of a file that is there; under root, also its owner.
+        must_be_new: raise FileExistsError instead of replacing anything.
+
+    Raises:
+        OSError: the disk is full, read-only, or broken; what was at `path` is still there.
+    """
+    beside = path.with_name(f".{path.name[:48]}.{secrets.token_hex(8)}")
+    try:
+        with open(beside, "xb", opener=partial(os.open, mode=mode)) as file:
+            if like_old and path.exists():
+                old = path.stat()
+                if os.geteuid() == 0:
+                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
+                os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        if must_be_new:
+            path.hardlink_to(beside)  # unlike a rename, a link never replaces a file
+        else:
+            beside.replace(path)
+    except OSError as failure:
+        if failure.filename in (beside, str(beside)):  # nobody knows the temporary name
+            failure.filename, failure.filename2 = str(path), None
+        raise
     finally:
-        beside.unlink(missing_ok=True)
-    _fsync_directory(path.parent)
+        with suppress(FileNotFoundError, NotADirectoryError):
+            beside.unlink()
+    with suppress(PermissionError):  # a folder may allow writing, but not reading
+        _fsync_directory(path.parent)
 
 
 def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:

@@ -1,0 +1,46 @@
+"""A signal wakes all that wait, and loses no notification that comes between two waits."""
+
+import trio
+import trio.testing
+
+from sandbox.pacing.signal import Signal
+
+
+async def returns(signal):
+    with trio.move_on_after(1) as timer:
+        await signal.wait()
+    return not timer.cancelled_caught
+
+
+async def test_notifications_during_work_end_one_later_wait(autojump_clock):
+    signal = Signal()
+    assert not await returns(signal)
+    signal.notify()
+    signal.notify()
+    assert signal.is_pending
+    assert [await returns(signal), await returns(signal)] == [True, False]
+
+
+async def test_all_waiting_tasks_are_woken_also_after_a_clear(autojump_clock):
+    signal, woken = Signal(), []
+
+    async def wait():
+        woken.append(await returns(signal))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(wait)
+        await trio.testing.wait_all_tasks_blocked()
+        signal.clear()
+        signal.notify()
+    assert woken == [True] * 3
+    assert not signal.is_pending
+
+
+async def test_a_wait_that_is_cancelled_keeps_the_notification(autojump_clock):
+    signal = Signal()
+    signal.notify()
+    with trio.CancelScope() as scope:
+        scope.cancel()
+        await signal.wait()
+    assert await returns(signal)
