@@ -8,7 +8,7 @@ from pathlib import Path
 if not sys.flags.safe_path and Path(sys.path[0]) != Path(__file__).parent.parent:
     del sys.path[0]
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 
 if __name__ == "__main__":
     sys.exit(main())

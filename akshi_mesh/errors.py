@@ -7,7 +7,7 @@
       BadNews           5: the command worked and found a problem
 
 Raise one of them in a command. An operation raises a subclass from `api/errors.py`, which also has
-an HTTP status. `cli/main.py` catches them, prints message and hint, and exits with the code. It
+an HTTP status. `program/main.py` catches them, prints message and hint, and exits with the code. It
 does the same for an `AkshiError` of a lower package; a bug has the exit code 1.
 """
 

@@ -14,8 +14,8 @@ from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
 from akshi_mesh.feature import CORE, FEATURES, each, has, load
-from akshi_mesh.features.agents import on_cancel
-from akshi_mesh.features.agents.host import AgentHost
+from akshi_mesh.features.agents.running import on_cancel
+from akshi_mesh.features.agents.running.host import AgentHost
 from akshi_mesh.features.approvals import service as approvals
 from akshi_mesh.features.audit import service as audit
 from akshi_mesh.features.grant import service as grant

@@ -96,7 +96,7 @@ class StoppedNode:
 
     @cached_property
     def _names(self) -> "tuple[bytes, TrustStore]":
-        from akshi_mesh.cli.init import did_of
+        from akshi_mesh.process.home import did_of
         from identity.files import load_trust
 
         return did_of(self.home).public_key, load_trust(self.home.path)

@@ -17,6 +17,7 @@ from sandbox.pacing.rate import Rate
 from sandbox.rules.approvals import HASHED_IF_SET, ApprovalRule
 from sandbox.rules.budget import SpendPolicy
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.names import NAME_PATTERN
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
 SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
@@ -215,9 +216,6 @@ def _is_absolute(path: str) -> bool:
     return path.startswith("/") and "\0" not in path and ".." not in PurePosixPath(path).parts
 
 
-# A name is also the name of a journal and of a file. So it has no separator and no leading dot, and
-# only ASCII characters, which look alike in no other alphabet.
-NAME_PATTERN = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
 VERSION_PATTERN: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.+!-]{0,39}")
 
 MEMORY_MB_MAX = 64  # Python guests need 64, others less
@@ -234,8 +232,6 @@ WALL_CLOCK_S_MAX = 24 * 3600.0
 RESTARTS_MAX = 1_000
 RESTART_BACKOFF_S_MAX = 3_600.0
 ALLOWED_MAX = 256  # lines in one allowlist; each call checks all of them
-# Before the name of a program with a token, where that of an agent stands.
-CLIENT: Final = "client."
 # Names that secrets use for other users than agents: a route of [router], a rail of [spend].
 _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.

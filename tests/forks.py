@@ -210,7 +210,7 @@ def _be_as_new(order: dict[str, Any], streams: Sequence[int], server: int) -> No
 
 def load_node() -> None:
     """Load what a node with agents loads at its start."""
-    from akshi_mesh.cli.run import lean_imports
+    from akshi_mesh.program.run import lean_imports
 
     with lean_imports("rich", "h2"):
         import akshi_mesh.cli.passphrase
@@ -233,7 +233,7 @@ def main() -> int:
         serve(orders)
         os.dup2(1, 0)  # its control socket
         return zygote.main()
-    from akshi_mesh.cli.main import main as akshi_node
+    from akshi_mesh.program.main import main as akshi_node
 
     load_node()
     patient.wait_long_for_the_end()

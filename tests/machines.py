@@ -54,7 +54,7 @@ sys.addaudithook(without_proc)
 
 
 def command(*statements: str) -> tuple[str, ...]:
-    main = "import sys; from akshi_mesh.cli.main import main; sys.exit(main())"
+    main = "import sys; from akshi_mesh.program.main import main; sys.exit(main())"
     return sys.executable, "-c", "\n".join((*statements, main))
 
 

@@ -7,7 +7,7 @@ for an end; tests of a node that hangs use the real limits.
 
 import sys
 
-from akshi_mesh.cli.run import lean_imports
+from akshi_mesh.program.run import lean_imports
 
 END_S = 20.0
 FIRST_MESSAGE_S = 60.0
@@ -27,7 +27,7 @@ def wait_long_for_the_end() -> None:
 
 def main() -> int:
     wait_long_for_the_end()
-    from akshi_mesh.cli.main import main as akshi_node
+    from akshi_mesh.program.main import main as akshi_node
     from akshi_mesh.transport import authenticator
 
     authenticator.INITIATION_S = FIRST_MESSAGE_S

@@ -1,6 +1,6 @@
-"""The command line. Begin with `main.py`, which turns each error into a message and an exit code.
+"""What the commands of all features use. Begin with `session.py`.
 
-`commands.py` finds a command and imports only its feature. The command gets a `Session`, which
-calls operations on the running node or on its files. Most commands are derived from their
-operation (`derived.py`). All text passes `output.py`, which escapes what others have written.
+A command gets a `Session`, which calls operations on the running node or on its files. Most
+commands are derived from their operation (`derived.py`). All text passes `output.py`, which escapes
+what others have written.
 """

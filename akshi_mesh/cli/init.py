@@ -8,7 +8,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import Home, did_of
 
 if TYPE_CHECKING:
     from identity.keys import Did
@@ -135,17 +135,3 @@ def whoami(session: Session) -> None:
     session.require_home()
     did = str(did_of(session.home))
     session.answer({"did": did}, text=did)
-
-
-def did_of(home: Home) -> "Did":
-    """Return the DID of the node in `home`, without asking for a passphrase."""
-    from identity import envelope
-    from identity.errors import PassphraseNeeded
-    from identity.files import load_node_key, load_revocation
-    from identity.keys import Did
-
-    try:
-        return load_node_key(home.path).did
-    except PassphraseNeeded:
-        # The revocation is signed with the key, and can be read without a passphrase.
-        return Did(envelope.peek(load_revocation(home.path)).author)

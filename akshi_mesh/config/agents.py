@@ -15,9 +15,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import (
     A2A_SERVER,
     ALLOWED_MAX,
-    CLIENT,
     ENV_MAX,
-    NAME_PATTERN,
     NATIVE_MEMORY_MB,
     NATIVE_WALL_CLOCK_S,
     PYTHON_MEMORY_MB,
@@ -42,6 +40,7 @@ from sandbox.rules.approvals import (
 )
 from sandbox.rules.budget import Money, SpendPolicy
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url, why_not_public
+from sandbox.rules.names import CLIENT, NAME_PATTERN
 from sandbox.rules.secrets import (
     FORMAT_DEFAULT,
     HEADER_DEFAULT,

@@ -30,7 +30,7 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
 from akshi_mesh.gateways.a2a.large import stored
 from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
 from sandbox.errors import FaultCode, MalformedInput
-from sandbox.formats.models.protocol import Json
+from sandbox.models.protocol import Json
 from sandbox.pacing.rate import settle
 
 if has("blob", "operations"):

@@ -7,7 +7,7 @@
     POST /v1/embeddings          OpenAI: vectors of texts
     GET  /v1/models              the models that the program may ask, also /v1/models/NAME
 
-`sandbox.formats.models` translates the bodies. The operations of `inference` decide who may
+`sandbox.models` translates the bodies. The operations of `inference` decide who may
 ask what. An agent that the program may ask is a model, too: `chat.py`.
 """
 
@@ -34,8 +34,8 @@ from akshi_mesh.gateways.chat import AgentChat, Transcript
 from akshi_mesh.http.server import Stream, while_connected
 from sandbox.capabilities.inference import TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput, ProviderRefusal
-from sandbox.formats.models import anthropic, openai, responses
-from sandbox.formats.models.protocol import (
+from sandbox.models import anthropic, openai, responses
+from sandbox.models.protocol import (
     BODY_BYTES_MAX,
     LONG_BODY_BYTES_MAX,
     NO_MODEL,

@@ -41,11 +41,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal, Self
+from typing import TYPE_CHECKING, Literal, Self
 
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from identity.file_format import HOME_FORMAT, check_format
 from identity.files import make_private_directory, move_away
+
+if TYPE_CHECKING:
+    from identity.keys import Did
 
 LINUX = sys.platform == "linux"
 Work = Literal["node", "command"]
@@ -635,3 +638,17 @@ def _misplaced(path: Path, failure: OSError) -> UsageError:
 def _unusable(path: Path, failure: OSError) -> UsageError:
     why = (failure.strerror or "unusable").lower()
     return UsageError(f"{path}: {why}", hint="choose another home: --home DIR or AKSHI_HOME_DIR")
+
+
+def did_of(home: Home) -> "Did":
+    """Return the DID of the node in `home`, without asking for a passphrase."""
+    from identity import envelope
+    from identity.errors import PassphraseNeeded
+    from identity.files import load_node_key, load_revocation
+    from identity.keys import Did
+
+    try:
+        return load_node_key(home.path).did
+    except PassphraseNeeded:
+        # The revocation is signed with the key, and can be read without a passphrase.
+        return Did(envelope.peek(load_revocation(home.path)).author)

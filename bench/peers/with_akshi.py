@@ -27,7 +27,7 @@ class OneSession(subprocess.Popen):
     def __init__(self, *arguments, start_new_session=False, **options):
         super().__init__(*arguments, **options)
 subprocess.Popen = OneSession
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 sys.exit(main())
 """
 COMMAND = (sys.executable, "-I", "-c", _NODE)

@@ -19,7 +19,7 @@ from identity.blobs import SCHEME, blobs_in
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.trust import TARGET_LENGTH_MAX, Capability, is_tag
-from sandbox.agent_spec import NAME_PATTERN, AgentSpec
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import (
     Allow,
     CallContext,
@@ -35,6 +35,7 @@ from sandbox.capabilities.base import (
 from sandbox.capabilities.conversation import conversations_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
+from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:

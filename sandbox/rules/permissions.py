@@ -11,13 +11,17 @@ import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from typing import TYPE_CHECKING
 
 from identity.errors import Malformed
 from identity.trust import CAPS_MAX, Capability, CapRight, DailySpend, Scope, TrustStore
-from sandbox.agent_spec import CLIENT, AgentSpec
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule, Url
+from sandbox.rules.names import CLIENT
+
+if TYPE_CHECKING:
+    from sandbox.agent_spec import AgentSpec
 
 __all__ = [
     "CapRight",
@@ -91,7 +95,7 @@ def permissions_of_client(name: str, scope: Scope) -> Permissions:
 
 
 def refusal(
-    permissions: Iterable[Permissions], use: Use | None, agent: AgentSpec | None = None
+    permissions: Iterable[Permissions], use: Use | None, agent: "AgentSpec | None" = None
 ) -> tuple[FaultCode, str] | None:
     """Return the reason to refuse the call, or None; `use` is None if it needs no capability.
 
@@ -161,7 +165,7 @@ def _remedy(permissions: Permissions, use: Use | None) -> str:
     return f"; {permissions.hint} --cap {_quoted(cap)}"
 
 
-def _all_missing(permissions: Permissions, use: Use, agent: AgentSpec) -> str:
+def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
     """Return the further options for all that `agent` uses, and the one for only this call."""
     held = {cap.capability for cap in permissions.caps}
     others = sorted(agent.capabilities - held - {use.capability})

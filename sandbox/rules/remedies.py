@@ -9,9 +9,9 @@ import shlex
 from typing import Final
 
 from identity.trust import Capability
-from sandbox.agent_spec import NAME_PATTERN
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import Url, why_not_public
+from sandbox.rules.names import NAME_PATTERN
 
 WORDS_CHARS_MAX: Final = 2_000  # the end of a traceback
 _CAPABILITIES: Final = frozenset(Capability)

@@ -34,9 +34,9 @@ from urllib.parse import quote
 from ahocorasick_rs import BytesAhoCorasick
 
 from identity.cbor import NULLABLE, Record
-from sandbox.agent_spec import NAME_PATTERN
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import METHODS, EndpointRule, Url, segments
+from sandbox.rules.names import NAME_PATTERN
 
 MARK: Final = b"[redacted]"
 # Bytes that are searched at once. Otherwise, if a server sends single bytes, the held-back part

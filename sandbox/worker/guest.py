@@ -16,10 +16,10 @@ from wasmtime.component import _enter
 from sandbox.errors import Fault, FaultCode
 from sandbox.formats.component import CORE_MAGIC
 from sandbox.hostcall import TEXT_BYTES_MAX, AttemptLimits, Faulted, FaultKind, GuestReturned, Run
-from sandbox.wasi.compose import complete
 from sandbox.worker import contract, settings
 from sandbox.worker.calls import Argument, GuestCalls
 from sandbox.worker.channel import Channel
+from sandbox.worker.compose import complete
 
 WARNING_CHARS_MAX: Final = 300
 FUNCTIONS_MAX: Final = 5  # of a trap, with the innermost first

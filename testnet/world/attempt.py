@@ -9,7 +9,7 @@ from collections.abc import Coroutine, Sequence
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
-from akshi_mesh.features.agents.attempts import ParkingAdapter, TaskAdapter, task_run
+from akshi_mesh.features.agents.running.attempts import ParkingAdapter, TaskAdapter, task_run
 from sandbox.agents.answers import AnswerMemory, WaitMark
 from sandbox.capabilities import RISKS
 from sandbox.capabilities.a2a import SendTask, WaitForTasks

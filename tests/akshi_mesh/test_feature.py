@@ -28,7 +28,7 @@ def command_with(features: frozenset[str]) -> tuple[str, ...]:
 import sys, akshi_mesh.feature as feature
 feature.FEATURES = tuple(name for name in feature.FEATURES if name not in {removed})
 sys.modules.update(("akshi_mesh.features." + name, None) for name in {removed})
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 sys.exit(main())
 """
     return sys.executable, "-c", program

@@ -14,7 +14,7 @@ UNASKED = (
 )
 # `akshi-node`, which says at its end what it has loaded.
 TELLING = (
-    "import json, sys; from akshi_mesh.cli.main import main\n"
+    "import json, sys; from akshi_mesh.program.main import main\n"
     "main(); print('loaded', json.dumps(sorted(sys.modules)), file=sys.__stderr__)"
 )
 WAIT_S = 60.0

@@ -18,15 +18,14 @@ import trio.testing
 from akshi_mesh import escape
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
-from akshi_mesh.cli.main import explain
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.model import TelemetryConfig
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.agents import agent_log
 from akshi_mesh.features.agents import commands as agents
 from akshi_mesh.features.agents import operations as agent_api
-from akshi_mesh.features.agents.agent_log import AgentLog
 from akshi_mesh.features.agents.operations import LogLine
+from akshi_mesh.features.agents.running import agent_log
+from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.approvals import commands as approvals
 from akshi_mesh.features.approvals import operations as asked
 from akshi_mesh.features.audit import commands as audit
@@ -41,6 +40,7 @@ from akshi_mesh.features.peers import commands as peer_commands
 from akshi_mesh.features.task import commands as task
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.process.logs import VALUE_CHARS_MAX, configure_logs
+from akshi_mesh.program.main import explain
 from sandbox.agents.attempt import Attempt
 from sandbox.audit import AuditRecord
 from sandbox.hostcall import Call

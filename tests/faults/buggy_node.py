@@ -3,7 +3,7 @@
 import sys
 from typing import Any
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from sync.engine import SyncEngine, TakenMessages
 from sync.tasks.events import EnvelopeArrived
 

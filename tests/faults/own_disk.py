@@ -48,6 +48,6 @@ if __name__ == "__main__":
         hold(sys.argv[2], int(sys.argv[3]))
     else:
         enter(sys.argv[2])
-        from akshi_mesh.cli.main import main
+        from akshi_mesh.program.main import main
 
         sys.exit(main(sys.argv[3:]))

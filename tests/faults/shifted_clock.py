@@ -4,7 +4,7 @@ import sys
 import time
 from pathlib import Path
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 
 if __name__ == "__main__":
     offset = Path(sys.argv.pop(1))

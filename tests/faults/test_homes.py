@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
 from tests.forks import Fork
 from tests.promises import world

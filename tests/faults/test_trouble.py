@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.features.agents.attempts import Attempts
+from akshi_mesh.features.agents.running.attempts import Attempts
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.router import CommitWindow
 from akshi_mesh.transport.authenticator import HandshakeTimestamps

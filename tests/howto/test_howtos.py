@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from identity.trust import Capability
 from sandbox.runtimes.native.program import probe
 from tests.howto.elision import Elision

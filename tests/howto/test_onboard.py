@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench
 

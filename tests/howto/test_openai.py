@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from tests.howto.model import model
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from unittest.mock import patch
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.node import commands as node_commands
+from akshi_mesh.program.main import main
 from testnet.processes import COMMAND
 from tests.forks import Fork
 from tests.howto.elision import Elision

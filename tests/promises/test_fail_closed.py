@@ -145,7 +145,7 @@ def agent_state(host: Node, name: str) -> dict[str, str]:
 WITHOUT_JAIL = (
     "from sandbox.kernel import seccomp\n"
     "seccomp.available = lambda: False\n"
-    "from akshi_mesh.cli.main import main\n"
+    "from akshi_mesh.program.main import main\n"
     "raise SystemExit(main())\n"
 )
 

@@ -35,7 +35,7 @@ if os.geteuid() == 0 and os.getegid() == 0:
 import json
 from pathlib import Path
 from akshi_mesh import node
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 read = node.load_key_asking
 def watched(*arguments):
     children = Path(f"/proc/self/task/{{os.getpid()}}/children").read_text().split()

@@ -27,7 +27,7 @@ FOREVER = "fuel = 1_000_000_000_000_000\nwall_clock_s = 3600"
 # `akshi-node`, which never comes back from a question about whom it trusts.
 HANGING = """
 import os, time
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from akshi_mesh.features.trust.service import TrustService
 
 def hang(self):

@@ -19,11 +19,11 @@ from typing import Any
 from unittest.mock import patch
 
 from akshi_mesh.api.errors import Unavailable
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import commands as node_commands
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.program.main import main
 from testnet import processes
 from testnet.processes import NodeProcess
 from tests.forks import ForkedNode

@@ -33,7 +33,7 @@ SDK_NAMES = {
 
 
 def commands():
-    from akshi_mesh.cli.commands import app
+    from akshi_mesh.program.commands import app
 
     if IS_FIRST:
         app = import_module("typer.main").get_command(app)

@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from sandbox.capabilities.inference import Price, Route, read_prompt
 from sandbox.errors import RequestFailed
-from sandbox.formats.models import provider_bodies as bodies
-from sandbox.formats.models.provider_answers import PartialAnswer
-from sandbox.formats.models.provider_refusals import ProviderRefused, read_refusal, retry_after_s
-from sandbox.formats.models.provider_requests import body_of
-from sandbox.formats.models.provider_usage import TokenCounts
+from sandbox.models import provider_bodies as bodies
+from sandbox.models.provider_answers import PartialAnswer
+from sandbox.models.provider_refusals import ProviderRefused, read_refusal, retry_after_s
+from sandbox.models.provider_requests import body_of
+from sandbox.models.provider_usage import TokenCounts
 from sandbox.rules.budget import Money
 
 ROUTE = Route("small", "model-7b", "http://127.0.0.1:1", is_local=True, max_tokens=100)

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.cli.passphrase import FILE_VARIABLE
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.fleet import accounts, operations
@@ -20,6 +19,7 @@ from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.program.main import main
 from akshi_mesh.stopped_node import StoppedNode
 from bench.fleet import join_and_revoke
 from identity.files import load_node_key, write_private

@@ -11,7 +11,7 @@ from tests.promises.world import Node, wait_until
 
 # A node whose links are idle after two seconds, in place of three minutes.
 IMPATIENT = """import sys
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from akshi_mesh.transport import demand
 demand.IDLE_S = 2.0
 sys.exit(main())

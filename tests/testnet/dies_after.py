@@ -17,7 +17,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from sync.storage.database import Database, Rows
 
 _send = socket.socket.send

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from sandbox.agents.databases import Databases
 from sandbox.kernel import libc
 from sync.engine import SyncEngine

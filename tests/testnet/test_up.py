@@ -22,7 +22,7 @@ from tests.testnet.pair import descendants, wait_until
 LIMIT_S = 120.0
 WITH_FORKS = """
 import sys
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from testnet import commands
 from tests.forks import ForkedNode
 commands.NodeProcess = ForkedNode

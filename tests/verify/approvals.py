@@ -16,7 +16,7 @@ from trio.testing import wait_all_tasks_blocked
 
 from akshi_mesh import audit_log
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.features.agents.attempts import Attempts, CallLog, ParkingAdapter
+from akshi_mesh.features.agents.running.attempts import Attempts, CallLog, ParkingAdapter
 from akshi_mesh.features.approvals import local
 from akshi_mesh.features.spend import service as spend
 from identity.envelope import Kind

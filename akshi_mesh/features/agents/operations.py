@@ -412,7 +412,7 @@ async def upload(agents: "StoppedAgents", data: bytes, *, more_of: str = "") -> 
 @operations.changes(timeout_s=INSTALL_S)
 async def download(agents: "AgentService", url: str) -> str:
     """Let the node download a package, and return its id as `upload` does."""
-    from akshi_mesh.features.agents.authoring.download import fetch
+    from akshi_mesh.features.agents.packages.download import fetch
     from akshi_mesh.process.uploads import Uploads
 
     data = await fetch(url)

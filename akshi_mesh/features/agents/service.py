@@ -6,7 +6,6 @@ owner runs `akshi-node agents reload NAME --cid CID`. The Python runtime and the
 the node: nobody approves them, and their change is an audit record.
 """
 
-import hashlib
 import os
 from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
@@ -17,30 +16,29 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.rights import read_allowed, spec_of
 from akshi_mesh.process.machine_clock import wall_ms
-from identity.cid import wasm_cid
 from identity.keys import Did
 from identity.trust import Capability
-from sandbox.agent_spec import NAME_PATTERN, AgentSpec
+from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent
 from sandbox.capabilities import DECLARATIONS
 from sandbox.capabilities.spend import budget
 from sandbox.errors import AuditUnavailable, InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import ModuleProblem
 from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule
+from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.remedies import allow_command
-from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
-from sandbox.runtimes.native.folder import ProgramFolder
-from sandbox.runtimes.python.source import agent_source, shared_digest
+from sandbox.runtimes.python.source import shared_digest
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
-    from akshi_mesh.features.agents.agent_log import AgentLog
     from akshi_mesh.features.agents.changes.local import EditedNode
+    from akshi_mesh.features.agents.running.agent_log import AgentLog
     from akshi_mesh.stopped_node import StoppedNode
     from sandbox.agents.agent import AgentStatus, Supervisor
 
@@ -130,21 +128,6 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
         for spec in agents
     }
     return {name: problem for name, problem in found.items() if problem is not None}
-
-
-def file_cid(spec: AgentSpec) -> str:
-    """Return the CID of an agent's component, of its Python source, or of its program's folder.
-
-    Raises:
-        InvalidAgent: not valid source, or no regular file.
-        OSError: a file cannot be read.
-    """
-    if spec.command:
-        return ProgramFolder(Path(spec.source)).cid(spec.command)
-    if spec.source:
-        return agent_source(spec).cid
-    component = read_file(Path(spec.wasm_path), bytes_max=WASM_BYTES_MAX)
-    return wasm_cid(hashlib.sha256(component).digest())
 
 
 @dataclass(eq=False, repr=False)

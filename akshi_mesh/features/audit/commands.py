@@ -84,8 +84,8 @@ def verify(
     if path is not None:
         verify_bundle(session, path, did=did, checkpoint=checkpoint, program=program)
         return
-    from akshi_mesh.cli.init import did_of
     from akshi_mesh.cli.session import print_report
+    from akshi_mesh.process.home import did_of
 
     if did is not None:
         raise UsageError("--did is for an export or a bundle", hint="akshi-node audit verify PATH")
@@ -171,8 +171,8 @@ def bundle(
 
     Example: akshi-node audit bundle --output november.tar.gz
     """
-    from akshi_mesh.cli.init import did_of
     from akshi_mesh.features.audit.export import File, log_files, task_files, write_bundle
+    from akshi_mesh.process.home import did_of
 
     note = _checkpoint(session)
     with _reader(session) as reader:

@@ -17,22 +17,22 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.audit_log import AuditLog
-from akshi_mesh.cli.init import did_of
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, RETIRED, PushStore
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
+from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import settled_ms
 from akshi_mesh.stopped_node import StoppedNode
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
-from sandbox.agent_spec import CLIENT
 from sandbox.audit import AuditEvent
 from sandbox.pacing.ticks import wait_tick
 from sandbox.rules.budget import Money, SpendPolicy
+from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
 from sync.clock import is_correction
 from sync.storage.database import Database

@@ -7,10 +7,11 @@ from typing import Annotated, Final
 from akshi_mesh.api.errors import BadRequest
 from identity.cbor import Length, Record
 from identity.trust import Capability, matches
-from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, MEMORY_MB_MAX, NAME_PATTERN
+from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, MEMORY_MB_MAX
 from sandbox.capabilities.a2a import AgentPattern
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.names import NAME_PATTERN
 
 # What each agent may have; a ceiling can name more.
 LIMITS_FREE: Final = {

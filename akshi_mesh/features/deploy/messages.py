@@ -9,8 +9,9 @@ from identity.blobs import PIECE_BYTES
 from identity.cbor import OPTIONAL, Between, Length, Record
 from identity.errors import Malformed
 from identity.trust import Capability
-from sandbox.agent_spec import NAME_PATTERN, VERSION_PATTERN
+from sandbox.agent_spec import VERSION_PATTERN
 from sandbox.rules.budget import Money
+from sandbox.rules.names import NAME_PATTERN
 
 DEPLOY: Final = 0x3C  # the type of the message
 FORMAT: Final = "deployment"

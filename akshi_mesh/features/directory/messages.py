@@ -8,8 +8,9 @@ from typing import Any, Final
 from akshi_mesh.features.directory.operations import AgentHealth
 from identity import cbor
 from identity.errors import Malformed
-from sandbox.agent_spec import NAME_PATTERN, VERSION_PATTERN
+from sandbox.agent_spec import VERSION_PATTERN
 from sandbox.formats.a2a.profile import Profile
+from sandbox.rules.names import NAME_PATTERN
 
 DIRECTORY: Final = 0x34  # the type of the message
 QUESTION: Final = b"\x01"  # the first byte of its body

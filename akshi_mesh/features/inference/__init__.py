@@ -10,5 +10,5 @@ proposals.py     a route for the name of a provider, with its prices
 adding.py        writes and removes routes
 questions.py     what `models add` asks at a terminal
 
-The formats of providers are in `sandbox/formats/models/provider_*.py`.
+The formats of providers are in `sandbox/models/provider_*.py`.
 """

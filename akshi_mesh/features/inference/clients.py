@@ -25,18 +25,19 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from identity.trust import Capability, Scope
-from sandbox.agent_spec import CLIENT, AgentSpec
+from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt
 from sandbox.agents.task_context import AgentContext, HostContext
 from sandbox.capabilities.inference import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
-from sandbox.formats.models.protocol import NO_MODEL, argument_of
 from sandbox.gate import Answer
 from sandbox.hostcall import Call
+from sandbox.models.protocol import NO_MODEL, argument_of
 from sandbox.pacing.rate import Rate
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import RiskTable
 from sandbox.rules.budget import Money, SpendPolicy
+from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import Permissions, permissions_of_client
 from sync.storage.database import Database
 

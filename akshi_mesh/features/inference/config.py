@@ -19,7 +19,7 @@ from identity.cbor import Between, Length
 from identity.trust import Capability
 from sandbox.capabilities.inference import EFFORTS, TOKENS_MAX, Price
 from sandbox.errors import MalformedInput
-from sandbox.formats.models.provider_bodies import LIMITS
+from sandbox.models.provider_bodies import LIMITS
 from sandbox.pacing.rate import Rate
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule, Url

@@ -34,18 +34,18 @@ from sandbox.errors import (
 )
 from sandbox.formats import long_json
 from sandbox.formats.lines import LineTooLong
-from sandbox.formats.models import provider_bodies as bodies
-from sandbox.formats.models.provider_answers import VECTOR_VALUES_MAX, PartialAnswer
-from sandbox.formats.models.provider_refusals import (
+from sandbox.formats.sse import EVENT_BYTES_MAX, EventLines, Events
+from sandbox.models import provider_bodies as bodies
+from sandbox.models.provider_answers import VECTOR_VALUES_MAX, PartialAnswer
+from sandbox.models.provider_refusals import (
     ErrorBody,
     ProviderRefused,
     check_event,
     read_refusal,
     retry_after_s,
 )
-from sandbox.formats.models.provider_requests import body_of
-from sandbox.formats.models.provider_usage import TokenCounts
-from sandbox.formats.sse import EVENT_BYTES_MAX, EventLines, Events
+from sandbox.models.provider_requests import body_of
+from sandbox.models.provider_usage import TokenCounts
 from sandbox.pacing.rate import settle
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url

@@ -49,9 +49,9 @@ from sandbox.errors import (
     first_of,
 )
 from sandbox.formats import guest_json, long_json
-from sandbox.formats.models.provider_answers import PartialAnswer
-from sandbox.formats.models.provider_bodies import NONCE_BYTES, without_images
-from sandbox.formats.models.provider_refusals import AnswerFailed, ErrorBody, ProviderRefused
+from sandbox.models.provider_answers import PartialAnswer
+from sandbox.models.provider_bodies import NONCE_BYTES, without_images
+from sandbox.models.provider_refusals import AnswerFailed, ErrorBody, ProviderRefused
 from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.ports import SecretsPort, StillAllowed

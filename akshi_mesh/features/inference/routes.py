@@ -7,7 +7,7 @@ from typing import Final
 
 from akshi_mesh.features.inference.providers import CONCURRENCY_DEFAULT, Dialect
 from sandbox.capabilities.inference import Price
-from sandbox.formats.models.provider_requests import Provider
+from sandbox.models.provider_requests import Provider
 from sandbox.rules.endpoint import Url
 
 RESPONSES: Final = "responses"

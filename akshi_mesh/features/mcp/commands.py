@@ -18,7 +18,7 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
-from akshi_mesh.features.mcp.login import login
+from akshi_mesh.features.mcp.login.command import login
 from akshi_mesh.features.mcp.operations import McpServerInfo, McpToolInfo
 from sandbox.errors import MalformedInput
 from sandbox.formats.guest_json import check_depth
@@ -98,9 +98,9 @@ def add(
 
     Example: akshi-node mcp add git --agent coder --write ~/project -- uvx mcp-server-git
     """
-    from akshi_mesh.features.mcp import adding, terminal
+    from akshi_mesh.features.mcp.adding import steps, terminal
 
-    new = adding.NewServer(
+    new = steps.NewServer(
         name=name, agent=agent, read=read or (), write=write or (), env=env or (),
         headers=header or (), tools=tool or (), reads=reads or (), ask=ask, network=network,
         memory_mb=memory_mb, replace=replace, yes=yes,
@@ -117,7 +117,7 @@ def give(
 
     Example: akshi-node mcp give coder/git reviewer
     """
-    from akshi_mesh.features.mcp import terminal
+    from akshi_mesh.features.mcp.adding import terminal
 
     terminal.give(session, *_split(server), agent)
 
@@ -127,7 +127,7 @@ def remove(session: Session, server: ServerName) -> None:
 
     Example: akshi-node mcp remove coder/git
     """
-    from akshi_mesh.features.mcp import terminal
+    from akshi_mesh.features.mcp.adding import terminal
 
     terminal.remove(session, *_split(server))
 
@@ -144,7 +144,7 @@ def reads(
 
     Example: akshi-node mcp reads coder/git git_status git_log
     """
-    from akshi_mesh.features.mcp import terminal
+    from akshi_mesh.features.mcp.adding import terminal
 
     terminal.confirm_reads(session, *_split(server), () if none else tools, yes=yes)
 

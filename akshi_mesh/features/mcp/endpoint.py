@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 from urllib.parse import urljoin
 
-from akshi_mesh.features.mcp.tokens import Login
+from akshi_mesh.features.mcp.login.tokens import Login
 from akshi_mesh.features.mcp.transports import LINE_BYTES_MAX, Message, messages_in
 from akshi_mesh.http.client import HttpClient, HttpResponse, RequestContext
 from sandbox.agent_spec import McpServerSpec

@@ -26,7 +26,7 @@ from akshi_mesh.features.mcp.endpoint import (
     messages_of,
     whole_body,
 )
-from akshi_mesh.features.mcp.tokens import Login
+from akshi_mesh.features.mcp.login.tokens import Login
 from akshi_mesh.features.mcp.transports import (
     LINE_BYTES_MAX,
     Listener,

@@ -199,39 +199,39 @@ async def add(
     """
     from pathlib import Path
 
-    from akshi_mesh.features.mcp import adding
-    from akshi_mesh.features.mcp.recipe import from_text
+    from akshi_mesh.features.mcp.adding import steps
+    from akshi_mesh.features.mcp.adding.recipe import from_text
 
     if any("\0" in text for text in (recipe, *read, *write)):
         raise BadRequest("a command or a path has a NUL character")
     for path in (*read, *write):
         if not path.startswith(("/", "~")):
             raise BadRequest(f"{path[:200]}: write the whole path, from / or ~")
-    new = adding.NewServer(
+    new = steps.NewServer(
         name=server, agent=agent, read=read, write=write, env=env, headers=headers, tools=(),
         reads=(), ask="writes", network=network, memory_mb=None, replace=replace, yes=False,
     )  # fmt: skip
     variables = {"userHome": str(Path.home())}
     return await mcp.changing(
-        lambda setup: adding.add(setup, new, lambda: from_text(recipe, server, variables))
+        lambda setup: steps.add(setup, new, lambda: from_text(recipe, server, variables))
     )
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
     """Give a server to another agent, too, with the same rights and approved tools."""
-    from akshi_mesh.features.mcp import adding
+    from akshi_mesh.features.mcp.adding import steps
 
-    await mcp.changing(lambda setup: adding.give(setup, agent, server, other))
+    await mcp.changing(lambda setup: steps.give(setup, agent, server, other))
     return {"note": f"{other} has the tools of {server}, too"}
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def remove(mcp: "McpService", agent: str, server: str) -> Done:
     """Take a server from its agent, and delete its package and its secrets."""
-    from akshi_mesh.features.mcp import adding
+    from akshi_mesh.features.mcp.adding import steps
 
-    data = await mcp.changing(lambda setup: adding.remove(setup, agent, server))
+    data = await mcp.changing(lambda setup: steps.remove(setup, agent, server))
     return {"note": f"{server} is removed" + (f"; its data stays in {data}" if data else "")}
 
 
@@ -256,7 +256,7 @@ async def try_url(
     headers: list[TrialHeader],
 ) -> ServerTrial:
     """List the tools of a remote server that is not configured yet. Nothing is stored."""
-    from akshi_mesh.features.mcp import trial
+    from akshi_mesh.features.mcp.adding import trial
     from sandbox.agent_spec import McpServerSpec
 
     with mcp.connected():
@@ -330,7 +330,7 @@ async def ask_issuer(
     body: bytes,
 ) -> IssuerAnswer:
     """Send one request of a login from the node, through its proxy and with its address checks."""
-    from akshi_mesh.features.mcp import issuer
+    from akshi_mesh.features.mcp.login import issuer
     from sandbox.rules.endpoint import Url
 
     target = mcp.login_of(mcp.find(agent, server)).target

@@ -23,7 +23,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.escape import escape_text
-from akshi_mesh.features.mcp import pins, tokens
+from akshi_mesh.features.mcp import pins
 from akshi_mesh.features.mcp.http import over_http
 from akshi_mesh.features.mcp.local import (
     cause_in,
@@ -33,10 +33,11 @@ from akshi_mesh.features.mcp.local import (
     variables_from_vault,
     why_not_startable,
 )
+from akshi_mesh.features.mcp.login import tokens
+from akshi_mesh.features.mcp.login.tokens import Login, Logins
 from akshi_mesh.features.mcp.pins import Definition, Pins, read_listing
 from akshi_mesh.features.mcp.session import McpSession, open_session
 from akshi_mesh.features.mcp.setup import NodeSetup
-from akshi_mesh.features.mcp.tokens import Login, Logins
 from akshi_mesh.features.mcp.transports import (
     Connect,
     NotServed,

@@ -29,13 +29,12 @@ from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.init import did_of
 from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.hooks import home_hooks
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import Home, did_of
 from identity.files import create_anew, make_private_directory, move_away
 
 if TYPE_CHECKING:

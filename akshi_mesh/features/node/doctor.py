@@ -147,7 +147,7 @@ def _configured(config: "Config") -> "Finding":
 
 
 def _home(home: "Home") -> "Iterator[Finding]":
-    from akshi_mesh.cli.init import did_of
+    from akshi_mesh.process.home import did_of
     from identity.files import load_trust
 
     yield _try("key", lambda: str(did_of(home)))

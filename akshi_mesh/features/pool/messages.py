@@ -6,7 +6,7 @@ from typing import Annotated, ClassVar, Final
 
 from identity.cbor import Between, Record
 from identity.errors import Malformed
-from sandbox.agent_spec import NAME_PATTERN
+from sandbox.rules.names import NAME_PATTERN
 
 POOL: Final = 0x3A  # the type of the message
 NUMBER_MAX: Final = (1 << 32) - 1

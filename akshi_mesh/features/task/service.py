@@ -44,7 +44,6 @@ from akshi_mesh.router import SharedCommit
 from akshi_mesh.trusted_nodes import TrustedNodes, hint_for_name
 from identity.blobs import SCHEME, uploader
 from identity.keys import Did
-from sandbox.agent_spec import CLIENT
 from sandbox.agents.agent import Supervisor
 from sandbox.agents.trace import Trace
 from sandbox.capabilities.a2a import AgentAddress
@@ -52,6 +51,7 @@ from sandbox.capabilities.blobs import BlobPort
 from sandbox.errors import MalformedInput, PortRefused
 from sandbox.pacing.spans import OFF, SpanKind, Tracer, continuing, current_traceparent
 from sandbox.rules.approvals import Approval
+from sandbox.rules.names import CLIENT
 from sandbox.rules.permissions import read_scope
 from sync.clock import Moment
 from sync.engine import SyncEngine

@@ -19,10 +19,10 @@ from typing import Any
 import pytest
 
 from akshi_mesh.cli import output
-from akshi_mesh.cli.commands import app
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.commands import app
+from akshi_mesh.program.main import main
 from identity.cid import wasm_cid
 from tests.akshi_mesh.cli.test_reference import commands
 from tests.cli.test_transcripts import run, running_node

@@ -14,9 +14,9 @@ import pytest
 from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import ALL
 from akshi_mesh.cli import init, output, session
-from akshi_mesh.cli.main import explain, main
 from akshi_mesh.cli.output import duration, plural
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import explain, main
 from identity.errors import Malformed, TrustRefused
 from sandbox.errors import JailMissing, UnknownAgent
 from sync.errors import DatabaseDamaged, StoreFull, SubmitRefused, UnknownTask
@@ -141,7 +141,7 @@ def test_commands_import_only_what_they_need(home: Home) -> None:
     asks = ("whoami", "trust --help", "stop", "config check", "approvals list")
     asks += ("spend --help", "secrets --help", "audit reconcile --with bob")
     program = (
-        "import sys; from akshi_mesh.cli.main import main\n"
+        "import sys; from akshi_mesh.program.main import main\n"
         "heavy = 'wasmtime starlette ssl http.client httpx httpx2 httpcore mcp anyio trio '\n"
         "heavy += 'asyncio structlog rich numpy keyring sqlite_vec'\n"
         f"for typed in {asks}:\n"
@@ -199,7 +199,7 @@ def test_a_command_waits_for_a_node_that_is_starting(
 
 def test_an_interrupt_while_the_program_loads_prints_nothing(tmp_path: Path) -> None:
     (tmp_path / "click.py").write_text("raise KeyboardInterrupt")
-    program = "import sys; sys.path.insert(0, sys.argv[1]); import akshi_mesh.cli.main"
+    program = "import sys; sys.path.insert(0, sys.argv[1]); import akshi_mesh.program.main"
     ran = subprocess.run(
         [sys.executable, "-c", program, str(tmp_path)], capture_output=True, check=False
     )

@@ -12,10 +12,10 @@ from typing import Any
 import click
 import pytest
 
-from akshi_mesh.cli.commands import app
 from akshi_mesh.config import agents, model
 from akshi_mesh.config.load import read_config
 from akshi_mesh.feature import each
+from akshi_mesh.program.commands import app
 from identity.trust import Capability
 from tests.akshi_mesh.config.test_read import FakeFiles
 

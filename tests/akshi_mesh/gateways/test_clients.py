@@ -18,7 +18,6 @@ from akshi_mesh.api.error_mapping import as_control_error
 from akshi_mesh.api.errors import ALL, BadRequest, ControlError, Denied
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import BODY_S, read_bytes
-from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.push import Push
@@ -42,7 +41,6 @@ from identity.files import create_node_key
 from identity.keys import SigningKey
 from identity.trust import CapRight
 from sandbox.pacing.rate import LoopShare, settle
-from sync.clock import EARLIEST_MS
 from sync.errors import OutboxFull, StoreFull, SubmitRefused
 from sync.storage.database import Database
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
@@ -211,44 +209,6 @@ async def test_new_token_ends_the_work_of_the_old_one(tmp_path: Path) -> None:
 async def test_a_page_reads_no_card_by_dns_rebinding(host: str, status: int) -> None:
     reply = await ask("/a2a/self/reader/.well-known/agent-card.json", api=FakeApi(), host=host)
     assert reply.status_code == status
-
-
-async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path: Path) -> None:
-    clock = [1_000]
-    service = clients_at(tmp_path, clock, [])
-    service._served.set()
-    made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=2_000)
-    is_known = []
-    for clock[0] in (1_500, 2_500, 1_500):
-        is_known.append(service.caller(made.token) is not None)
-    assert is_known == [True, False, False]
-
-
-async def test_a_token_from_a_clock_that_was_ahead_lives_no_longer_for_it(
-    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
-) -> None:
-    clock = [2 * EARLIEST_MS]
-    service = clients_at(tmp_path, clock, [])
-    await nursery.start(service.run, FakeApi())
-    until_ms = clock[0] + 1_000
-    made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=until_ms)
-    is_known = []
-    for clock[0] in (EARLIEST_MS, EARLIEST_MS + 999, EARLIEST_MS + 1_000):
-        await trio.sleep(60)
-        is_known.append(service.caller(made.token) is not None)
-    assert is_known == [True, True, False]
-
-
-@pytest.mark.parametrize(
-    ("right", "why"),
-    [("approvals:write", "want one of .* approvals:answer"), ("a2a:bob/x", "no trusted node")],
-)
-async def test_a_wrong_right_is_refused_in_the_words_of_clients(
-    right: str, why: str, tmp_path: Path
-) -> None:
-    service = clients_at(tmp_path, [0], [])
-    with pytest.raises(UsageError, match=why):
-        await service.add("editor", allow=[right], caps=(), spend=None, until_ms=None)
 
 
 async def test_a_client_that_waits_in_all_its_requests_leaves_places_for_others() -> None:

@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from akshi_mesh.cli.run import lean_imports
+from akshi_mesh.program.run import lean_imports
 
 UNUSED = "this"  # a module that no test has loaded: importing it prints a poem
 

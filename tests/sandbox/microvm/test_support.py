@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.node.doctor import isolation_at_start
+from akshi_mesh.program.main import main
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import JailMissing
 from sandbox.jail.policy import KVM, JailPolicy, grants

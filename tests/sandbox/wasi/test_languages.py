@@ -14,7 +14,7 @@ import pytest
 from akshi_mesh.features.agents.authoring import build
 from akshi_mesh.features.agents.authoring.build import ToolMissing
 from sandbox.worker.guest import WasmEngine
-from tests.sandbox.wasi.test_compose import Node, answer
+from tests.sandbox.worker.test_compose import Node, answer
 
 ROOT = Path(__file__).parents[3]
 HOWTO = ROOT / "docs" / "howto" / "write-an-agent.md"

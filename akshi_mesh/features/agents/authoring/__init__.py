@@ -1,8 +1,7 @@
-"""Tools for those who write or add an agent. Begin with `add.py`.
+"""Tools for those who write or add an agent. Begin with `project.py`.
 
 They run in the command line, never in a node: `project.py` recognises a project, `requirements.py`
 and `locks.py` read what it needs, `libraries.py` installs that, and `trial.py` starts it once.
 `build.py` makes components, `inspect.py` reads them, and `dev.py`, `plain.py` and `testing.py` try
-an agent while it is written. `allow.py`, `packages.py`, `versions.py` and `remove.py` show and ask,
-and leave the change to an operation of the node; `compiling.py` says why that may take long.
+an agent while it is written. `compiling.py` says why a first start may take long.
 """

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import BadNews, UsageError
-from sandbox.agent_spec import NAME_PATTERN
+from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.files import WASM_BYTES_MAX
 
 MANIFEST: Final = "agent.toml"

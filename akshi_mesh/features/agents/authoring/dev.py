@@ -6,7 +6,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
@@ -20,6 +20,7 @@ from akshi_mesh.client import Client, NodeBug
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
+from akshi_mesh.features.agents.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.features.agents.operations import LogLine
 from akshi_mesh.features.agents.rights import (
     from_here,
@@ -30,14 +31,9 @@ from akshi_mesh.features.agents.rights import (
 )
 from akshi_mesh.features.task import operations as task_operations
 from sandbox.errors import InvalidAgent
-from sandbox.runtimes.files import walk_folder
 from sync.tasks.states import TaskState
 
 TRACE_MS: Final = 1_000  # how long a traceback waits for the end of its task
-LOOK_S: Final = 0.1  # between two looks at a running task and at the files
-PAUSE_S: Final = 0.01  # one look at a file takes 10 µs
-EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty while it is saved
-SHARE: Final = 0.02  # of a core, for looking at large folders
 POLL_S: Final = 0.02
 STOP_S: Final = 10.0
 STDERR_BYTES: Final = 4_096
@@ -48,7 +44,7 @@ from sandbox.kernel import libc
 if libc.LINUX:
     libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGTERM)
 if os.getppid() == int(sys.argv.pop(1)):
-    from akshi_mesh.cli.main import main
+    from akshi_mesh.program.main import main
     sys.exit(main())
 """
 
@@ -196,7 +192,7 @@ class DevLoop:
         run_plain(self._node, self._source, self._text, **options)
 
     def _reload(self) -> None:
-        from akshi_mesh.features.agents.service import file_cid
+        from akshi_mesh.features.agents.cid import file_cid
 
         cid = file_cid(spec_of(self._name, str(self._source), {}))
         with noting_compilation():
@@ -215,7 +211,7 @@ class DevLoop:
         task = self._node.call(task_operations.send, f"self/{self._name}", self._text)
         last_reason = ""
         while not task["final"]:
-            task = self._node.call(task_operations.wait, task["id"], wait_s=LOOK_S)
+            task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)
             if task["final"]:
                 break
             self._print_log(task)
@@ -286,57 +282,6 @@ def print_log_line(line: LogLine, *, about: str = "") -> None:
 
 
 # --- saved files ----------------------------------------------------------------------------------
-
-
-class FileWatch:
-    """Looks at `paths`. It polls, as editors replace files in many ways."""
-
-    def __init__(self, paths: Sequence[Path]) -> None:
-        self._paths = paths
-        self._seen = self._snapshot()
-
-    def has_changed(self) -> bool:
-        """Return whether a file differs from the last call that returned True.
-
-        A file that has just become empty does not count: an editor is about to write it.
-        """
-        now, young_ns = self._snapshot(), time.time_ns() - EMPTY_NS
-        if now == self._seen:
-            return False
-        if any(size == 0 and saved_ns > young_ns for _, saved_ns, size, _ in now - self._seen):
-            return False
-        self._seen = now
-        return True
-
-    def wait_changed(self) -> None:
-        """Return when a file has changed."""
-        while True:
-            began = time.perf_counter()
-            if self.has_changed():
-                return
-            time.sleep(max(PAUSE_S, (time.perf_counter() - began) / SHARE))
-
-    def _snapshot(self) -> frozenset[tuple[str, int, int, int]]:
-        return frozenset(state for path in self._paths for state in _states(path))
-
-
-def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
-    if not path.is_dir():
-        yield from _state(path)
-        return
-    for place, folders, files in walk_folder(path):
-        folders[:] = [name for name in folders if name.isidentifier() and name != "__pycache__"]
-        for name in files:
-            if name.endswith(".py"):
-                yield from _state(Path(place, name))
-
-
-def _state(path: Path) -> Iterator[tuple[str, int, int, int]]:
-    try:
-        state = path.stat()
-    except OSError:  # it is being replaced
-        return
-    yield str(path), state.st_mtime_ns, state.st_size, state.st_ino
 
 
 # --- a node of its own ----------------------------------------------------------------------------

@@ -116,7 +116,7 @@ def read_component(wasm: bytes) -> Component:
         raise MalformedInput(problem)
     from wasmtime import Engine, WasmtimeError, component
 
-    from sandbox.wasi.compose import calls, complete, provider
+    from sandbox.worker.compose import calls, complete, provider
     from sandbox.worker.contract import PROGRAM_END, ContractBroken
 
     engine = Engine()

@@ -17,7 +17,7 @@ from typing import Any, Final
 from akshi_mesh.cli import output
 from akshi_mesh.client import Client
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.dev import LOOK_S, FileWatch
+from akshi_mesh.features.agents.authoring.watch import TASK_POLL_S, FileWatch
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
 from sandbox.runtimes.python.source import SDK
@@ -94,7 +94,7 @@ class NodeCalls:
         order = json.dumps([function, arguments])
         task, last_reason = self._node.call(task_operations.send, f"self/{self._name}", order), ""
         while not task["final"]:
-            task = self._node.call(task_operations.wait, task["id"], wait_s=LOOK_S)
+            task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)
             if not task["final"] and task["why"] not in ("", last_reason):
                 last_reason = task["why"]
                 output.note(last_reason)

@@ -10,9 +10,9 @@ from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.install import refuse_taken, run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent
 from akshi_mesh.features.agents.rights import entry, read_budget, refuse_inheritance, spec_of
-from akshi_mesh.features.agents.service import file_cid
 from sandbox.builtin import BUILTINS, FOLDER
 
 

@@ -22,6 +22,7 @@ from akshi_mesh.features.agents.changes.preview import (
     wishes_of,
 )
 from akshi_mesh.features.agents.changes.rights import add_rights, drop_rights, set_budget
+from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import (
     HELD,
     HELD_AT_START,
@@ -38,7 +39,6 @@ from akshi_mesh.features.agents.rights import (
     refuse_inheritance,
     spec_of,
 )
-from akshi_mesh.features.agents.service import file_cid
 from akshi_mesh.features.node import operations as node_operations
 from identity.errors import AkshiError
 from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec

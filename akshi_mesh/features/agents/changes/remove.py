@@ -14,7 +14,7 @@ from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.features.trust import operations as trust_operations
-from sandbox.agent_spec import NAME_PATTERN
+from sandbox.rules.names import NAME_PATTERN
 
 
 def references(node: EditedNode, name: str, *, purges: bool) -> list[AgentReference]:

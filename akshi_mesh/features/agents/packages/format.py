@@ -20,7 +20,6 @@ from sandbox.agent_spec import (
     ALLOWED_MAX,
     FUEL_MAX,
     MEMORY_MB_MAX,
-    NAME_PATTERN,
     QUEUE_MAX,
     SERVER_NAME,
     SERVERS_MAX,
@@ -32,6 +31,7 @@ from sandbox.capabilities.a2a import AgentPattern
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.files import WASM_BYTES_MAX
 from sandbox.runtimes.python.source import FILES_MAX
 

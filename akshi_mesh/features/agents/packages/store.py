@@ -20,7 +20,7 @@ from typing import Final
 from akshi_mesh.features.agents.packages.format import AgentPackage, Manifest, read_head
 from akshi_mesh.process.home import Home
 from identity.errors import Malformed
-from sandbox.agent_spec import NAME_PATTERN
+from sandbox.rules.names import NAME_PATTERN
 
 DIGEST_DIGITS: Final = 32  # 128 bits, in a path that people read
 PREVIOUS: Final = "previous.json"

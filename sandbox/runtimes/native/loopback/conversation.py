@@ -12,7 +12,7 @@ from typing import Final
 
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import json_cbor
-from sandbox.formats.models.protocol import body_of, table_of
+from sandbox.models.protocol import body_of, table_of
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, HostCalls, json_response
 from sandbox.runtimes.native.loopback.naming import TaskFinder
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse

@@ -19,7 +19,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats.a2a.card import CARD_PATHS
-from sandbox.formats.models.openai import written_models
+from sandbox.models.openai import written_models
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
 from sandbox.runtimes.native.loopback.models import ask_model

@@ -13,8 +13,8 @@ from typing import Final
 
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
-from sandbox.formats.models import anthropic, openai, responses
-from sandbox.formats.models.protocol import (
+from sandbox.models import anthropic, openai, responses
+from sandbox.models.protocol import (
     Event,
     Json,
     ModelProtocol,

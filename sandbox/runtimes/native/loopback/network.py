@@ -5,8 +5,8 @@ from typing import Final, NoReturn
 
 import trio
 
-from sandbox.formats.models.protocol import LONG_BODY_BYTES_MAX
 from sandbox.kernel import libc
+from sandbox.models.protocol import LONG_BODY_BYTES_MAX
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.models import LONG_PATHS

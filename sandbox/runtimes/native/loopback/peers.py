@@ -13,7 +13,7 @@ from sandbox.formats import json_cbor
 from sandbox.formats.a2a import v0_3
 from sandbox.formats.a2a.protocol import RPC, V0_3, V1_0, WORKING, WRONG_SHAPE, rpc_result
 from sandbox.formats.mcp import BAD_PARAMS, REFUSED, Json, RpcError, program_info
-from sandbox.formats.models.protocol import body_of, table_of
+from sandbox.models.protocol import body_of, table_of
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 

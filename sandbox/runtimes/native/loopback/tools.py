@@ -15,8 +15,8 @@ from sandbox.capabilities.base import Parameter
 from sandbox.errors import ActFailed, MalformedInput
 from sandbox.formats import guest_json, json_cbor, long_json
 from sandbox.formats.mcp import BAD_PARAMS, REFUSED, Json, RpcError, ToolServer, tool_result
-from sandbox.formats.models.protocol import body_of
 from sandbox.hostcall import Argument
+from sandbox.models.protocol import body_of
 from sandbox.runtimes.native.loopback.calls import JSON_HEADERS, HostCalls
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 

@@ -14,11 +14,11 @@ from http.server import BaseHTTPRequestHandler
 import pytest
 import structlog
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.http import client
 from akshi_mesh.http.proxy import use_proxy
 from akshi_mesh.process import advisories
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 from sandbox.advisories import status
 from sandbox.runtimes.scan import scan
 from tests.sandbox.advisories.records import record

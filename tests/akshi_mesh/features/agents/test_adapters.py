@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from akshi_mesh.features.agents.attempts import (
+from akshi_mesh.features.agents.running.attempts import (
     DeadlockCheck,
     JournalAdapter,
     TaskAdapter,

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from akshi_mesh.features.agents.agent_log import CHARS_KEPT, AgentLog, remedy
+from akshi_mesh.features.agents.running.agent_log import CHARS_KEPT, AgentLog, remedy
 from sandbox.errors import Fault, FaultCode
 
 TASK = b"\x01" * 32

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from tests.promises import world
 from tests.strict_providers import TEXT, serving_providers
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.features.agents.attempts import Attempts, originator_of, without_secrets
+from akshi_mesh.features.agents.running.attempts import Attempts, originator_of, without_secrets
 from sync.storage.database import MEMORY, Database
 from sync.tasks.events import StartAttempt
 from sync.tasks.messages import Completed, Failed, text_parts

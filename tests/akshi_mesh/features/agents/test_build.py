@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring import build
@@ -20,6 +19,7 @@ from akshi_mesh.features.agents.authoring.build import (
     begin,
     open_project,
 )
+from akshi_mesh.program.main import main
 from identity.trust import Capability
 
 INSTALLS = {

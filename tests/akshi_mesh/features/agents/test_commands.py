@@ -9,7 +9,7 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.change_commands import reload
+from akshi_mesh.features.agents.commands.changes import reload
 from identity.cid import wasm_cid
 from sandbox.errors import UnknownAgent
 from tests.akshi_mesh.features.secrets.world import new_home

@@ -12,8 +12,8 @@ import pytest
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.authoring.dev import FileWatch
 from akshi_mesh.features.agents.authoring.plain import caller_of
+from akshi_mesh.features.agents.authoring.watch import FileWatch
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.stopped_node import call_offline
 from tests.promises import world
@@ -164,7 +164,7 @@ def test_each_save_runs_until_ctrl_c_in_a_home_that_did_not_exist(tmp_path: Path
 def test_a_watch_sees_a_save_in_a_folder_and_no_half_written_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("akshi_mesh.features.agents.authoring.dev.EMPTY_NS", 60 * 10**9)
+    monkeypatch.setattr("akshi_mesh.features.agents.authoring.watch.EMPTY_NS", 60 * 10**9)
     (tmp_path / "agent.py").write_text("1")
     watch = FileWatch([tmp_path])
     assert not watch.has_changed()

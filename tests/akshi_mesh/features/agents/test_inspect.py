@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from wasmtime import Engine, Module, wat2wasm
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring.inspect import inspect, refusal
+from akshi_mesh.program.main import main
 
 ROOT = Path(__file__).parents[4]
 SCRIBE = ROOT / "examples" / "agents" / "scribe.wasm"

@@ -11,7 +11,6 @@ import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.cli.main import main
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.install import _put_back
@@ -22,6 +21,7 @@ from akshi_mesh.features.agents.packages.format import (
     read_package,
     write_package,
 )
+from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 from tests.akshi_mesh.features.agents.test_allow import terminal
 from tests.promises import world

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.agents.authoring import trial
+from akshi_mesh.program.main import main
 from tests.akshi_mesh.features.agents.test_project import write
 from tests.sandbox.runtimes.native_world import needs_jail
 

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 from akshi_mesh.audit_log import SCHEMA as AUDIT_SCHEMA
 from akshi_mesh.audit_log import AuditLog
-from akshi_mesh.features.agents.agent_log import AgentLog
+from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from identity.keys import Did
 from identity.trust import Capability

@@ -2,7 +2,7 @@
 
 import json
 
-from akshi_mesh.cli.main import main
+from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.audit import verify_audit
 from akshi_mesh.features.audit.export import (
     entry_bundle,
@@ -22,6 +21,7 @@ from akshi_mesh.features.audit.export import (
     write_bundle,
 )
 from akshi_mesh.features.audit.reader import AuditCheckpoint, open_note, origin_of
+from akshi_mesh.program.main import main
 from identity import cbor
 from identity.keys import Did, SigningKey
 from sync.journal.entry import ForkProof

@@ -10,7 +10,8 @@ import pytest
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents import operations
-from akshi_mesh.features.agents.service import ApprovedComponents, file_cid
+from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.deploy.review import Surroundings, request_text, review
 from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database

@@ -5,8 +5,8 @@ import stat
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.fleet import founding
+from akshi_mesh.program.main import main
 from akshi_mesh.transport.address import Address
 from tests.memberships import Signers
 from tests.promises import world

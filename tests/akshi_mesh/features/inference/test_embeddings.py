@@ -7,7 +7,7 @@ import pytest
 
 from sandbox.capabilities.inference import TEXTS_MAX, read_prompt
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
-from sandbox.formats.models.provider_requests import Provider
+from sandbox.models.provider_requests import Provider
 from sandbox.rules.budget import Money
 from tests.akshi_mesh.features.inference.test_service import PRICE, ask, failure_of, router_of
 from tests.akshi_mesh.http.world import answer, saying, serving

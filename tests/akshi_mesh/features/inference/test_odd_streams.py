@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 
 from akshi_mesh.features.inference import exchange as module
 from sandbox.errors import ActFailed, FaultCode, RequestFailed
-from sandbox.formats.models.provider_answers import PartialAnswer
 from sandbox.formats.sse import EventLines, Events
+from sandbox.models.provider_answers import PartialAnswer
 from tests.akshi_mesh.features.inference.test_service import (
     HELLO,
     OLLAMA,

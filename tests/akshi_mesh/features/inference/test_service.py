@@ -21,7 +21,7 @@ from sandbox.capabilities.inference import (
     read_prompt,
 )
 from sandbox.errors import ActFailed, FaultCode, PortRefused, ProviderRefusal
-from sandbox.formats.models.provider_requests import Provider
+from sandbox.models.provider_requests import Provider
 from sandbox.pacing import alarm
 from sandbox.ports import SecretsPort
 from sandbox.rules.budget import MICRO_MAX, Money

@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from sandbox.capabilities.inference import CALLS_MAX, Prompt, Route, answer_of, read_prompt
 from sandbox.errors import RequestFailed
-from sandbox.formats.models.provider_answers import PartialAnswer
-from sandbox.formats.models.provider_requests import Provider, body_of
 from sandbox.formats.sse import Events
+from sandbox.models.provider_answers import PartialAnswer
+from sandbox.models.provider_requests import Provider, body_of
 from tests.akshi_mesh.features.inference.test_service import KEY, ask, router_of
 from tests.akshi_mesh.http.world import OneSecret, answer, saying, serving
 from tests.sandbox.fakes import arrived

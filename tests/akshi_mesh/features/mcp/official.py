@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.features.mcp import packages
-from akshi_mesh.features.mcp.recipe import package_of
+from akshi_mesh.features.mcp.adding import packages
+from akshi_mesh.features.mcp.adding.recipe import package_of
 from tests.promises.world import ROOT
 
 CACHES = ROOT / ".venv-agents" / "mcp-servers"

@@ -6,8 +6,8 @@ import httpx2
 
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.features.mcp import operations
-from akshi_mesh.features.mcp.oauth import LoginOptions, sign_in
-from akshi_mesh.features.mcp.tokens import Logins
+from akshi_mesh.features.mcp.login.oauth import LoginOptions, sign_in
+from akshi_mesh.features.mcp.login.tokens import Logins
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import McpServerSpec
 from sync.storage.database import Database

@@ -14,9 +14,9 @@ from unittest.mock import patch
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp import operations
+from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.world import SERVER
 from tests.promises import world

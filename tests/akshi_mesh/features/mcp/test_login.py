@@ -26,8 +26,8 @@ from mcp.server.auth.settings import AuthSettings, ClientRegistrationOptions
 from mcp.server.mcpserver import MCPServer
 from mcp.shared.auth import OAuthToken
 
-from akshi_mesh.features.mcp.issuer import ask_issuer
-from akshi_mesh.features.mcp.tokens import PAUSE_MS, RENEWALS_AT_ONCE
+from akshi_mesh.features.mcp.login.issuer import ask_issuer
+from akshi_mesh.features.mcp.login.tokens import PAUSE_MS, RENEWALS_AT_ONCE
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import ActFailed, FaultCode, RequestFailed
 from sandbox.rules.endpoint import Url

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp import jsonc
-from akshi_mesh.features.mcp.recipe import Package, Recipe, from_json, package_of
+from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, from_json, package_of
 
 ENTRY = '{"command": "npx", "args": ["-y", "a", "${DIR}"], "env": {"N": 1}}'
 KEYS = st.sampled_from(["mcpServers", "servers", "command", "args", "env", "url", "a//b", '"'])

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import trio
 
+from akshi_mesh.features.mcp.login.tokens import Logins
 from akshi_mesh.features.mcp.pins import Pins, read_listing
 from akshi_mesh.features.mcp.service import McpService
-from akshi_mesh.features.mcp.tokens import Logins
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.audit import AuditRecord
 from sandbox.capabilities.mcp import ListTools, read_call_tool

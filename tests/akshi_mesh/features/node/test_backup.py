@@ -11,13 +11,13 @@ from typing import Any, cast
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.node import backup
 from akshi_mesh.features.secrets import known
 from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 from identity.keys import SigningKey
 from sandbox.rules.secrets import SecretBinding
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode

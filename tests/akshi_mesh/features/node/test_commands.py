@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.client import Client
 from akshi_mesh.features.node import commands
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 
 
 def test_node_stops_although_the_store_cannot_be_written(

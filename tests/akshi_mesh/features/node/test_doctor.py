@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.client import NotCompleted
 from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.process import installation
+from akshi_mesh.program.main import main
 from sandbox.kernel import landlock
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.native import program

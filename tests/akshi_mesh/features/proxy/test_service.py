@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.client import NotCompleted
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.proxy.config import ProxyConfig
-from sandbox.agent_spec import NAME_PATTERN
+from akshi_mesh.program.main import main
+from sandbox.rules.names import NAME_PATTERN
 from testnet.processes import NodeProcess
 from tests.akshi_mesh.http.tunnels import proxy_to
 from tests.akshi_mesh.http.world import OK, saying, serving

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.cli.main import main
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.service import commands
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
 
 AKSHI = [sys.executable, "-I", "-m", "akshi_mesh"]
 

@@ -9,14 +9,14 @@ import pytest
 
 from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.cli import answers
-from akshi_mesh.cli.config_check import COMPONENT
-from akshi_mesh.cli.main import main
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.task import commands, follow, operations
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.process.home import Home
+from akshi_mesh.program.config_check import COMPONENT
+from akshi_mesh.program.main import main
 from tests.akshi_mesh.cli.test_progress import Screen
 from tests.akshi_mesh.features.session import session_over
 from tests.akshi_mesh.features.task.world import FixedTasks, info, step

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from akshi_mesh.api.operation import OWNER, Caller
-from akshi_mesh.features.agents.attempts import task_run
+from akshi_mesh.features.agents.running.attempts import task_run
 from akshi_mesh.features.task.listing import ROWS_A_TURN
 from akshi_mesh.features.task.service import TaskService
 from akshi_mesh.router import CommitWindow

@@ -1,0 +1,64 @@
+"""Notice when a person saves the files of an agent."""
+
+import time
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from sandbox.runtimes.files import walk_folder
+
+TASK_POLL_S: Final = 0.1  # between two looks at a running task and at the files
+PAUSE_S: Final = 0.01  # one look at a file takes 10 µs
+EMPTY_NS: Final = 1_000_000_000  # how long a file may be empty while it is saved
+SHARE: Final = 0.02  # of a core, for looking at large folders
+
+
+class FileWatch:
+    """Looks at `paths`. It polls, as editors replace files in many ways."""
+
+    def __init__(self, paths: Sequence[Path]) -> None:
+        self._paths = paths
+        self._seen = self._snapshot()
+
+    def has_changed(self) -> bool:
+        """Return whether a file differs from the last call that returned True.
+
+        A file that has just become empty does not count: an editor is about to write it.
+        """
+        now, young_ns = self._snapshot(), time.time_ns() - EMPTY_NS
+        if now == self._seen:
+            return False
+        if any(size == 0 and saved_ns > young_ns for _, saved_ns, size, _ in now - self._seen):
+            return False
+        self._seen = now
+        return True
+
+    def wait_changed(self) -> None:
+        """Return when a file has changed."""
+        while True:
+            began = time.perf_counter()
+            if self.has_changed():
+                return
+            time.sleep(max(PAUSE_S, (time.perf_counter() - began) / SHARE))
+
+    def _snapshot(self) -> frozenset[tuple[str, int, int, int]]:
+        return frozenset(state for path in self._paths for state in _states(path))
+
+
+def _states(path: Path) -> Iterator[tuple[str, int, int, int]]:
+    if not path.is_dir():
+        yield from _state(path)
+        return
+    for place, folders, files in walk_folder(path):
+        folders[:] = [name for name in folders if name.isidentifier() and name != "__pycache__"]
+        for name in files:
+            if name.endswith(".py"):
+                yield from _state(Path(place, name))
+
+
+def _state(path: Path) -> Iterator[tuple[str, int, int, int]]:
+    try:
+        state = path.stat()
+    except OSError:  # it is being replaced
+        return
+    yield str(path), state.st_mtime_ns, state.st_size, state.st_ino

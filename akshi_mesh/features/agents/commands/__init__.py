@@ -1,0 +1,177 @@
+"""`agents …`: the list of all its commands, and those that show and control running agents."""
+
+from contextlib import suppress
+from typing import Annotated
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session, command
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.dev import (
+    dev,
+    print_log_line,
+)
+from akshi_mesh.features.agents.commands.changes import (
+    add,
+    allow_more,
+    deny,
+    deploy,
+    pack,
+    reload,
+    remove,
+    rollback,
+    update,
+)
+from akshi_mesh.features.agents.commands.printing import (
+    print_accepted,
+    print_caps,
+    print_state,
+    print_usage,
+    state_text,
+)
+from akshi_mesh.features.agents.commands.projects import build, inspect, new, run_pytest
+
+DESCRIPTION_CHARS = 60  # in a table
+NONE_TO_USE = "no agent that this node may use"
+FOLLOW_S = 60.0  # before the node is asked again
+
+
+def register(app: click.Group) -> None:
+    command(app, "list")(list_agents)
+    operation_command(app, operations.show, print_usage)
+    operation_command(app, operations.caps, print_caps)
+    operation_command(app, operations.start, print_state)
+    operation_command(app, operations.stop, print_state)
+    command(app, "restart")(restart)
+    command(app, "reload")(reload)
+    command(app, "add")(add)
+    command(app, "allow")(allow_more)
+    for function in (deny, pack, update, deploy, rollback, remove):
+        command(app, function.__name__)(function)
+    operation_command(app, operations.accept_runtime, print_accepted)
+    command(app, "dev")(dev)
+    command(app, "logs")(logs)
+    command(app, "test")(run_pytest)
+    command(app, "new")(new)
+    command(app, "build")(build)
+    command(app, "inspect")(inspect)
+
+
+def list_agents(
+    session: Session,
+    peer: Annotated[
+        str | None, Argument("PEER", help="Name or DID of another node, or @TAG.")
+    ] = None,
+) -> None:
+    """List the agents of the running node, or those of other nodes that this node may use.
+
+    Example: akshi-node agents list
+    """
+    if peer not in (None, "self"):
+        _list_of_peer(session, str(peer))
+        return
+    agents = session.call(operations.list_)
+    session.rows(
+        agents,
+        lambda agent: (
+            agent["name"],
+            state_text(agent),
+            ",".join(agent["capabilities"]) or "-",
+            agent["did"],
+        ),
+        empty=f"no agents; write [[agents]] in {session.home.config_path}",
+    )
+    for agent in agents:
+        if agent["hint"]:
+            output.hint(agent["hint"])
+    note_changed(session)
+
+
+def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
+    """Name the running agents whose files have changed, so that their next start would fail."""
+    from akshi_mesh.api.errors import NotKnown
+
+    with suppress(NotKnown):  # a node of an earlier release
+        for one in session.call(operations.changed, thorough=thorough):
+            if only in ("", one.name):
+                output.note(
+                    f"the files of {one.name} have changed: it runs its old code, and a restart"
+                    " of the node stops it until you approve the new one"
+                )
+                output.hint(f"akshi-node agents reload {one.name} --approve")
+
+
+def _list_of_peer(session: Session, peer: str) -> None:
+    from akshi_mesh.errors import Unreachable, UsageError
+    from akshi_mesh.feature import has
+
+    if not has("directory", "operations"):
+        raise UsageError("this build cannot ask peers for their agents")
+    from akshi_mesh.features.directory import operations as directory
+
+    def row(agent: directory.ListedAgent) -> tuple[str, ...]:
+        if (health := agent.health) is None:
+            return agent.address, "unknown", "-", "-", agent.description[:DESCRIPTION_CHARS]
+        queue = output.task_counts(health.running, health.waiting, 0)
+        about = agent.description[:DESCRIPTION_CHARS]
+        return agent.address, health.state, health.version or "-", queue, about
+
+    listings = session.call(directory.agents, peer)
+    if peer.startswith("@"):
+        rows: list[tuple[str, ...]] = []
+        for one in listings:
+            rows += map(row, one.agents)
+            if one.why or not one.agents:
+                state, why = "absent" if one.is_absent else "-", one.why or NONE_TO_USE
+                rows.append((one.node, state, "-", "-", why))
+        if session.as_json:
+            output.print_json_lines(listings)
+        else:
+            output.print_table(rows)
+        return
+    (listing,) = listings
+    if listing.why and not listing.agents:
+        raise Unreachable(f"{listing.node}: {listing.why}", hint="akshi-node peers")
+    session.rows(listing.agents, row, empty=f"{listing.node} has {NONE_TO_USE}")
+    if listing.why:
+        output.note(f"{listing.node}: {listing.why}")
+
+
+def restart(session: Session, agent: Annotated[str, Argument("AGENT")]) -> None:
+    """Restart an agent at once, and run its interrupted tasks again.
+
+    Example: akshi-node agents restart reader
+    """
+    info = session.call(operations.restart, agent)
+    session.answer(info, text=f"{agent} {state_text(info)}")
+    note_changed(session, only=agent)
+
+
+def logs(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    *,
+    follow: Annotated[bool, Option("--follow", "-f", help="Keep printing new lines.")] = False,
+    task: Annotated[
+        str, Option(metavar="ID", help="Only this task; the first digits are enough.")
+    ] = "",
+) -> None:
+    """Print the newest log lines and host calls of an agent.
+
+    Example: akshi-node agents logs reader --follow
+    """
+    after, wait_s, node = 0, 0.0, session.node()
+    while True:
+        lines = node.call(operations.logs, agent, after=after, task=task, wait_s=wait_s)
+        for line in lines:
+            after = line.number
+            if session.as_json:
+                output.print_json(line)
+            else:
+                print_log_line(line, about=f"{output.when(line.at_ms)} {line.task[:8]} ")
+        if not follow:
+            return
+        wait_s = FOLLOW_S

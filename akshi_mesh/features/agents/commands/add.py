@@ -1,0 +1,390 @@
+"""Write an agent into runtime.toml, with the capabilities that a person allows."""
+
+import ast
+import json
+import re
+import shlex
+import shutil
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, get_args, get_type_hints
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents.authoring.inspect import inspect
+from akshi_mesh.features.agents.authoring.libraries import (
+    ENVIRONMENT,
+    install_libraries,
+    make_environment,
+)
+from akshi_mesh.features.agents.authoring.project import NativeProject
+from akshi_mesh.features.agents.authoring.requirements import read_text, script_requirements
+from akshi_mesh.features.agents.authoring.trial import try_agent, try_program
+from akshi_mesh.features.agents.commands.allow import (
+    asked_budget,
+    config_path,
+    note_missing_model,
+)
+from akshi_mesh.features.agents.rights import (
+    COMPILED,
+    Allowed,
+    entry,
+    from_here,
+    read_allowed,
+    refuse_journal_of_others,
+    spec_of,
+)
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+from sandbox.capabilities import DECLARATIONS
+from sandbox.errors import InvalidAgent
+from sandbox.runtimes.native.folder import ProgramFolder
+from sandbox.runtimes.native.program import files_outside
+from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
+
+# The names of the SDK that need a capability.
+_SDK: Final = {
+    **{capability.value: capability for capability in Capability},
+    "http": Capability.HTTP_FETCH,
+    "agents": Capability.A2A,
+    "agent_tool": Capability.A2A,
+    "mcp_tools": Capability.MCP,
+    "Assistant": Capability.INFERENCE,
+}
+_WEB: Final = frozenset({"requests", "httpx", "urllib3", "urllib.request", "http.client"})
+_HOST: Final = re.compile(r"(https?://[A-Za-z0-9][A-Za-z0-9.-]*(?::\d{1,5})?)(?=[/?#]|$)")
+
+Uses = Mapping[Capability, tuple[str, ...]]  # with the hosts that the source names
+_TARGETS: Final = {
+    Capability.A2A: "which agents, such as bob/reader",
+    Capability.FILESYSTEM: "which directories",
+    Capability.HTTP_FETCH: "which hosts",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """What the options of `agents add` say; a person is asked for the rest."""
+
+    name: str
+    allow: Sequence[str] = ()
+    tier: int | None = None
+    a2a_port: int = 0
+    has_trial: bool = True
+    budget: str | None = None
+    inherits: bool = False
+    signer: str | None = None
+    takes_settings: bool = False
+
+
+def write_agent(session: Session, source: Path, choices: Choices) -> str:
+    """Install an agent's libraries, try it, and write it into runtime.toml; return its CID.
+
+    Without a terminal, only what `choices` names is allowed.
+
+    Raises:
+        UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
+    """
+    uses: Uses
+    allowed = read_allowed(choices.allow)
+    _refuse_second(session, choices.name, source)
+    if source.suffix == COMPILED:
+        compiled = inspect(source)
+        if compiled.component.problems:
+            raise InvalidAgent(str(source), why=compiled.component.problems[0])
+        cid, uses = compiled.cid, dict.fromkeys(sorted(compiled.component.capabilities), ())
+    else:
+        _refuse_shared_libraries(session, source)
+        install_libraries(source)
+        code = read_source(source)
+        cid, uses = code.cid, _uses(source, code)
+        if choices.has_trial:
+            try_agent(source)
+    _write(session, choices, source, _asked(source, uses, allowed, choices.name))
+    return cid
+
+
+def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:
+    """Return the rights and the budget for the agent of a package; a terminal is asked."""
+    named = allowed = read_allowed(choices.allow)
+    budget = choices.budget
+    if sys.stdin.isatty():
+        allowed = _asked(Path(choices.name), wanted, allowed, choices.name)
+    if budget is None and Capability.INFERENCE in allowed.keys() - named:
+        budget = asked_budget(session)
+    texts = [
+        f"{capability}:{target}" if target else str(capability)
+        for capability, targets in allowed.items()
+        for target in targets or ("",)
+    ]
+    return from_here(session, texts), budget
+
+
+def write_program(session: Session, project: NativeProject, choices: Choices) -> str:
+    """Write a native program as `write_agent` does. Without a tier, a person must agree to tier 2.
+
+    Raises:
+        UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
+    """
+    folder, allowed = project.folder, read_allowed(choices.allow)
+    _refuse_second(session, choices.name, folder)
+    native = {"tier": _agreed_tier(session, project, choices.tier), "command": project.command}
+    with ExitStack() as undo:
+        if project.requirements.wanted:
+            make_environment(folder, project.requirements)
+            # It would count as the project's own next time, and never get a further library.
+            undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
+            warn_of_outside_files(folder, project.command)  # a wheel can replace the program
+        cid = ProgramFolder(folder).cid(project.command)
+        if port := _a2a_port(session, project, choices, native):
+            native["a2a_port"] = port
+        allowed = _asked(folder, project.uses(), allowed, choices.name)
+        _write(session, choices, folder, allowed, **native)
+        undo.pop_all()
+    return cid
+
+
+def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> int:
+    folder, tiers = project.folder, get_args(get_type_hints(AgentSpec)["tier"])[1:]
+    if tier not in (None, *tiers):
+        raise UsageError(f"--tier: a native program wants {' or '.join(map(str, tiers))}")
+    for home in (session.home.path.resolve(), Path.home().resolve()):
+        if home.is_relative_to(folder.resolve()):
+            raise UsageError(f"the program could read {home}; give it a folder of its own")
+    if folder.resolve().is_relative_to(session.home.path.resolve()):
+        raise UsageError(f"no program may see the home of the node; move {folder} out of it")
+    output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
+    is_there = not project.requirements.wanted  # else its program comes with its libraries
+    is_wider = is_there and warn_of_outside_files(folder, project.command)
+    what = "these files" if is_wider else "this folder"
+    question = f"Run it in tier 2, as a jailed process that may read {what}?"
+    if tier is None and not (sys.stdin.isatty() and click.confirm(question, err=True)):
+        raise UsageError("it needs a jailed process instead of WebAssembly; to agree, add --tier 2")
+    return tier or 2
+
+
+def _a2a_port(
+    session: Session, project: NativeProject, choices: Choices, native: Mapping[str, Any]
+) -> int:
+    """Try a program, and return the port on which it is an A2A server, or 0."""
+    named, port = project.a2a_port(), None
+    if choices.has_trial:
+        given = {"a2a_port": choices.a2a_port} if choices.a2a_port else {}
+        # With a model, as its variables are in the environment only then. No request gets through.
+        allowed: Allowed = {Capability.INFERENCE: ()}
+        _, spec = _edited(session, choices.name, project.folder, allowed, **native, **given)
+        port = try_program(spec, hidden=[str(session.home.path)], is_server=named is not None)
+    if choices.a2a_port or port == 0 or (port is None and named is None):
+        return choices.a2a_port
+    port = port or named
+    if sys.stdin.isatty():
+        question, ports = "It is an A2A server. On which port?", click.IntRange(1, 65_535)
+        return int(click.prompt(question, default=port or None, type=ports, err=True))
+    if not port:
+        raise UsageError("it seems to be an A2A server; name its port with --a2a-port PORT")
+    output.note(f"it is an A2A server: a2a_port = {port}; --a2a-port names another")
+    return port
+
+
+def _refuse_second(session: Session, name: str, source: Path) -> None:
+    for spec in session.last_config().agents:
+        if spec.path == str(source):
+            why = f"{source} is agent {spec.name} in {config_path(session)} already"
+            raise UsageError(why, hint=f"akshi-node agents reload {spec.name}")
+        if spec.name.lower() == name.lower():
+            raise UsageError(f"there is an agent {spec.name} already; choose another --name")
+    spec_of(name, str(source), {})  # raises if the name is wrong
+
+
+def _refuse_shared_libraries(session: Session, source: Path) -> None:
+    """Raise UsageError if a script's own libraries would replace those of an agent beside it."""
+    for spec in session.last_config().agents:
+        other = Path(spec.source)
+        is_beside = spec.is_python and other.parent == source.parent and other.is_file()
+        if is_beside and source.is_file():
+            ours, theirs = script_requirements(source), script_requirements(other)
+            if ours.wanted and ours.text != theirs.text:
+                why = f"the libraries of {source.name} would change agent {spec.name} beside it"
+                raise UsageError(f"{why}; give it a folder of its own")
+
+
+def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
+    """Name the files outside its folder that a native program may read; return True if any.
+
+    Its author chooses these paths, by a link or by the interpreter of a script.
+    """
+    outside = files_outside(ProgramFolder(folder).program(command[0]), folder)
+    for path in outside:
+        output.note(f"it may also read {escape_text(path)}")
+    return bool(outside)
+
+
+def _write(
+    session: Session, choices: Choices, source: Path, allowed: Allowed, **native: Any
+) -> None:
+    name, budget = choices.name, choices.budget
+    typed = (f"{Capability.FILESYSTEM}:{one}" for one in allowed.get(Capability.FILESYSTEM, ()))
+    allowed = {**allowed, **read_allowed(from_here(session, typed))}
+    spec_of(name, str(source), allowed)  # raises if the name or an allowlist is wrong
+    refuse_journal_of_others(session, name, allowed)
+    if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
+        budget = asked_budget(session)  # a script that names its rights is asked nothing
+    edit, _ = _edited(session, name, source, allowed, **native)
+    if budget is not None:
+        edit.set((*edit.agent(name), "spend", "daily"), budget)
+    edit.write()
+    output.note(f"{name} is in {edit.path}, and may use {', '.join(allowed) or 'no capability'}")
+    if Capability.INFERENCE in allowed:
+        note_missing_model(edit, name)
+    if Capability.MCP in allowed:
+        output.hint(f"akshi-node mcp add NAME --agent {name} -- COMMAND")
+
+
+def _uses(source: Path, code: Source) -> Uses:
+    """Return what the agent's own modules use. Those that pip has installed do not count."""
+    folder = source if source.is_dir() else source.parent
+    installed = {
+        re.split(r"[/,.]", line, maxsplit=1)[0]
+        for libraries in (source, folder / LIBRARIES)
+        for record in libraries.glob("*.dist-info/RECORD")
+        if record.is_file()
+        for line in read_text(record).splitlines()
+    }
+    modules = json.loads(code.order)["modules"].items()
+    own = [
+        text
+        for name, (_, _, text) in modules
+        if not text.startswith("\0")  # a data file, such as requirements.txt
+        and name.partition(".")[0] not in installed
+    ]
+    try:
+        return uses_of(own)
+    except (SyntaxError, ValueError) as mistake:
+        why = f"{source}: {mistake}"
+        raise UsageError(why, hint="akshi-node agents dev FILE") from mistake
+    except (RecursionError, MemoryError) as mistake:  # how the parser of Python ends then
+        raise UsageError(f"{source}: an expression in it is nested too deeply") from mistake
+
+
+def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> Allowed:
+    """Return `allowed`, with what a person allows of the other capabilities in use."""
+    given = dict(allowed)
+    for capability, hosts in uses.items():
+        if capability in given:
+            continue
+        if not sys.stdin.isatty():
+            output.note(f"{source.name} uses {capability}, and may not: --allow {capability}")
+            target = "" if DECLARATIONS[capability].section is None else ":TARGET"
+            if capability is not Capability.MCP:  # `mcp add` allows it
+                output.hint(f"akshi-node agents allow {name} {capability}{target}")
+        elif DECLARATIONS[capability].section is None:
+            if click.confirm(f"May it use {capability}?", default=False, err=True):
+                given[capability] = ()
+        elif targets := _asked_targets(capability, hosts):
+            given[capability] = targets
+    return given
+
+
+def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str, ...]:
+    if hosts:
+        return tuple(
+            host
+            for host in hosts
+            if click.confirm(f"May it use {capability} for {escape_text(host)}?", err=True)
+        )
+    question = f"May it use {capability}? If so, for {_TARGETS[capability]}"
+    answer: str = click.prompt(question, default="none", err=True)
+    return () if answer.strip() in ("", "none") else tuple(answer.replace(",", " ").split())
+
+
+# --- the source: it is read, never run ------------------------------------------------------------
+
+
+def uses_of(sources: Iterable[str]) -> Uses:
+    r"""Return the capabilities that modules use, as far as their text shows it.
+
+    >>> uses_of(["import akshi\nakshi.http.get('https://example.org/a')"])
+    {<Capability.HTTP_FETCH: 'http_fetch'>: ('example.org',)}
+
+    Raises:
+        SyntaxError, ValueError: a module cannot be parsed.
+    """
+    capabilities: set[Capability] = set()
+    hosts: dict[str, None] = {}
+    for source in sources:
+        tree = ast.parse(source)
+        capabilities.update(_capabilities(tree))
+        hosts.update(dict.fromkeys(_hosts(tree)))
+    return {
+        capability: tuple(hosts) if capability is Capability.HTTP_FETCH else ()
+        for capability in sorted(capabilities)
+    }
+
+
+def _capabilities(tree: ast.Module) -> Iterator[Capability]:
+    names = {"akshi"}
+    assistants = {"Assistant"}
+    for node in ast.walk(tree):
+        match node:
+            case ast.Import(names=imported):
+                names.update(one.asname or one.name for one in imported if one.name == "akshi")
+                if any(_is_web(one.name) for one in imported):
+                    yield Capability.HTTP_FETCH
+            case ast.ImportFrom(module="akshi", names=imported):
+                yield from (_SDK[one.name] for one in imported if one.name in _SDK)
+                assistants.update(a.asname for a in imported if a.name == "Assistant" and a.asname)
+            case ast.ImportFrom(module=str(module), names=imported):
+                if _is_web(module) or any(_is_web(f"{module}.{one.name}") for one in imported):
+                    yield Capability.HTTP_FETCH
+    for node in ast.walk(tree):
+        match node:
+            case ast.Attribute(value=ast.Name(id=name), attr=attribute) if name in names:
+                if attribute in _SDK:
+                    yield _SDK[attribute]
+            case ast.Call(func=ast.Name(id=name) | ast.Attribute(attr=name), keywords=keywords):
+                memories = (ast.unparse(one.value) for one in keywords if one.arg == "memory")
+                if name in assistants and any(memory != "None" for memory in memories):
+                    yield Capability.JOURNAL
+
+
+def _is_web(module: str) -> bool:
+    return module in _WEB or module.partition(".")[0] in _WEB
+
+
+def _hosts(tree: ast.Module) -> Iterator[str]:
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Constant) and isinstance(node.value, str):
+            found = _HOST.match(node.value)
+            if found:
+                yield found[1].removeprefix("https://")
+
+
+# --- runtime.toml ---------------------------------------------------------------------------------
+
+
+def _edited(
+    session: Session, name: str, source: Path, allowed: Allowed, **native: Any
+) -> tuple[ConfigEdit, AgentSpec]:
+    """Return the configuration with the agent, not written yet, and the agent as it is read there.
+
+    Raises:
+        UsageError: the file would not be valid with it.
+    """
+    edit = ConfigEdit(config_path(session))
+    edit.append(("agents",), entry(name, _written(source, edit.path.parent), allowed, **native))
+    made = next((spec for spec in edit.check().agents if spec.name == name), None)
+    if made is None or made.path != str(source) or made.capabilities != frozenset(allowed):
+        raise UsageError(f"{source} cannot be written into {edit.path}; write it by hand")
+    return edit, made
+
+
+def _written(source: Path, folder: Path) -> str:
+    return str(source.relative_to(folder) if source.is_relative_to(folder) else source)

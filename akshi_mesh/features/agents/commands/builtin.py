@@ -1,0 +1,84 @@
+"""`agents add` for the agents that come with the node."""
+
+import sys
+from pathlib import Path
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.config.builtin import add_builtin
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents.authoring.project import needs_process
+from akshi_mesh.features.agents.commands.add import Choices
+from akshi_mesh.features.agents.commands.allow import (
+    asked_budget,
+    config_path,
+    note_missing_model,
+)
+from akshi_mesh.features.agents.rights import from_here, read_allowed, refuse_inheritance
+from identity.trust import Capability
+from sandbox.builtin import BUILTINS, FOLDER
+from sandbox.runtimes.python.source import MAIN_NAMES, read_source
+
+
+def is_builtin(word: str, choices: Choices) -> bool:
+    """Return whether `word` names a built-in agent, and no agent of the user that lies here.
+
+    A folder of that name may just hold what the agent is to read, on a disk where each file is
+    executable.
+    """
+    path = Path(word)
+    if word not in BUILTINS or not path.is_dir():
+        return word in BUILTINS and not path.exists()
+    if choices.tier not in (None, 1) or any((path / name).exists() for name in MAIN_NAMES):
+        return False
+    folders = read_allowed(choices.allow).get(Capability.FILESYSTEM, ())
+    is_read = any(path.resolve() == Path(one).expanduser().resolve() for one in folders)
+    return is_read or not needs_process(path)
+
+
+def write_builtin(session: Session, builtin: str, choices: Choices) -> tuple[str, str]:
+    """Write the agent into runtime.toml with what it needs; return its name and its CID.
+
+    Raises:
+        UsageError: it needs no such right, or lacks a folder; nothing was written.
+    """
+    name, needs = choices.name or builtin, BUILTINS[builtin].needs
+    allowed = read_allowed(from_here(session, (text.removesuffix(":") for text in choices.allow)))
+    if choices.tier not in (None, 1) or choices.a2a_port:
+        raise UsageError(f"{builtin} runs in tier 1, without --a2a-port")
+    if more := [capability for capability in allowed if capability not in needs]:
+        raise UsageError(f"{builtin} does not use {more[0]}; leave out --allow {more[0]}")
+    edit = ConfigEdit(config_path(session))
+    if any(spec.name.lower() == name.lower() for spec in session.last_config().agents):
+        hint = f"akshi-node agents allow {name} filesystem:DIR"
+        why = f"there is an agent {name} already; choose another --name"
+        raise UsageError(why, hint=hint if Capability.FILESYSTEM in needs else "")
+    folders = allowed.get(Capability.FILESYSTEM, ())
+    if Capability.FILESYSTEM in needs and not folders:
+        folders = (_asked_folder(session, builtin),)
+    if not choices.inherits:
+        refuse_inheritance(session, name, FOLDER / builtin)
+    cid = read_source(FOLDER / builtin).cid
+    add_builtin(edit, builtin, name=name, folders=folders)
+    if budget := choices.budget or asked_budget(session):
+        edit.set((*edit.agent(name), "spend", "daily"), budget)
+    edit.write()
+    output.note(f"{name} is in {edit.path}, and may use only these:")
+    for capability, why in needs.items():
+        where = f" in {', '.join(folders)}" if capability is Capability.FILESYSTEM else ""
+        output.note(escape_text(f"  {capability}, to {why}{where}"))
+    note_missing_model(edit, name)
+    output.hint(f"to ask it: akshi-node chat self/{name}")
+    return name, cid
+
+
+def _asked_folder(session: Session, builtin: str) -> str:
+    if not sys.stdin.isatty():
+        hint = f"akshi-node agents add {builtin} --allow filesystem:DIR"
+        raise UsageError("name the folder that it may read", hint=hint)
+    typed: str = click.prompt("Which folder may it read", err=True)
+    return from_here(session, [f"filesystem:{typed.strip()}"])[0].partition(":")[2]

@@ -1,0 +1,384 @@
+"""`agents add`, `update`, `deploy` and others: change the code and the rights of agents."""
+
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.dev import (
+    AllowOption,
+    InheritOption,
+    NameOption,
+)
+from akshi_mesh.features.agents.commands.printing import state_text
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.agents.commands.add import Choices
+    from sandbox.agent_spec import AgentSpec
+
+DEPLOY_WAIT_S = 300
+TierOption = Annotated[
+    int | None,
+    Option(
+        "--tier",
+        metavar="N",
+        help="Isolation: 1 WebAssembly, 2 jailed process, 3 microVM; by default proposed.",
+    ),
+]
+BudgetOption = Annotated[
+    str | None, Option(metavar="AMOUNT", help="What it may spend a day, such as 2.00USD.")
+]
+SignerOption = Annotated[
+    str | None, Option(metavar="DID", help="Take the package only if this node has signed it.")
+]
+YesOption = Annotated[bool, Option("--yes", "-y", help="Do not ask.")]
+ToOption = Annotated[
+    list[str] | None, Option("--to", metavar="NODE", help="Another node, or @TAG; repeatable.")
+]
+EverywhereOption = Annotated[
+    bool, Option("--everywhere", help="All nodes that it was deployed to.")
+]
+WaitOption = Annotated[
+    int, Option("--wait", metavar="SECONDS", min=0, help="How long to follow other nodes.")
+]
+SettingsOption = Annotated[
+    bool, Option("--settings", help="Give it the limits and the schedule that its package wants.")
+]
+TrialOption = Annotated[
+    bool, Option("--trial/--no-trial", help="Start it once in its jail, without any right.")
+]
+
+
+def reload(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    *,
+    cid: Annotated[
+        str | None,
+        Option(metavar="CID", help="Approve the file only if it has this CID."),
+    ] = None,
+    approve: Annotated[bool, Option("--approve", help="Approve the file as it is.")] = False,
+) -> None:
+    """Load the changed file of an agent. Running tasks finish with the old one.
+
+    Example: akshi-node agents reload reader
+    """
+    if approve:
+        from akshi_mesh.features.agents.authoring.libraries import install_libraries
+        from akshi_mesh.features.agents.cid import file_cid
+
+        spec = _spec(session, agent)
+        if spec.is_python:
+            install_libraries(Path(spec.source))
+        cid = file_cid(spec)
+    elif cid:
+        from identity.cid import respelled
+
+        cid = respelled(cid)
+    for spec in session.last_config().agents if cid else ():
+        if spec.name == agent and spec.command:
+            from akshi_mesh.features.agents.commands.add import warn_of_outside_files
+
+            warn_of_outside_files(Path(spec.source), spec.command)
+    _load(session, agent, cid)
+
+
+def _load(session: Session, agent: str, cid: str | None) -> None:
+    """Load an agent again; with `cid`, approve this file, also for a node that does not run."""
+    from akshi_mesh.client import NoNode
+    from akshi_mesh.features.agents.authoring.compiling import noting_compilation
+
+    try:
+        with noting_compilation():
+            info = session.call(operations.reload, agent, cid=cid)
+    except NoNode:
+        if session.home.is_held():  # a running node may still answer
+            raise
+        _spec(session, agent)  # raises if the agent is not configured
+        if cid is None:
+            raise
+        approved = session.call(operations.approve, agent, cid)
+        session.answer(
+            approved, text=f"{agent}: {cid} is approved, and runs at the next start of the node"
+        )
+    else:
+        session.answer(info, text=f"{agent} {state_text(info)}")
+
+
+def add(
+    session: Session,
+    file: Annotated[
+        str, Argument("FILE", help="Python file, .wasm file, project, binary, package or its URL.")
+    ],
+    *,
+    name: NameOption = None,
+    allow: AllowOption = None,
+    budget: BudgetOption = None,
+    inherit: InheritOption = False,
+    tier: TierOption = None,
+    command: Annotated[
+        str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
+    ] = None,
+    a2a_port: Annotated[
+        int | None,
+        Option("--a2a-port", metavar="PORT", help="Where the program is an A2A server."),
+    ] = None,
+    trial: TrialOption = True,
+    signer: SignerOption = None,
+    settings: SettingsOption = False,
+) -> None:
+    """Add an agent to runtime.toml, and start it if the node runs.
+
+    For each capability that it uses and --allow does not name, you are asked. Without a
+    terminal, the answer is no. The libraries that its project names are installed beside it. For
+    a Python project, a Node project or a binary, tier 2 is proposed. An agent that cannot start is
+    not added. `documents` with --allow filesystem:DIR and `assistant` come with the node.
+
+    Example: akshi-node agents add clerk.py --allow journal
+    """
+    from akshi_mesh.errors import UsageError
+    from akshi_mesh.features.agents.commands import packages
+    from akshi_mesh.features.agents.commands.add import Choices
+    from akshi_mesh.features.agents.commands.allow import reload_node
+    from akshi_mesh.features.agents.rights import read_budget
+
+    session.require_home()
+    if a2a_port is not None and not 0 < a2a_port < 1 << 16:
+        raise UsageError("--a2a-port: want 1 to 65535")
+    daily = None if budget is None else read_budget(budget)
+    choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
+    if signer is not None or packages.is_package(file):
+        if command is not None or a2a_port is not None or tier not in (None, 1):
+            raise UsageError("a package runs in tier 1, without --command and --a2a-port")
+        _add_package(session, file, replace(choices, signer=signer, takes_settings=settings))
+        return
+    name, cid = _add_source(session, file, choices, command)
+    if _spec(session, name).spend is not None:  # a budget comes only with the whole file
+        reload_node(session)
+    _load(session, name, cid)
+
+
+def _add_package(session: Session, file: str, choices: "Choices") -> None:
+    from akshi_mesh.features.agents.commands import packages
+
+    with packages.uploaded(session, file) as upload:
+        done = packages.add(session, upload, choices)
+    if session.home.is_held():
+        info = session.call(operations.show, done.name)
+        session.answer(info, text=f"{done.name} {state_text(info)}")
+    else:
+        text = f"{done.name}: {done.cid} is approved, and runs at the next start of the node"
+        session.answer(operations.ApprovedAgent(done.name, done.cid), text=text)
+
+
+def _add_source(
+    session: Session, file: str, choices: "Choices", command: str | None
+) -> tuple[str, str]:
+    """Write a file or a project into runtime.toml, and return the agent's name and CID."""
+    from akshi_mesh.config.load import placed
+    from akshi_mesh.errors import UsageError
+    from akshi_mesh.features.agents.authoring.project import needs_process, recognise
+    from akshi_mesh.features.agents.commands.add import write_agent, write_program
+    from akshi_mesh.features.agents.commands.builtin import is_builtin, write_builtin
+    from akshi_mesh.features.agents.rights import refuse_inheritance
+
+    if command is None and is_builtin(file, choices):
+        return write_builtin(session, file, choices)
+    source = Path(placed(str(Path(file)), base=Path.cwd()))
+    if not source.exists():
+        raise UsageError(f"{source}: no such file")
+    name, tier = choices.name or source.stem, choices.tier
+    is_native = command is not None or choices.a2a_port != 0
+    is_native = is_native or (needs_process(source) if tier is None else tier != 1)
+    project = recognise(source, command) if is_native else None
+    if not choices.inherits and all(spec.name != name for spec in session.last_config().agents):
+        refuse_inheritance(session, name, project.folder if project else source)
+    if project:
+        return name, write_program(session, project, replace(choices, name=name))
+    return name, write_agent(session, source, replace(choices, name=name))
+
+
+def pack(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    *,
+    out: Annotated[
+        Path | None, Option("--out", metavar="FILE", help="By default AGENT-VERSION.akshi.")
+    ] = None,
+    version: Annotated[
+        str | None,
+        Option(metavar="TEXT", help="By default that of runtime.toml or pyproject.toml."),
+    ] = None,
+    include: Annotated[
+        list[str] | None,
+        Option(metavar="PATTERN", help="Files of its folder that are not code; repeatable."),
+    ] = None,
+) -> None:
+    """Write an agent into one signed file: its code, its libraries and the rights that it wants.
+
+    Example: akshi-node agents pack clerk --version 1.0 --out clerk.akshi
+    """
+    from akshi_mesh.features.agents.commands import packages
+
+    packages.pack(session, agent, out, version, include or ())
+
+
+def update(
+    session: Session,
+    words: Annotated[
+        list[str], Argument("[AGENT] FILE", help="A package or its URL; it names the agent.")
+    ],
+    *,
+    allow: AllowOption = None,
+    signer: SignerOption = None,
+    settings: SettingsOption = False,
+    trial: TrialOption = True,
+    dry_run: Annotated[bool, Option("--dry-run", help="Only show what would change.")] = False,
+    yes: YesOption = False,
+) -> None:
+    """Give an agent the code of another package, and show what changes. It gets no right unasked.
+
+    Running tasks end with their old code. Another signer than before must be named with --signer.
+
+    Example: akshi-node agents update clerk.akshi
+    """
+    from akshi_mesh.errors import UsageError
+    from akshi_mesh.features.agents.commands import packages, versions
+    from akshi_mesh.features.agents.commands.add import Choices
+
+    if not 1 <= len(words) <= 2:
+        raise UsageError("name one package, after its agent if that has another name")
+    agent = words[0] if len(words) == 2 else None
+    choices = Choices("", allow or (), has_trial=trial, signer=signer, takes_settings=settings)
+    with packages.uploaded(session, words[-1]) as upload:
+        changes = session.call(operations.preview, upload, agent=agent, signer=signer)
+        versions.show_changes(session, changes)
+        if dry_run:
+            session.answer(changes, text="")
+        else:
+            versions.update(session, upload, changes, choices, is_asked=not yes)
+
+
+def deploy(
+    session: Session,
+    file: Annotated[str, Argument("FILE", help="A package or its URL.")],
+    *,
+    to: ToOption = None,
+    wait: WaitOption = DEPLOY_WAIT_S,
+) -> None:
+    """Put the agent of a package on other nodes, or update it there.
+
+    It goes to a few nodes first, and stops if it does not start there. Each owner must approve it,
+    or have given this node the right by `deploy allow`. Absent nodes follow when they return.
+
+    Example: akshi-node agents deploy clerk.akshi --to bob --to @gpu
+    """
+    from akshi_mesh.features.agents.commands import deployments
+
+    deployments.deploy(session, file, to or (), wait_s=wait)
+
+
+def rollback(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    *,
+    to: ToOption = None,
+    everywhere: EverywhereOption = False,
+    wait: WaitOption = DEPLOY_WAIT_S,
+) -> None:
+    """Go back to the code that an agent had before its last update. Its rights and data stay.
+
+    With --to or --everywhere, undo its last deployment on other nodes instead.
+
+    Example: akshi-node agents rollback clerk
+    """
+    from akshi_mesh.features.agents.commands import deployments, versions
+
+    if to or everywhere:
+        deployments.rollback(session, agent, to or (), wait_s=wait)
+    else:
+        hint = f"akshi-node agents rollback {agent} --everywhere"
+        with deployments.hint_if_deployed(session, agent, hint):
+            versions.rollback(session, agent)
+
+
+def remove(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    *,
+    purge: Annotated[
+        bool, Option("--purge", help="Delete its database, journal, secrets and packages, too.")
+    ] = False,
+    to: ToOption = None,
+    everywhere: EverywhereOption = False,
+    wait: WaitOption = DEPLOY_WAIT_S,
+    yes: YesOption = False,
+) -> None:
+    """Remove an agent from runtime.toml and the running node, and name all that refers to it.
+
+    With --to or --everywhere, remove it from nodes that it was deployed to instead.
+
+    Example: akshi-node agents remove clerk --yes
+    """
+    from akshi_mesh.features.agents.commands import deployments
+    from akshi_mesh.features.agents.commands.remove import remove_agent
+
+    if to or everywhere:
+        deployments.remove(session, agent, to or (), purges=purge, is_asked=not yes, wait_s=wait)
+    else:
+        hint = f"akshi-node agents remove {agent} --everywhere"
+        with deployments.hint_if_deployed(session, agent, hint):
+            remove_agent(session, agent, purges=purge, is_asked=not yes)
+
+
+def allow_more(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    capabilities: Annotated[
+        list[str] | None,
+        Argument("CAPABILITY", help="Such as inference, http_fetch:HOST or filesystem:DIR."),
+    ] = None,
+    *,
+    budget: BudgetOption = None,
+) -> None:
+    """Give an agent further capabilities or a budget, in runtime.toml and in the running node.
+
+    Example: akshi-node agents allow clerk inference --budget 2.00USD
+    """
+    from akshi_mesh.features.agents.commands import allow
+
+    allow.allow_more(session, agent, capabilities or (), budget)
+
+
+def deny(
+    session: Session,
+    agent: Annotated[str, Argument("AGENT")],
+    capabilities: Annotated[
+        list[str] | None, Argument("CAPABILITY", help="A whole capability, or one of its targets.")
+    ] = None,
+    *,
+    budget: Annotated[bool, Option("--budget", help="Take its budget away.")] = False,
+) -> None:
+    """Take capabilities or the budget from an agent, at once, also from its running tasks.
+
+    Example: akshi-node agents deny clerk http_fetch:example.org
+    """
+    from akshi_mesh.features.agents.commands import allow
+
+    allow.deny(session, agent, capabilities or (), budget=budget)
+
+
+def _spec(session: Session, agent: str) -> "AgentSpec":
+    """Return the configuration of `agent`.
+
+    Raises:
+        UnknownAgent: it is not configured.
+    """
+    from sandbox.errors import UnknownAgent
+
+    for spec in session.last_config().agents:
+        if spec.name == agent:
+            return spec
+    raise UnknownAgent(agent)

@@ -1,0 +1,62 @@
+"""`agents deploy`, and `rollback` and `remove` on other nodes, by the feature `deploy`."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.feature import has
+from akshi_mesh.features.agents.commands.packages import uploaded
+from akshi_mesh.features.agents.commands.remove import confirm_removal
+from akshi_mesh.hooks import home_hooks
+
+
+def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
+    _require_feature()
+    from akshi_mesh.features.deploy import operations
+
+    with uploaded(session, file) as upload:
+        agent = session.call(operations.start, upload, to=to).agent
+    home_hooks().follow_deployment(session, agent, wait_s)
+
+
+def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
+    _require_feature()
+    from akshi_mesh.features.deploy import operations
+
+    session.call(operations.rollback, agent, to=to)
+    home_hooks().follow_deployment(session, agent, wait_s)
+
+
+def remove(
+    session: Session, agent: str, to: Sequence[str], *, purges: bool, is_asked: bool, wait_s: float
+) -> None:
+    _require_feature()
+    from akshi_mesh.features.deploy import operations
+
+    if purges:
+        raise UsageError("only the owner of a node deletes data there; leave out --purge")
+    if is_asked:
+        confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
+    session.call(operations.remove, agent, to=to)
+    home_hooks().follow_deployment(session, agent, wait_s)
+
+
+@contextmanager
+def hint_if_deployed(session: Session, agent: str, hint: str) -> Iterator[None]:
+    """If the block cannot change the agent here, give `hint` for the nodes that have it."""
+    try:
+        yield
+    except UsageError as failure:
+        if has("deploy", "operations") and session.home.is_held():
+            from akshi_mesh.features.deploy import operations
+
+            with suppress(OperatorError):
+                session.call(operations.status, agent)
+                failure.hint = f"for other nodes: {hint}"
+        raise
+
+
+def _require_feature() -> None:
+    if not has("deploy", "operations"):
+        raise UsageError("this build cannot deploy agents")

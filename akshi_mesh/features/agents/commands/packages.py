@@ -1,0 +1,183 @@
+"""`agents pack`, and `agents add` for a package: show who signed it and what it wants."""
+
+import re
+import shlex
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import asdict, replace
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.compiling import noting_compilation
+from akshi_mesh.features.agents.commands.add import Choices, asked_rights
+from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
+from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview
+from akshi_mesh.features.agents.packages.format import (
+    PACKAGE_BYTES_MAX,
+)
+from akshi_mesh.features.agents.rights import read_allowed
+from akshi_mesh.process.uploads import Uploads
+from identity.files import create_anew
+from identity.keys import SignedFormat
+from identity.trust import Capability
+from sandbox.runtimes.files import read_file
+
+SUFFIX: Final = ".akshi"
+LEFT_OUT_SHOWN_MAX: Final = 10
+_URL: Final = re.compile(r"https?://", re.IGNORECASE)
+
+
+def pack(
+    session: Session, agent: str, out: Path | None, version: str | None, include: Sequence[str]
+) -> None:
+    """Write the package of an agent. It replaces an older package, and no other file."""
+    packed = session.call(operations.pack, agent, version=version, include=tuple(include))
+    out = out or Path(f"{packed.name}-{packed.version}{SUFFIX}")
+    if out.exists() and not _begins_as_package(out):
+        raise UsageError(f"{out} is there and is no package; choose another --out")
+    for spec in session.last_config().agents:
+        if spec.source and out.resolve().is_relative_to(Path(spec.path).resolve()):
+            why = f"{out} would change the files of the agent {spec.name}"
+            raise UsageError(f"{why}; choose an --out outside its folder")
+    out.parent.mkdir(parents=True, exist_ok=True)
+    beside = out.with_name(f".{out.name}.new")
+    with create_anew(beside) as file:
+        file.write(packed.data)
+    beside.replace(out)
+    with Uploads(session.home).holding(packed.data) as upload:
+        seen = session.call(operations.preview, upload)
+    facts = {key: value for key, value in asdict(packed).items() if key != "data"}
+    session.answer(
+        {**facts, "file": str(out.absolute()), "wants": seen.wishes.rights},
+        text=f"{out}: {packed.name} {packed.version}, {output.size(len(packed.data))}",
+    )
+    describe(seen)
+    if packed.not_packed:
+        output.note(
+            f"no package holds these, so each owner sets them: {'; '.join(packed.not_packed)}"
+        )
+    if packed.left_out:
+        more = len(packed.left_out) - LEFT_OUT_SHOWN_MAX
+        named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX]) + f" and {more} more" * (more > 0)
+        output.note(f"left out, as they are not code: {named}; --include PATTERN adds files")
+
+
+def is_package(file: str) -> bool:
+    """Return True if a person means a package with this word."""
+    path = Path(file).expanduser()
+    is_named = path.suffix == SUFFIX and not path.is_dir()
+    return bool(_URL.match(file)) or is_named or _begins_as_package(path)
+
+
+def _begins_as_package(path: Path) -> bool:
+    if not path.is_file():
+        return False
+    with path.open("rb") as file:
+        return file.read(len(SignedFormat.PACKAGE.value)) == SignedFormat.PACKAGE.value
+
+
+@contextmanager
+def uploaded(session: Session, file: str) -> Iterator[str]:
+    """Hand the node the file, or that at a URL, and yield the id of the upload.
+
+    Raises:
+        UsageError, InvalidAgent: there is no such file, or it is too large.
+    """
+    session.require_home()
+    if not is_package(file):
+        _refuse_agent(session, file)
+    if _URL.match(file):
+        import trio
+
+        from akshi_mesh.command_proxy import proxy_of_node
+        from akshi_mesh.features.agents.packages.download import fetch
+
+        with proxy_of_node(session, without="download the file with another program"):
+            data = trio.run(fetch, file)
+    elif not Path(file).expanduser().exists():
+        raise UsageError(f"{file}: no such file")
+    else:
+        data = read_file(Path(file).expanduser(), bytes_max=PACKAGE_BYTES_MAX)
+    try:
+        with Uploads(session.home).holding(data) as upload:
+            yield upload
+    except OperatorError as error:  # the node knows the upload, but not where it came from
+        if error.hint.endswith(" FILE") and not _URL.match(file):
+            error.hint = error.hint.removesuffix("FILE") + shlex.quote(str(Path(file).expanduser()))
+        raise
+
+
+def _refuse_agent(session: Session, word: str) -> None:
+    """Raise UsageError if `word` looks like the name or the code of an agent."""
+    path = Path(word).expanduser()
+    if path.suffix == ".py" or path.is_dir() or not (path.suffix or "/" in word or path.exists()):
+        agents = session.last_config().agents
+        names = (one.name for one in agents if Path(one.path).resolve() == path.resolve())
+        raise UsageError(
+            f"{word} is no package; pack an agent of this node, and name that file",
+            hint=f"akshi-node agents pack {shlex.quote(next(names, path.absolute().stem))}",
+        )
+
+
+def describe(seen: PackagePreview) -> None:
+    """Show who has signed a package, and what it wants."""
+    names = {"self": "this node", seen.signer: "a trusted node", "": "unknown to this node"}
+    who = names.get(seen.signer_name, seen.signer_name)
+    output.note(f"{seen.name} {seen.version} is signed by {seen.signer} ({who})")
+    if seen.description:
+        output.note(f"it says of itself: {seen.description}")
+    if seen.has_libraries:
+        output.note(f"it has the libraries {', '.join(seen.has_libraries)}")
+    output.note(f"it wants {', '.join(seen.wishes.in_words()) or 'no capability'}")
+
+
+def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
+    """Show a package, ask a terminal for what it wants, and add its agent."""
+    seen = session.call(
+        operations.preview, upload, agent=choices.name or None, signer=choices.signer
+    )
+    describe(seen)
+    allow, budget, takes_settings = list(choices.allow), choices.budget, choices.takes_settings
+    if not seen.source:  # else the node refuses
+        wanted = read_allowed(seen.wishes.rights)
+        allow, budget = asked_rights(session, wanted, replace(choices, name=seen.name))
+        settings = AgentWishes(limits=seen.wishes.limits, schedule=seen.wishes.schedule).in_words()
+        if settings and not takes_settings and sys.stdin.isatty():
+            takes_settings = click.confirm(f"May it have {', '.join(settings)}?", err=True)
+    with noting_compilation():
+        done = session.call(
+            operations.add,
+            upload,
+            name=seen.name,
+            signer=choices.signer,
+            allow=allow,
+            budget=budget,
+            settings=takes_settings,
+            inherit=choices.inherits,
+            trial=choices.has_trial,
+        )
+    given, path = read_allowed(allow), config_path(session)
+    output.note(f"{done.name} is in {path}, and may use {', '.join(given) or 'no capability'}")
+    if Capability.INFERENCE in given:
+        note_missing_model(ConfigEdit(path), done.name)
+    note_missing(done)
+    return done
+
+
+def note_missing(done: InstalledAgent) -> None:
+    """Name all that a package wants and its agent does not have, and the command that gives it."""
+    lacks, name = done.lacks, done.name
+    if done.note:
+        output.note(done.note)
+    if missing := lacks.in_words():
+        output.note(f"{name} wants more than it has: {', '.join(missing)}")
+    for command in lacks.commands(name):
+        output.hint(command)

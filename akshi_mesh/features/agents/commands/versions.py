@@ -1,0 +1,67 @@
+"""`agents update` and `agents rollback`: show what changes, ask, and tell the node."""
+
+import shlex
+import sys
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.compiling import noting_compilation
+from akshi_mesh.features.agents.commands.add import Choices
+from akshi_mesh.features.agents.commands.packages import describe, note_missing
+from akshi_mesh.features.agents.operations import PackagePreview
+from akshi_mesh.features.agents.rights import from_here
+from sandbox.errors import UnknownAgent
+
+
+def show_changes(session: Session, changes: PackagePreview) -> None:
+    """Show what would change if the agent got this package. Raises UnknownAgent."""
+    if not changes.source:
+        raise UnknownAgent(changes.name)
+    describe(changes)
+    rows = {
+        "version": [f"{changes.old_version or 'none'} -> {changes.version}"],
+        "wants more": changes.wants_more or ["nothing"],
+        "lacks": changes.missing,
+        "does not want": changes.unused,
+        "signer": [f"{changes.old_signer or 'none'} -> {changes.signer}"]
+        * (changes.old_signer != changes.signer),
+        "files": changes.files,
+        "libraries": changes.libraries,
+    }
+    if not session.as_json:
+        output.print_table((what, ", ".join(items)) for what, items in rows.items() if items)
+
+
+def update(
+    session: Session, upload: str, changes: PackagePreview, choices: Choices, *, is_asked: bool
+) -> None:
+    """Run the agent with the code of the package. If that fails, it stays as it was."""
+    is_taken = choices.signer is not None or changes.signer == changes.old_signer
+    if is_taken and is_asked and sys.stdin.isatty():  # else the node refuses
+        click.confirm(f"Update {changes.name}?", abort=True, err=True)
+    with noting_compilation():
+        done = session.call(
+            operations.update,
+            upload,
+            agent=changes.name,
+            signer=choices.signer,
+            allow=from_here(session, choices.allow),
+            settings=choices.takes_settings,
+            trial=choices.has_trial,
+            replaces=changes.source,
+        )
+    session.answer(changes, text=f"{done.name} has version {done.version}")
+    note_missing(done)
+    if changes.unused:
+        words = ["akshi-node", "agents", "deny", done.name, *changes.unused]
+        output.hint(f"to take away what it does not want: {shlex.join(words)}")
+
+
+def rollback(session: Session, agent: str) -> None:
+    """Run the agent with its code from before the last update or rollback."""
+    done = session.call(operations.rollback, agent)
+    session.answer(done, text=f"{agent} has version {done.version or done.cid} again")
+    note_missing(done)

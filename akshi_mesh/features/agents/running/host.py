@@ -1,0 +1,302 @@
+"""Construct all that runs agents in a node: their ports, their runtimes and their supervisor.
+
+This is not in `service.py`, which the commands of a stopped node load.
+"""
+
+import hashlib
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from secrets import token_bytes
+from typing import Protocol
+
+import trio
+
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.packages.files import AgentFiles
+from akshi_mesh.features.agents.rights import ConfiguredAgents
+from akshi_mesh.features.agents.running.agent_log import AgentLog
+from akshi_mesh.features.agents.running.attempts import (
+    Attempts,
+    CallLog,
+    DeadlockCheck,
+    EntrySearch,
+    JournalAdapter,
+    ParkingAdapter,
+    SecretCleaner,
+    TaskAdapter,
+)
+from akshi_mesh.features.agents.running.task_codes import TaskCodes
+from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.home import shared_cache
+from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
+from identity.trust import Scope
+from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent import Supervisor
+from sandbox.agents.databases import Databases
+from sandbox.agents.task_context import HostContext
+from sandbox.audit import AuditEvent
+from sandbox.errors import JailMissing
+from sandbox.pacing.spans import Tracer
+from sandbox.ports import ApprovalPort, PermissionsPort, Ports
+from sandbox.runtimes.native.microvm import MicrovmHost
+from sandbox.runtimes.native.runtime import NativeRuntime
+from sandbox.runtimes.tiered import TieredRuntime
+from sandbox.runtimes.wasm.kept import KeptCode
+from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
+from sandbox.runtimes.wasm.zygote import Zygote
+from sync.errors import StorageUnavailable
+from sync.tasks.events import AgentReady, AgentRemoved
+from sync.tasks.running import Recordings
+
+CACHE_KEY = b"akshi-mesh aot 1"
+
+
+class TaskPermissions(PermissionsPort, Protocol):
+    """The permissions of a task, which follow from those who sent it."""
+
+    def scope_of(
+        self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
+    ) -> Scope | None: ...
+
+
+class KnownValues(SecretCleaner, Protocol):
+    """The secrets of the node."""
+
+    def is_in(self, data: bytes) -> bool: ...
+
+
+class AgentHost:
+    """Runs the agents of a node. The constructor sets `ports` and `http` of the node.
+
+    Args:
+        node: the running node.
+        zygote: the process that starts workers.
+        start_zygote: starts it if it does not run.
+        refusal: the reason why no agent may start here, or None.
+        secrets: finds secrets in results and recordings.
+        permissions: limits what a task may use.
+        search: finds journal entries.
+        approvals: asks a person.
+        note_past: writes an audit record, and raises no error if it cannot.
+        on_added: called when an agent is new or has other rights.
+    """
+
+    def __init__(
+        self,
+        node: NodeContext,
+        zygote: Zygote,
+        *,
+        start_zygote: Callable[[], Awaitable[object]],
+        refusal: str | None,
+        secrets: KnownValues,
+        permissions: TaskPermissions,
+        search: EntrySearch,
+        approvals: ApprovalPort,
+        note_past: Callable[..., None],
+        on_added: Callable[[AgentSpec], Awaitable[None]],
+    ) -> None:
+        def note_database(agent: str, why: str) -> None:
+            note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
+
+        self._node = node
+        self._zygote = zygote
+        self._start_zygote = start_zygote
+        self._on_added = on_added
+        self._adding = trio.Lock()  # one agent at a time
+        self._log = AgentLog()
+        self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
+        self.databases = Databases(
+            node.home.databases_path,
+            zygote,
+            durability=node.config.mesh.durability,
+            refusal=refusal,
+            on_trouble=note_database,
+        )
+        self.ports = self._ports(permissions, search, approvals)
+        runtime, codes = self._runtime()
+        self.supervisor = Supervisor(
+            node.config.agents,
+            host_context=self._host_context(),
+            runtime=runtime,
+            codes=codes,
+            refusal=refusal,
+        )
+        self.recordings = Recordings(
+            node.database, are_kept=node.config.telemetry.traces, has_secret=secrets.is_in
+        )
+        self.attempts = Attempts(
+            node.mesh,
+            self.supervisor,
+            self.databases,
+            self.recordings,
+            node.tasks.running,
+            clock=now,
+            secrets=secrets,
+            commit=node.router.commit,
+            tracer=self.ports.tracer,
+            token_of=node.hooks.token_of_client,
+            approvals=approvals,
+        )
+        node.early_runs += self.supervisor.run, self.attempts.run
+        self.service = self._service(refusal)
+        node.hooks.agent_infos.fill(self.service.all)
+
+    def _ports(
+        self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
+    ) -> Ports:
+        """Return what agents can reach; optional features add the ports that they implement."""
+        node, tracer = self._node, Tracer()
+
+        def workers_of(agent: str) -> int:
+            return node.agents[agent].workers if agent in node.agents else 0
+
+        def blocks_others(task_id: bytes) -> bool:
+            return self.supervisor.blocks_others(task_id)
+
+        return Ports(
+            memory=CallLog(node.mesh, node.tasks.running),
+            tasks=TaskAdapter(
+                node.mesh,
+                node.tasks,
+                node.router,
+                now,
+                DeadlockCheck(workers_of, blocks_others),
+                scope_of=permissions.scope_of,
+                tracer=tracer,
+            ),
+            journals=JournalAdapter(
+                node.mesh, search, node.agent_keys, now, node.hooks.fetch_journal
+            ),
+            audit=node.audit,
+            log=self._log,
+            modules=self._components,
+            approvals=approvals,
+            http=node.http,
+            secrets=node.secrets,
+            permissions=permissions,
+            databases=self.databases,
+            parking=ParkingAdapter(node.tasks),
+            tracer=tracer,
+        )
+
+    def _host_context(self) -> HostContext:
+        node = self._node
+
+        def resolve(petname: str) -> str | None:
+            trusted = node.trust.store.by_petname(petname)
+            return str(trusted.did) if trusted else None
+
+        def use(config: Config) -> None:
+            if config.risks.items() != host_context.risks.items():
+                host_context.risks = config.risks
+
+        host_context = HostContext(
+            self.ports,
+            me=str(node.did),
+            resolve=resolve,
+            wall_ms=wall_ms,
+            settled_ms=settled_ms,
+            random_bytes=token_bytes,
+            risks=node.config.risks,
+            did_of=lambda name: str(node.agent_key(name).did),
+            hidden=[str(node.home.path)],
+        )
+
+        def wake(key: bytes) -> None:
+            host_context.wake(key)
+            if node.tasks.parked.has_woken:
+                node.router.flush_soon()
+
+        node.follow(use)
+        node.tasks.parked.on_wake = wake
+        return host_context
+
+    def _runtime(self) -> tuple[TieredRuntime, TaskCodes]:
+        node, shared = self._node, shared_cache(os.environ)
+        cache_key = hashlib.blake2b(CACHE_KEY, key=node.key.seed, digest_size=32).digest()
+        compiler = Compiler(
+            self._zygote, directory=node.home.cache_path / "aot", key=cache_key, shared=shared
+        )
+        native = NativeRuntime(
+            microvms=MicrovmHost(shared, allow_emulation=node.config.sandbox.allow_emulation),
+            lines=self._log,
+            hidden=[str(node.home.path)],
+            routes=node.hooks.model_routes,
+            on_card=node.hooks.card_seen,
+        )
+        wasm = self._wasm = WasmRuntime(self._zygote, compiler, KeptCode(node.home.code_path))
+        self._trials = WasmRuntime(self._zygote, compiler)  # keeps no code
+        codes = TaskCodes(node.database, wasm, node.agents)
+        node.early_runs += native.run, codes.run
+        return TieredRuntime(wasm, native), codes
+
+    def _service(self, refusal: str | None) -> AgentService:
+        node = self._node
+
+        def on_stop(name: str) -> None:
+            for on_stopped in node.agent_stopped:
+                on_stopped(name)
+
+        service = AgentService(
+            node.agents,
+            self._components,
+            self.supervisor,
+            self._log,
+            files=AgentFiles(
+                node.home, lambda: node.key, lambda: node.cleaned, self.databases.release
+            ),
+            did_of=lambda name: node.agent_keys[name].did,
+            audit=node.audit,
+            unfinished=node.tasks.received.unfinished,
+            parked=lambda name: node.tasks.parked.counts[name],
+            on_stop=on_stop,
+            on_removed=self._fail_tasks,
+            schedules=node.hooks.schedules,
+            configured=ConfiguredAgents(lambda: node.config, node.home).find,
+            run_agent=self._run_agent,
+            cleaned=node.cleaned,
+            early_call=self._wasm.early_call,
+        )
+        service.local = self._local(service, refusal)
+        return service
+
+    def _local(self, service: AgentService, refusal: str | None) -> EditedNode:
+        node = self._node
+
+        async def trial(spec: AgentSpec) -> str:
+            from akshi_mesh.features.agents.packages.trial import why_not_starting
+
+            if refusal is not None:
+                raise JailMissing(why=refusal)
+            async with self._adding:
+                if not self._zygote.is_running:
+                    await self._start_zygote()
+            return await why_not_starting(self._trials, Path(spec.path), spec.memory_mb)
+
+        return EditedNode(
+            home=node.home,
+            path=lambda: Path(node.config.source or node.home.config_path),
+            me=lambda: node.me,
+            is_running=True,
+            owner_call=node.call,
+            approve=service.approve_code,
+            trial=trial,
+        )
+
+    def _fail_tasks(self, agent: str, why: str) -> None:
+        with suppress(StorageUnavailable):  # then they end when they expire
+            self._node.mesh.handle_task_event(AgentRemoved(agent, why))
+
+    async def _run_agent(self, spec: AgentSpec) -> None:
+        """Run an agent that is new or has other rights, while the node runs."""
+        async with self._adding:
+            if not self._zygote.is_running:  # no agent was configured
+                await self._start_zygote()
+            self._node.add_agent(spec)
+            await self.supervisor.add(spec)
+            self._node.mesh.handle_task_event(AgentReady(spec.name))
+            await self._on_added(spec)

@@ -1,0 +1,444 @@
+"""Give an agent a server, and take it away. All of this blocks.
+
+    recipe ─▶ questions ─▶ install ─▶ trial in the jail ─▶ runtime.toml ─▶ vault ─▶ pins ─▶ reload
+
+A failure before the pins removes what was installed, written and stored.
+"""
+
+import getpass
+import hashlib
+import json
+import os
+import re
+import shutil
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.model import Config
+from akshi_mesh.config.toml_text import KeyPath
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.mcp import operations
+from akshi_mesh.features.mcp.adding import packages, wishes
+from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, package_of
+from akshi_mesh.features.mcp.adding.trial import NotStarted, try_program
+from akshi_mesh.features.mcp.local import find_program
+from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
+from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
+from akshi_mesh.features.secrets import operations as secret_operations
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, why_no_variable
+from sandbox.errors import MalformedInput
+from sandbox.rules.secrets import (
+    CREDENTIAL_NAME,
+    FORMAT_DEFAULT,
+    PLAIN,
+    SecretBinding,
+    check_value,
+    is_for_vault,
+)
+
+SECRET_NAME_CHARS_MAX: Final = 64
+# Servers that would keep their data beside their code, which is read-only: variable and file.
+DATA_FILES: Final = {"@modelcontextprotocol/server-memory": ("MEMORY_FILE_PATH", "memory.jsonl")}
+_WANTS_LOGIN: Final = re.compile(r"\b401\b|mcp login")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewServer:
+    """What the owner has said of a new server, as the flags of `mcp add` do."""
+
+    name: str
+    agent: str | None
+    read: Sequence[str]
+    write: Sequence[str]
+    env: Sequence[str] = field(repr=False)
+    headers: Sequence[str] = field(repr=False)
+    tools: Sequence[str]
+    reads: Sequence[str]
+    ask: Ask
+    network: bool
+    memory_mb: int | None
+    replace: bool
+    yes: bool
+
+
+def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -> AddedServer:
+    """Add the server of the recipe, or change nothing."""
+    edit = ConfigEdit(setup.config_path)
+    edit.check()
+    agent = _agent(edit, new.agent)
+    old_place = _place_of(edit, agent, new.name)
+    if old_place is not None and not new.replace:
+        remedy = setup.dialog.remedy("choose another name", options="add --replace to replace it")
+        raise UsageError(f"{agent} has a server {new.name} already; {remedy}")
+    old = edit.get(old_place) if old_place else {}
+    recipe = read_recipe()
+    with ExitStack() as undo:
+        entry = _Entry(setup, agent, new, undo)
+        table = entry.remote(recipe) if recipe.url else entry.local(recipe)
+        if old_place is not None:
+            edit.remove(old_place)
+        _append(edit, agent, table)
+        tools, reading = entry.tried(edit)
+        edit.write()  # first, as a secret that is replaced cannot be brought back
+        with edit.undone_on_failure():
+            entry.store_secrets()
+        undo.pop_all()
+    if not recipe.url or recipe.url != old.get("url"):  # the same URL keeps its login
+        _tidy(setup, agent, old, kept=[binding.name for binding in entry.secrets])
+    infos = setup.call(operations.pin, agent, new.name, tools or [], reads=reading)
+    setup.reload()
+    notes = tuple(setup.dialog.notes)
+    return AddedServer(agent, new.name, str(edit.path), infos, tools is not None, notes)
+
+
+def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
+    """Give a server of `agent` to `other`, too: the same rights and tools, and data of its own."""
+    edit = ConfigEdit(setup.config_path)
+    table = edit.get(_known_place(edit, agent, name))
+    if _place_of(edit, other, name) is not None:
+        raise UsageError(f"{other} has a server {name} already")
+    prefix, env = _secret_prefix(agent, name), table.get("env")
+    names = [one.name for one in setup.call(secret_operations.list_)]
+    values = env.values() if isinstance(env, dict) else ()
+    if any(f"{one}.".startswith(prefix) for one in names) or dict in map(type, values):
+        raise UsageError(f"{name} has a secret that is for {agent} alone; add it anew for {other}")
+    theirs, data = (str(_data_folder(setup, one, name)) for one in (agent, other))
+    table = json.loads(json.dumps(table).replace(json.dumps(theirs)[:-1], json.dumps(data)[:-1]))
+    infos = [one for one in setup.call(operations.tools, agent, name) if one.approved]
+    with ExitStack() as undo:
+        if data in table.get("write", ()):
+            _made(Path(data), undo)
+        _append(edit, other, table)
+        _forget_rules(edit, other, name)
+        edit.write()
+        undo.pop_all()
+    definitions, reads = (
+        [one.approved or "" for one in infos],
+        [one.tool for one in infos if one.reads],
+    )
+    setup.call(operations.pin, other, name, definitions, reads=reads)
+    setup.reload()
+
+
+def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
+    """Remove a server with its package, its pins and its secrets. Return its data, which stays."""
+    edit = ConfigEdit(setup.config_path)
+    place = _known_place(edit, agent, name)
+    old = edit.get(place)
+    edit.remove(place)
+    _forget_rules(edit, agent, name)
+    edit.write()
+    setup.reload()
+    setup.call(operations.pin, agent, name, [], reads=[])
+    _tidy(setup, agent, old, kept=())
+    return data if (data := _data_folder(setup, agent, name)).exists() else None
+
+
+class _Entry:
+    """Makes the table of one new server, and tells `undo` of all that it creates on the way."""
+
+    def __init__(self, setup: ServerSetup, agent: str, new: NewServer, undo: ExitStack) -> None:
+        self.secrets: dict[SecretBinding, str] = {}
+        self._setup, self._agent, self._new, self._undo = setup, agent, new, undo
+        self._dialog = setup.dialog
+        self._env: dict[str, Any] = {}
+        self._spec = _checked(McpServerSpec, new.name, ("program",), tools=tuple(new.tools))
+        self._common = {"tools": list(new.tools or ["*"]), "ask": new.ask}
+
+    def remote(self, recipe: Recipe) -> dict[str, Any]:
+        new, url = self._new, recipe.url or ""
+        if new.read or new.write or new.env or new.network or new.memory_mb:
+            options = "--read, --write, --env, --network and --memory-mb"
+            what = self._dialog.remedy("folders, variables and the network", options=options)
+            raise UsageError(f"{what} need a program")
+        for header, value in wishes.headers(recipe.headers, new.headers, self._dialog).items():
+            token = value.removeprefix("Bearer ")
+            form = PLAIN if token == value else FORMAT_DEFAULT
+            self._keep(header, url.partition("?")[0], token, header=header, format=form)
+        return {"name": new.name, "url": url, **self._common}
+
+    def local(self, recipe: Recipe) -> dict[str, Any]:
+        new, rights = self._new, wishes.PathRights(self._new.yes, self._dialog)
+        if new.headers:
+            words = "headers need a URL; a program takes variables"
+            options = "--header needs a URL; a program takes --env"
+            raise UsageError(self._dialog.remedy(words, options=options))
+        rights.give(new.read, new.write)
+        package = package_of(recipe.words)
+        program = () if package else _program(recipe.words, rights)
+        arguments = rights.in_arguments(
+            package.arguments if package else recipe.words[len(program) :]
+        )
+        env = wishes.variables(recipe.env, new.env, self._dialog)
+        plain = {name: value for name, value in env.items() if not self._is_kept(name, value)}
+        env = rights.in_variables(plain)
+        network = new.network or (
+            self._dialog.can_ask
+            and not new.yes
+            and click.confirm("May it use the network?", err=True)
+        )
+        data = _made(_data_folder(self._setup, self._agent, new.name), self._undo)
+        if package is not None:
+            program = self._install(package)
+        self._env = _usual_variables(package, data) | env | self._env
+        return {
+            "name": new.name,
+            "argv": [*program, *arguments],
+            **self._common,
+            **({"read": list(dict.fromkeys(rights.read))} if rights.read else {}),
+            "write": list(dict.fromkeys([*rights.write, str(data)])),
+            **({"network": True} if network else {}),
+            **({"memory_mb": new.memory_mb} if new.memory_mb else {}),
+        }
+
+    def tried(self, edit: ConfigEdit) -> tuple[list[str] | None, list[str]]:
+        """Start the server; return its definitions, or None if that must wait, and what reads."""
+        new = self._new
+        place = _place_of(edit, self._agent, new.name) or ()
+        for name, value in self._env.items():
+            edit.set((*place, "env", name), value, inline=True)
+        _forget_rules(edit, self._agent, new.name)
+        config = edit.check()
+        agent = next(one for one in config.agents if one.name == self._agent)
+        is_remote = edit.get((*place, "url")) is not None
+        try:
+            with self._dialog.progress(f"starts {new.name}"):
+                texts, refused = self._try(config, agent, edit.get(place))
+        except NotStarted as failure:
+            if is_remote and not self.secrets and _WANTS_LOGIN.search(str(failure)):
+                login = f"akshi-node mcp login {agent.name}/{new.name}"
+                self._dialog.note("the server wants a login", hint=login)
+                return None, []
+            raise NotStarted(f"nothing was added: {failure}") from failure
+        for tool, why in refused.items():
+            self._dialog.note(f"the tool {tool} is refused: {why}")
+        require_tools([*new.reads, *(one for one in new.tools if "*" not in one)], texts)
+        self._dialog.show(edit.get(place), texts)
+        rule = agent.approval.get(Capability.MCP)
+        if rule is not None and rule.when == "always":
+            self._dialog.note(
+                f"[agents.approval] of {agent.name} still asks for every call of a tool"
+            )
+        reading: list[str] | None = list(new.reads)
+        if not reading and new.ask == "writes":
+            reading = proposed_reads(texts, self._dialog, yes=new.yes)
+        if reading is None:
+            hint = self._dialog.remedy("", options=f"akshi-node mcp reads {agent.name}/{new.name}")
+            self._dialog.note("no tool is confirmed as reading, so every call asks", hint=hint)
+        return list(texts.values()), reading or []
+
+    def _try(
+        self, config: Config, agent: AgentSpec, table: Mapping[str, Any]
+    ) -> tuple[Mapping[str, str], Mapping[str, str]]:
+        if "url" not in table:
+            return try_program(self._setup, config, agent, table["name"], self.secrets)
+        # The node makes these requests: only it has the password of its proxy.
+        headers = [
+            TrialHeader(one.name, one.header, one.format, value)
+            for one, value in self.secrets.items()
+        ]
+        given = {"url": table["url"], "tools": table["tools"], "headers": headers}
+        found = self._setup.call(operations.try_url, agent.name, table["name"], **given)
+        if found.why:
+            raise NotStarted(found.why)
+        return found.tools, found.refused
+
+    def store_secrets(self) -> None:
+        if not self.secrets:
+            return
+        call = self._setup.call
+        known = {info.name for info in call(secret_operations.list_) if info.source == "box"}
+        for binding, value in self.secrets.items():
+            where: dict[str, Any] = {"header": binding.header, "format": binding.format}
+            where |= {"endpoints": [binding.place], "agent": binding.agent}
+            call(secret_operations.set_, binding.name, value, **where)
+            if binding.name not in known:
+                self._undo.callback(call, secret_operations.remove, binding.name)
+            self._dialog.note(f"the secret {binding.name} is in the vault")
+
+    def _is_kept(self, name: str, value: str) -> bool:
+        """Keep a variable for the vault if it looks like a secret. Raises UsageError."""
+        if why := why_no_variable(name, value):
+            raise UsageError(why)
+        if not is_for_vault(name, value):
+            if CREDENTIAL_NAME.search(name) and not value.startswith("/"):
+                self._dialog.note(
+                    f"the vault cannot keep the value of {name}, so runtime.toml has it"
+                )
+            return False
+        secret = self._keep(name, self._spec.secret_place(name), value, format=PLAIN)
+        self._env[name] = {"secret": secret}
+        return True
+
+    def _keep(self, what: str, place: str, value: str, **how: Any) -> str:
+        name = _secret_prefix(self._agent, self._new.name) + what
+        if len(name) > SECRET_NAME_CHARS_MAX:
+            name = name[: SECRET_NAME_CHARS_MAX - 8] + _short_hash(name)
+        _checked(check_value, name, value)
+        self.secrets[_checked(SecretBinding.parse, name, place, agent=self._agent, **how)] = value
+        return name
+
+    def _install(self, package: Package) -> tuple[str, ...]:
+        above = _made(_servers_folder() / "packages", self._undo)
+        folder = Path(tempfile.mkdtemp(prefix=f"{self._new.name}-", dir=above))
+        self._undo.callback(shutil.rmtree, folder, ignore_errors=True)
+        with self._dialog.progress(f"installs {', '.join(package.wanted)}"):
+            return packages.install(package, folder, self._dialog.note)
+
+
+def _made(folder: Path, undo: ExitStack) -> Path:
+    if not folder.exists():
+        _made(folder.parent, undo)
+        try:
+            folder.mkdir(mode=0o700)
+        except OSError as failure:
+            why = f"{folder}: {failure.strerror}; XDG_DATA_HOME names another place"
+            raise UsageError(why) from failure
+        if folder.parent.name == "data":  # the others are shared with other servers
+            undo.callback(shutil.rmtree, folder, ignore_errors=True)
+    return folder
+
+
+def _program(words: Sequence[str], rights: wishes.PathRights) -> tuple[str, ...]:
+    """Return the path of a plain program, and that of its script if it is an interpreter."""
+    is_path = "/" in words[0]
+    program = wishes.absolute(words[0]) if is_path else find_program(words[0], os.environ)
+    if program is None or not Path(program).is_file():
+        raise UsageError(f"there is no program {words[0][:200]}")
+    if not os.access(program, os.X_OK):
+        raise UsageError(f"{program} is not executable; write its interpreter before it")
+    script = wishes.absolute(words[1]) if len(words) > 1 else ""
+    if not (script.endswith((".py", "js", ".ts", ".sh", ".rb")) and Path(script).is_file()):
+        return (program,)
+    rights.of_script(script)
+    return program, script
+
+
+def _usual_variables(package: Package | None, data: Path) -> dict[str, str]:
+    """Return the variables that programs expect; git, for one, names the author after the user."""
+    found = {"HOME": str(data)}
+    with suppress(KeyError, OSError):
+        found["USER"] = getpass.getuser()
+    if package is not None and package.registry == "pypi":
+        found["PYTHONPYCACHEPREFIX"] = str(data / ".cache/python")  # its code is read-only
+    for name, (variable, file) in DATA_FILES.items():
+        if package is not None and f"{package.wanted[0]}@".startswith(f"{name}@"):
+            found[variable] = str(data / file)
+    return found
+
+
+def proposed_reads(
+    texts: Mapping[str, str], dialog: Dialog, *, yes: bool, before: Sequence[str] = ()
+) -> list[str] | None:
+    """Return the tools whose hints say that they read, if the owner agrees; else None."""
+    proposed = [
+        name for name, text in texts.items() if name in before or operations.hints_reading(text)
+    ]
+    if not proposed:
+        return []
+    dialog.note(f"the server says that these tools only read: {', '.join(proposed)}")
+    question = "Let them through, and ask before every other tool?"
+    is_agreed = yes or (dialog.can_ask and click.confirm(question, default=True, err=True))
+    return proposed if is_agreed else None
+
+
+def require_tools(named: Sequence[str], known: Mapping[str, object]) -> None:
+    for tool in named:
+        if tool not in known:
+            raise UsageError(f"no approved tool {tool[:128]!r}; there are: {', '.join(known)}")
+
+
+def _checked(function: Any, *arguments: object, **named: object) -> Any:
+    try:
+        return function(*arguments, **named)
+    except MalformedInput as malformed:
+        raise UsageError(str(malformed)) from malformed
+
+
+def _agent(edit: ConfigEdit, named: str | None) -> str:
+    names: list[str] = [agent["name"] for agent in edit.get(("agents",), [])]
+    if named in names or (named is None and len(names) == 1):
+        return named or names[0]
+    if named is None and names:
+        raise UsageError(f"name the agent with --agent: {', '.join(names)}")
+    which = f" {named[:80]!r}" if named else ""
+    others = f" (it has {', '.join(names)})" if names else ""
+    raise UsageError(
+        f"there is no agent{which} in {edit.path}{others}; add the agent first, then its servers",
+        hint="akshi-node agents add FILE.py",
+    )
+
+
+def _place_of(edit: ConfigEdit, agent: str, name: str) -> KeyPath | None:
+    servers = (*edit.agent(agent), "mcp_servers")
+    names = [one.get("name") for one in edit.get(servers, [])]
+    return (*servers, names.index(name)) if name in names else None
+
+
+def _known_place(edit: ConfigEdit, agent: str, name: str) -> KeyPath:
+    place = _place_of(edit, agent, name)
+    if place is None:
+        raise UsageError(f"{agent} has no server {name[:80]!r}", hint="akshi-node mcp list")
+    return place
+
+
+def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
+    edit.append((*edit.agent(agent), "mcp_servers"), table)
+    edit.set((*edit.agent(agent), "capabilities", "mcp"), True)
+
+
+def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
+    """Remove what `approvals always` has allowed a server of this name: the next is another one."""
+    place = (*edit.agent(agent), "approval", "mcp", "allow")
+    scopes = edit.get(place, [])
+    kept = [scope for scope in scopes if not scope.startswith(f"call-tool {name}/")]
+    if kept != scopes:
+        edit.set(place, kept)
+
+
+def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Sequence[str]) -> None:
+    """Delete the package and the secrets that `add` has stored for a server that is gone."""
+    if not old:
+        return
+    installed, text = _servers_folder() / "packages", setup.config_path.read_text("utf-8")
+    for word in map(Path, old.get("argv", ())[:2]):
+        if word.parent.is_relative_to(installed) and word.parent != installed:
+            folder = word.relative_to(installed).parts[0]
+            if folder != ".." and folder not in text:  # another server may use it, too
+                shutil.rmtree(installed / folder, ignore_errors=True)
+    prefix = _secret_prefix(agent, old["name"])
+    with suppress(OperatorError):  # a locked vault keeps them
+        for name in {info.name for info in setup.call(secret_operations.list_)} - {*kept}:
+            if f"{name}.".startswith(prefix) and name not in text:  # also that of `mcp login`
+                setup.call(secret_operations.remove, name)
+
+
+def _secret_prefix(agent: str, server: str) -> str:
+    """Return the start of the names of a server's secrets; it is no other server's start."""
+    plain = f"mcp.{agent}.{server}."
+    is_clear = plain.count(".") == 3 and len(plain) <= SECRET_NAME_CHARS_MAX - 16
+    return plain if is_clear else f"mcp-{_short_hash(f'{agent}/{server}')}."
+
+
+def _servers_folder() -> Path:
+    """Return where servers live. That is not the node's home, which no server may see."""
+    data = os.environ.get("XDG_DATA_HOME", "")
+    base = Path(data) if data.startswith("/") else Path.home() / ".local/share"
+    return Path(os.path.realpath(base / "akshi-mcp"))
+
+
+def _data_folder(setup: ServerSetup, agent: str, name: str) -> Path:
+    whose = _short_hash(f"{setup.home.path}/{agent}/{name}")
+    return _servers_folder() / "data" / f"{name}-{whose}"
+
+
+def _short_hash(text: str) -> str:
+    return hashlib.sha256(os.fsencode(text)).hexdigest()[:8]

@@ -1,0 +1,165 @@
+"""`mcp add|give|remove|reads`: do the work of `steps.py` for a person at a terminal."""
+
+import json
+import os
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+import trio
+
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.mcp import operations
+from akshi_mesh.features.mcp.adding import steps
+from akshi_mesh.features.mcp.adding.recipe import JSON_STARTS, Recipe, from_json, from_words
+from akshi_mesh.features.mcp.operations import McpToolInfo, ServerTrial, hints_reading
+from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
+from akshi_mesh.features.node import operations as node_operations
+
+JSON_BYTES_MAX: Final = 1 << 20
+
+
+def add(session: Session, new: steps.NewServer, words: Sequence[str]) -> None:
+    """Add the server that `words` name, or change nothing."""
+    added = steps.add(_setup(session), new, partial(_recipe, new.name, words))
+    name = f"{added.agent}/{added.server}"
+    result = {"agent": added.agent, "server": new.name, "file": added.file, "tools": added.tools}
+    counted = f" with {output.plural(len(added.tools), 'tool')}" if added.is_tried else ""
+    session.answer(result, text=f"{name} is added{counted}")
+    if not session.home.is_held():
+        output.hint("akshi-node run")
+    if not added.is_tried:
+        output.hint(f"akshi-node mcp reads {added.agent}/{added.server}")
+
+
+def give(session: Session, agent: str, name: str, other: str) -> None:
+    steps.give(_setup(session), agent, name, other)
+    session.answer({"agent": other, "server": name}, text=f"{other}/{name} is added")
+
+
+def remove(session: Session, agent: str, name: str) -> None:
+    data = steps.remove(_setup(session), agent, name)
+    session.answer({"agent": agent, "server": name}, text=f"{agent}/{name} is removed")
+    if data is not None:
+        output.note(f"its data stays in {data}")
+
+
+def confirm_reads(
+    session: Session, agent: str, server: str, named: Sequence[str] | None, *, yes: bool
+) -> None:
+    """Confirm the `named` tools as reading; for None, ask about those whose hints say so."""
+    infos = session.call(operations.tools, agent, server)
+    infos = infos or session.call(operations.look, agent, server)
+    pinned = {info.tool: info for info in infos if info.state == "approved"}
+    if named is None:
+        texts = {tool: info.approved or "" for tool, info in pinned.items()}
+        before = [one.tool for one in infos if one.reads]
+        named = steps.proposed_reads(texts, _setup(session).dialog, yes=yes, before=before)
+        if named is None:
+            raise Refused("nothing was confirmed; name the tools, or add --yes")
+    steps.require_tools(named, pinned)
+    pins = [pinned[tool].pin for tool in named]
+    infos = session.call(operations.confirm_reads, agent, server, list(named), pins=pins)
+    session.rows(infos, _row, empty="the server has no tools")
+
+
+@dataclass(slots=True)
+class _Terminal(Dialog):
+    as_json: bool = False
+
+    def note(self, text: str, *, hint: str = "") -> None:
+        output.note(text)
+        if hint:
+            output.hint(hint)
+
+    def progress(self, what: str) -> AbstractContextManager[object]:
+        return output.progress(what)
+
+    def show(self, table: Mapping[str, Any], definitions: Mapping[str, str]) -> None:
+        if self.as_json:
+            return
+        output.print_table(
+            (name, "reads" if hints_reading(text) else "writes", _summary(text))
+            for name, text in definitions.items()
+        )
+        for key in ("read", "write"):
+            if table.get(key):
+                output.print_wrapped(f"it may {key} {', '.join(table[key])}")
+        if "argv" in table:
+            network = "may use the network" if "network" in table else "has no network (--network)"
+            output.print_lines(f"it {network}")
+
+    def piped_line(self) -> str:
+        return "" if self.can_ask else sys.stdin.readline().strip()
+
+    def remedy(self, words: str, *, options: str) -> str:
+        del words
+        return options
+
+
+def _setup(session: Session) -> ServerSetup:
+    session.require_home()
+    home = session.home
+    path = (session.config_path or home.last_config() or home.config_path).absolute()
+    dialog = _Terminal(os.environ, can_ask=sys.stdin.isatty(), as_json=session.as_json)
+    return ServerSetup(home, path, session.call, partial(_reload, session), _run, dialog)
+
+
+def _run(trial: Callable[[], Awaitable[ServerTrial]]) -> ServerTrial:
+    before = structlog.get_config()
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # this is no node's log
+    try:
+        return trio.run(trial)
+    finally:
+        structlog.configure(**before)
+
+
+def _reload(session: Session) -> None:
+    with session.node_or_lock() as node:
+        if node is None:
+            return
+        try:
+            node.call(node_operations.reload)
+        except ControlError as refusal:
+            raise Refused(
+                f"runtime.toml is written, but the node has not taken it: {refusal}",
+                hint=refusal.hint,
+            ) from refusal
+
+
+def _recipe(name: str, words: Sequence[str]) -> Recipe:
+    variables = {**os.environ, "workspaceFolder": str(Path.cwd()), "userHome": str(Path.home())}
+    if not words and sys.stdin.isatty():
+        raise UsageError("after --, name the server: its command, its URL, or a file with its JSON")
+    only = words[0] if len(words) == 1 else "" if words else "-"
+    if only.lstrip().startswith(JSON_STARTS):
+        return from_json(only, name, variables)
+    is_url = "://" in only
+    is_text = os.path.isfile(only) and not os.access(only, os.X_OK)  # noqa: PTH113 - never raises
+    is_named = only.endswith((".json", ".jsonc")) and not is_url
+    if only != "-" and not is_named and not (is_text and not only.endswith((".py", "js"))):
+        return from_words(words)
+    try:
+        with ExitStack() as stack:
+            file = sys.stdin.buffer if only == "-" else stack.enter_context(Path(only).open("rb"))
+            data = file.read(JSON_BYTES_MAX)
+    except OSError as failure:
+        raise UsageError(f"{only}: {failure.strerror}") from failure
+    return from_json(data.decode(json.detect_encoding(data), errors="replace"), name, variables)
+
+
+def _summary(definition: str) -> str:
+    words = " ".join(str(json.loads(definition).get("description", "")).split())
+    return words if len(words) <= 60 else words[:59] + "…"
+
+
+def _row(info: McpToolInfo) -> Sequence[str]:
+    return info.tool, "reads" if info.reads else "asks"

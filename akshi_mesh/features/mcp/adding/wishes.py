@@ -1,0 +1,144 @@
+"""Ask the owner what a new server may have: paths, variables and headers.
+
+Flags answer first. What they leave open is asked at a terminal, and refused without one.
+"""
+
+import os
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import click
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
+from akshi_mesh.features.mcp.adding.recipe import is_placeholder
+from akshi_mesh.features.mcp.setup import Dialog
+from sandbox.rules.secrets import CREDENTIAL_NAME
+
+_AFTER_THESE_NO_PATH = frozenset({"-m", "-c", "-e"})
+
+
+@dataclass(slots=True)
+class PathRights:
+    """The paths that a server may read and write. With `yes`, it may read those that it names."""
+
+    yes: bool
+    dialog: Dialog
+    read: list[str] = field(default_factory=list)
+    write: list[str] = field(default_factory=list)
+
+    def give(self, read: Sequence[str], write: Sequence[str]) -> None:
+        """Take the paths of the flags. Raises UsageError for one that does not exist."""
+        for given, paths in ((read, self.read), (write, self.write)):
+            for path in map(absolute, given):
+                if not _exists(path):
+                    raise UsageError(f"nothing at {path}", hint=f"mkdir -p {shlex.quote(path)}")
+                paths.append(path)
+
+    def in_arguments(self, arguments: Sequence[str]) -> list[str]:
+        """Ask for each path among `arguments`, and return them with absolute paths."""
+        found = []
+        for before, word in zip(("", *arguments), arguments, strict=False):
+            option, _, value = word.partition("=") if word.startswith("-") else ("", "", word)
+            is_path = value and before not in _AFTER_THESE_NO_PATH
+            if is_path and (_looks_like_path(value) or _exists(value)):
+                found.append((f"{option}=" if option else "") + self._named(value))
+            else:
+                found.append(word)
+        return found
+
+    def in_variables(self, env: Mapping[str, str]) -> dict[str, str]:
+        """Do the same for the values of variables."""
+        return {
+            name: self._named(value) if _looks_like_path(value) and ":" not in value else value
+            for name, value in env.items()
+        }
+
+    def of_script(self, script: str) -> None:
+        """Let the server read its own script, and a script of Node its project."""
+        folders = Path(script).parents if script.endswith(("js", ".ts")) else ()
+        project = next((one for one in folders if (one / "package.json").is_file()), None)
+        if project is not None and "node_modules" not in project.parts:
+            self._named(str(project))
+        if not self._covers(script):
+            self.read.append(script)
+
+    def _named(self, written: str) -> str:
+        path = absolute(written)
+        if path == "/" or self._covers(path):  # no server may have everything
+            return path
+        # Programs replace a file by renaming another, so they need its directory.
+        folder = path if Path(path).is_dir() else str(Path(path).parent)
+        if not _exists(path) and (folder == "/" or not _exists(folder)):
+            self.dialog.note(f"nothing at {path}")
+            return written
+        to_read = path if _exists(path) else folder
+        if self.yes:
+            answer = "read"
+        elif self.dialog.can_ask:
+            also = "it" if folder == to_read else folder
+            question = escape_text(f"May it read {to_read}, or also write {also}?")
+            choices = click.Choice(["read", "write", "no"])
+            answer = click.prompt(question, type=choices, default="read", err=True)
+        else:
+            flags = f"--read {shlex.quote(to_read)} or --write {shlex.quote(folder)}"
+            words = f"let it read {to_read}, or change {folder}"
+            remedy = self.dialog.remedy(words, options=f"before --, add {flags}")
+            raise UsageError(f"the server names {path}; {remedy}")
+        if answer != "no":
+            (self.read if answer == "read" else self.write).append(
+                to_read if answer == "read" else folder
+            )
+        return path
+
+    def _covers(self, path: str) -> bool:
+        real = Path(os.path.realpath(path))
+        return any(real.is_relative_to(os.path.realpath(one)) for one in (*self.read, *self.write))
+
+
+def absolute(written: str) -> str:
+    """Return a path as the person means it: from the current directory, or from `~`."""
+    return os.path.abspath(os.path.expanduser(written))  # noqa: PTH100, PTH111 - links stay
+
+
+def variables(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
+    """Return the variables of a recipe and of `--env`, with values for placeholders."""
+    found = dict(of_recipe)
+    for name, has_value, value in (flag.partition("=") for flag in flags):
+        found[name] = value if has_value else "<missing>"
+    for name, value in found.items():
+        if is_placeholder(value) or (not value and CREDENTIAL_NAME.search(name)):
+            remedy = f"export it, or add --env {name}=VALUE"
+            found[name] = dialog.environ.get(name) or _asked(name, dialog, remedy)
+    return found
+
+
+def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) -> dict[str, str]:
+    """Do the same for headers and `--header`."""
+    given = {name.strip(): value.strip() for name, _, value in (f.partition(":") for f in flags)}
+    named = {name.lower() for name in given}
+    found = {name: one for name, one in of_recipe.items() if name.lower() not in named} | given
+    for name, value in found.items():
+        if not value or is_placeholder(value):
+            typed = dialog.piped_line() if name in given else ""
+            typed = typed or _asked(name, dialog, f"add --header {name}, and pipe the value in")
+            is_token = name.lower() == "authorization" and " " not in typed
+            found[name] = f"Bearer {typed}" if is_token else typed
+    return found
+
+
+def _asked(name: str, dialog: Dialog, options: str) -> str:
+    if not dialog.can_ask:
+        remedy = dialog.remedy("write it in place of the example", options=options)
+        raise UsageError(f"the server wants a value for {name}; {remedy}")
+    return str(click.prompt(escape_text(f"Value of {name}"), hide_input=True, err=True)).strip()
+
+
+def _looks_like_path(word: str) -> bool:
+    return word in {".", "..", "~"} or word.startswith(("/", "./", "../", "~/"))
+
+
+def _exists(path: str) -> bool:
+    return os.path.exists(path)  # noqa: PTH110 - also false for a word that is too long for a path

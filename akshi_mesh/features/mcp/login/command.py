@@ -1,0 +1,82 @@
+"""`mcp login`: sign in to a remote server, and give the tokens to the node."""
+
+from functools import partial
+from typing import Annotated, Any
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.parameters import Argument, Option
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.mcp import operations
+
+
+def login(
+    session: Session,
+    server: Annotated[
+        str, Argument("AGENT/SERVER", help="Agent and server, as `mcp list` prints them.")
+    ],
+    *,
+    client_id: Annotated[
+        str | None,
+        Option(metavar="ID", help="A client that you have registered, or the URL of its metadata."),
+    ] = None,
+    client_secret: Annotated[
+        bool, Option(help="Ask for the secret of that client, or read it from stdin.")
+    ] = False,
+    scope: Annotated[
+        list[str] | None,
+        Option(metavar="SCOPE", help="Ask for this instead of the suggested scopes; repeatable."),
+    ] = None,
+    port: Annotated[
+        int, Option(metavar="PORT", help="Port of the redirect address; by default a free one.")
+    ] = 0,
+    no_browser: Annotated[bool, Option(help="Only print the address of the page.")] = False,
+) -> None:
+    """Sign in to a remote server with OAuth. The node keeps the tokens, and renews them.
+
+    Without a browser on this machine, open the page elsewhere, and paste the address at which the
+    browser ends.
+
+    Example: akshi-node mcp login reader/books
+    """
+    import trio
+
+    from akshi_mesh.cli.passphrase import ask_value
+    from akshi_mesh.features.mcp.login.callback import sign_in_by_browser
+    from akshi_mesh.features.mcp.login.oauth import LoginOptions
+
+    if client_secret and not client_id:
+        raise UsageError("--client-secret needs --client-id")
+    if not 0 <= port <= 65_535:
+        raise UsageError("--port wants a number from 1 to 65535")
+    agent, name = _find(session, server)
+    target = session.call(operations.begin_login, agent, name)
+    secret = ask_value("the client") if client_secret else ""
+    options = LoginOptions(client_id or "", secret, tuple(scope or ()))
+
+    async def ask(**request: Any) -> operations.IssuerAnswer:
+        call = partial(session.call, operations.ask_issuer, agent, name, **request)
+        return await trio.to_thread.run_sync(call, abandon_on_cancel=True)
+
+    client, tokens = trio.run(
+        partial(sign_in_by_browser, target, options, ask, port=port, opens=not no_browser)
+    )
+    session.call(operations.finish_login, agent, name, client, tokens)
+    session.answer(
+        {"agent": agent, "server": name, "issuer": client.issuer, "renews": client.renews},
+        text=f"{agent}/{name} is signed in at {client.issuer}",
+    )
+    if not client.renews and tokens.expires_in_s is not None:
+        life = output.duration(tokens.expires_in_s)
+        output.note(f"the issuer gave no refresh token: sign in again in {life}")
+
+
+def _find(session: Session, text: str) -> tuple[str, str]:
+    """Return the agent and the server. The name of a server is enough if only one agent has it."""
+    agent, slash, name = text.partition("/")
+    if slash:
+        return agent, name
+    found = [one.agent for one in session.call(operations.list_) if one.server == text]
+    if len(found) != 1:
+        raise UsageError(f"want AGENT/SERVER, not {text[:80]!r}", hint="akshi-node mcp list")
+    return found[0], text

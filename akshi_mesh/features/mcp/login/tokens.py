@@ -1,0 +1,285 @@
+"""Keep the OAuth logins of remote servers, and renew their tokens.
+
+A login is a row and up to three secrets in the vault:
+
+    mcp.AGENT.SERVER            the access token, which goes to the server like any other secret
+    mcp.AGENT.SERVER.refresh    the refresh token
+    mcp.AGENT.SERVER.client     the secret of the client
+
+The last two are bound to the token endpoint and to a name that no agent has. So only a renewal gets
+them, and each use is recorded and can be revoked. The row has no secret.
+"""
+
+import base64
+import hashlib
+import json
+import math
+import re
+from collections.abc import Callable
+from dataclasses import KW_ONLY, asdict, dataclass, field, replace
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+import structlog
+import trio
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.mcp.login.issuer import REQUEST_S, ask_issuer
+from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTokens
+from akshi_mesh.hooks import KeepSecret
+from identity.errors import AkshiError
+from sandbox.agent_spec import McpServerSpec
+from sandbox.errors import MalformedInput, PortRefused, RequestFailed
+from sandbox.formats import long_json
+from sandbox.pacing.rate import TokenBucket
+from sandbox.ports import SecretsPort
+from sandbox.rules.endpoint import Url
+from sandbox.rules.secrets import OF_NODE, VALUE_BYTES_MIN, check_value
+from sync.storage.database import Database
+
+log = structlog.get_logger()
+
+TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS mcp_logins (
+    agent TEXT NOT NULL,
+    server TEXT NOT NULL,
+    client TEXT NOT NULL,  -- an OAuthClient, as JSON
+    renew_ms INTEGER,      -- when the access token is to be renewed; NULL: after a 401
+    PRIMARY KEY (agent, server)
+) STRICT, WITHOUT ROWID
+""",
+)
+EARLY_S: Final = 60.0  # before its end a token is renewed, but not in the first half of its life
+PAUSE_MS: Final = 5_000  # after a renewal that has failed, so that no issuer is flooded
+RENEWALS_AT_ONCE: Final = 10  # then one a second: a server can refuse every token that it gets
+LIFE_S_MAX: Final = 1e9
+STEM_CHARS_MAX: Final = 56  # a secret's name has 64
+_FILLER: Final = "short-oauth-value:"  # before a value that is too short for the vault
+_ERROR_CODE: Final = re.compile(r"[a-z_]{1,48}")  # other words of an issuer may hold a secret
+
+
+@dataclass(eq=False, repr=False)
+class Logins:
+    """The logins of all servers."""
+
+    database: Database
+    _: KW_ONLY
+    secrets: SecretsPort
+    keeper: Callable[[], KeepSecret]
+    wall_ms: Callable[[], int]
+    _known: dict[tuple[str, str], "Login"] = field(default_factory=dict, init=False)
+
+    def __post_init__(self) -> None:
+        self.database.create(TABLES)
+
+    def of(self, agent: str, spec: McpServerSpec) -> "Login":
+        """Return the login for a remote server, whether somebody has signed in or not."""
+        login = self._known.setdefault((agent, spec.name), Login(self, agent, spec))
+        login.spec = spec
+        return login
+
+
+class Login:
+    """The login of one agent at one server.
+
+    Attributes:
+        edition: counts the access tokens, so that requests which were refused together renew once.
+    """
+
+    def __init__(self, logins: Logins, agent: str, spec: McpServerSpec) -> None:
+        self.spec = spec
+        self.edition = 0
+        self._logins = logins
+        self._agent = agent
+        self._name = _secret_name(agent, spec.name)
+        self._turn = trio.Lock()
+        self._challenge = (0, "")
+        self._why_not_renewed = ""
+        self._not_before_ms: float = 0
+        self._renewals = TokenBucket(burst=RENEWALS_AT_ONCE, per_s=1, now_s=self._now_s())
+
+    @property
+    def target(self) -> LoginTarget:
+        """Return what `mcp login` needs to begin."""
+        assert self.spec.url is not None, "only remote servers have a login"
+        client, _ = self._stored()
+        issuer = self.spec.oauth_issuer or ""
+        return LoginTarget(self.spec.url, issuer, *self._challenge, client)
+
+    async def keep(self, client: OAuthClient, tokens: OAuthTokens) -> None:
+        """Store the result of `mcp login`. Raises AkshiError."""
+        if client.server_url != self.spec.url:
+            raise BadRequest("the url of the server has changed during the login")
+        check_value(self._name, tokens.access_token)
+        async with self._turn:
+            if tokens.refresh_token and tokens.client_secret:
+                await self._hide(client, "client", tokens.client_secret)
+            await self._store(replace(client, renews=bool(tokens.refresh_token)), tokens)
+            self._challenge = (0, "")
+
+    def refused(self, status: int, challenge: str) -> str:
+        """Remember what the server asks for, and return the reason and the remedy for the owner."""
+        self._challenge = (status, challenge)
+        command = f"akshi-node mcp login {self._agent}/{self.spec.name}"
+        if status != 401:
+            return f"it wants more rights than the login has: {command}"
+        if self._stored()[0] is None:
+            return f"it wants a login (HTTP status 401): {command}"
+        why = f" ({self._why_not_renewed})" if self._why_not_renewed else ""
+        return f"its login has expired{why}: {command}"
+
+    async def renew_if_due(self) -> None:
+        """Renew the access token if it ends soon. If that fails, the old token is tried."""
+        _, renew_ms = self._stored()
+        if renew_ms is not None and self._logins.wall_ms() >= renew_ms:
+            await self.renew(self.edition)
+
+    async def renew(self, edition: int) -> bool:
+        """Replace the access token of `edition`; return True if there is a newer one."""
+        async with self._turn:
+            if edition != self.edition:
+                return True
+            client, _ = self._stored()
+            if client is None or not client.renews or self._logins.wall_ms() < self._not_before_ms:
+                return False
+            if not self._renewals.take(self._now_s()):
+                return False
+            who = {"agent": self._agent, "server": self.spec.name}
+            why = "its issuer does not answer"
+            # A refresh token may work only once: a cancelled call must not lose the next one.
+            with trio.move_on_after(REQUEST_S, shield=True):
+                try:
+                    await self._store(client, await self._exchange(client))
+                except AkshiError as failure:
+                    why = failure.why if isinstance(failure, PortRefused) else str(failure)
+                else:
+                    log.info("mcp.token_renewed", **who)
+                    return True
+            self._why_not_renewed = why
+            self._not_before_ms = self._logins.wall_ms() + PAUSE_MS
+            log.warning("mcp.token_not_renewed", why=why, **who)
+            return False
+
+    async def _exchange(self, client: OAuthClient) -> OAuthTokens:
+        """Exchange the refresh token for new tokens, as in RFC 6749 §6. Raises AkshiError."""
+        url = Url.parse(client.token_endpoint)
+        hidden = {
+            one.name: one.value.removeprefix(_FILLER)
+            for one in self._logins.secrets.injections(OF_NODE + self._name, url, "POST")
+        }
+        refresh_token, secret = (hidden.get(f"{self._name}.{x}", "") for x in ("refresh", "client"))
+        if not refresh_token:
+            raise RequestFailed("its refresh token was removed")
+        form = {"grant_type": "refresh_token", "refresh_token": refresh_token}
+        form |= {"resource": client.resource} if client.resource else {}
+        for headers, fields in _proofs(client, secret):
+            status, _, body = await ask_issuer(
+                "POST",
+                url,
+                [*_FORM_HEADERS, *headers],
+                urlencode(form | fields).encode(),
+                server=client.server_url,
+                issuer=self.spec.oauth_issuer or "",
+            )
+            found = await long_json.read(body)
+            answer: dict[str, Any] = found if isinstance(found, dict) else {}
+            if answer.get("error") not in ("invalid_client", "invalid_request"):
+                break
+        return _tokens_in(status, answer)
+
+    async def _store(self, client: OAuthClient, tokens: OAuthTokens) -> None:
+        # The refresh token first: after a crash, it gives a new access token.
+        if tokens.refresh_token:
+            await self._hide(client, "refresh", tokens.refresh_token)
+        await self._logins.keeper()(
+            self._name, tokens.access_token, endpoint=_place(client.server_url), agent=self._agent
+        )
+        self.edition += 1
+        self._why_not_renewed, self._not_before_ms = "", 0
+        renew_ms, life_s = None, tokens.expires_in_s
+        if life_s is not None and 0 <= life_s < LIFE_S_MAX:
+            renew_ms = self._logins.wall_ms() + int(max(life_s - EARLY_S, life_s / 2) * 1_000)
+        with self._logins.database.transaction(fsync=True):
+            self._logins.database.execute(
+                "INSERT OR REPLACE INTO mcp_logins VALUES (?, ?, ?, ?)",
+                (self._agent, self.spec.name, json.dumps(asdict(client)), renew_ms),
+            )
+
+    async def _hide(self, client: OAuthClient, kind: str, value: str) -> None:
+        await self._logins.keeper()(
+            f"{self._name}.{kind}",
+            value if len(value) >= VALUE_BYTES_MIN else _FILLER + value,
+            endpoint=_place(client.token_endpoint),
+            agent=OF_NODE + self._name,
+            header=f"OAuth-{kind.title()}",
+            format="{}",
+        )
+
+    def _now_s(self) -> float:
+        return self._logins.wall_ms() / 1_000
+
+    def _stored(self) -> tuple[OAuthClient | None, int | None]:
+        """Return the client and the time of the next renewal, for the configured URL only."""
+        for text, renew_ms in list(
+            self._logins.database.execute(
+                "SELECT client, renew_ms FROM mcp_logins WHERE agent = ? AND server = ?",
+                (self._agent, self.spec.name),
+            )
+        ):
+            if (client := OAuthClient(**json.loads(text))).server_url == self.spec.url:
+                return client, renew_ms
+        return None, None
+
+
+_FORM_HEADERS: Final = (
+    ("Content-Type", "application/x-www-form-urlencoded"),
+    ("Accept", "application/json"),
+)
+
+
+def _proofs(client: OAuthClient, secret: str) -> list[tuple[list[tuple[str, str]], dict[str, str]]]:
+    """Return the headers and the fields that name the client, for each way to try."""
+    named = {"client_id": client.client_id}
+    if client.auth_method == "client_secret_post":
+        return [([], {**named, "client_secret": secret})]
+    if client.auth_method != "client_secret_basic":
+        return [([], named)]
+    pair = f"{quote(client.client_id, safe='')}:{quote(secret, safe='')}"  # RFC 6749 §2.3.1
+    basic = [("Authorization", f"Basic {base64.b64encode(pair.encode()).decode()}")]
+    return [(basic, {}), (basic, named)]  # some issuers refuse the id in the form, some need it
+
+
+def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
+    """Return the tokens in the answer of a token endpoint. Raises RequestFailed."""
+    access, refresh, code = (answer.get(key) for key in ("access_token", "refresh_token", "error"))
+    if status != 200 or not isinstance(access, str):
+        is_named = isinstance(code, str) and _ERROR_CODE.fullmatch(code)
+        raise RequestFailed(f"its issuer answers {code if is_named else f'with status {status}'}")
+    try:
+        life_s = float(answer.get("expires_in", math.inf))
+    except (TypeError, ValueError):
+        life_s = math.inf
+    return OAuthTokens(
+        access,
+        refresh if isinstance(refresh, str) else "",
+        expires_in_s=life_s if 0 < life_s < math.inf else None,
+    )
+
+
+def _place(text: str) -> str:
+    """Return a URL as the endpoint of a secret."""
+    try:
+        url = Url.parse(text)
+    except MalformedInput as malformed:
+        raise BadRequest(str(malformed)) from malformed
+    return url.origin + url.path.rstrip("/")
+
+
+def _secret_name(agent: str, server: str) -> str:
+    """Return the name of the access token. A hash keeps names apart that are cut or have dots."""
+    name = f"mcp.{agent}.{server}"
+    if len(name) <= STEM_CHARS_MAX and name.count(".") == 2:
+        return name
+    digest = hashlib.sha256(f"{agent}/{server}".encode()).hexdigest()[:12]
+    return f"{name[: STEM_CHARS_MAX - len(digest) - 1]}.{digest}"

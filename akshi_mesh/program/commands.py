@@ -1,0 +1,175 @@
+"""Register all commands. Other installed packages can add commands by an entry point.
+
+The modules of commands import nothing slow at the top: each command imports what it needs when it
+runs.
+"""
+
+import inspect
+from functools import cache
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+import click
+from click.shell_completion import get_completion_class
+
+from akshi_mesh.cli import init
+from akshi_mesh.cli.output import PROGRAM
+from akshi_mesh.cli.parameters import Argument, Option, parameters_of
+from akshi_mesh.cli.session import (
+    CommandGroup,
+    ConfigOption,
+    DebugOption,
+    HomeOption,
+    JsonOption,
+    group,
+    help_texts,
+    open_session,
+)
+from akshi_mesh.errors import UsageError
+from akshi_mesh.feature import FEATURES, has, load, summary
+from akshi_mesh.program import config_check, run
+
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoints
+
+ENTRY_POINTS = "akshi_mesh.commands"
+COMPLETION_VARIABLE = "_AKSHI_NODE_COMPLETE"  # set by the script that `completion` prints
+Shells = Literal["bash", "zsh", "fish"]
+# The groups of commands, and their features. `node` and `chat` have no group of their own.
+GROUPS = {
+    {"inference": "models"}.get(one, one): one for one in FEATURES if one not in {"node", "chat"}
+}
+# Commands without a group, and the feature whose `register_root` has them.
+ROOT_COMMANDS = {"chat": "chat", "join": "invite", "why": "task"}
+
+
+class RootGroup(CommandGroup):
+    """The root command. It loads the commands of features and packages on demand."""
+
+    def get_command(self, ctx: Any, cmd_name: str) -> Any:
+        own = super().get_command(ctx, cmd_name)
+        if own is not None:
+            return own
+        if has(feature := ROOT_COMMANDS.get(cmd_name, ""), "commands"):
+            return _root_commands_of(feature).commands[cmd_name]
+        if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
+            return _commands_of(GROUPS[cmd_name])
+        return next((one.load() for one in _joined() if one.name == cmd_name), None)
+
+    def list_commands(self, ctx: Any) -> list[str]:
+        features = [name for name, feature in GROUPS.items() if has(feature, "commands")]
+        roots = [name for name, feature in ROOT_COMMANDS.items() if has(feature, "commands")]
+        joined = sorted(one.name for one in _joined())
+        return [*super().list_commands(ctx), *roots, *features, *joined]
+
+
+@cache
+def _commands_of(feature: str) -> click.Group:
+    """Return the group with the commands of `feature`."""
+    commands = group(summary(feature))
+    load(feature, "commands").register(commands)
+    return commands
+
+
+@cache
+def _root_commands_of(feature: str) -> click.Group:
+    """Return the commands of `feature` that are typed without its name."""
+    commands = group("")
+    load(feature, "commands").register_root(commands)
+    return commands
+
+
+def _joined() -> "EntryPoints":
+    """Return the commands that other installed packages add."""
+    from importlib import metadata  # loads 40 modules
+
+    return metadata.entry_points(group=ENTRY_POINTS)
+
+
+def root(
+    *,
+    peer: run.PeerOption = None,
+    listen: run.ListenOption = None,
+    version: Annotated[bool, Option("--version", help="Print the version.")] = False,
+    config: ConfigOption = None,
+    home: HomeOption = None,
+    json: JsonOption = False,
+    debug: DebugOption = False,  # noqa: ARG001 - main reads it from what was typed
+) -> None:
+    """Run AI agents in a sandbox, and connect them with those of other nodes.
+
+    Without a command, --peer, --listen and -c start the node as `akshi-node run` does.
+    """
+    ctx = click.get_current_context()
+    if version:
+        from importlib import metadata
+
+        click.echo(metadata.version("akshi-mesh"))
+        ctx.exit()
+    if ctx.invoked_subcommand is not None:
+        if peer or listen:
+            raise UsageError("--peer and --listen belong after the command: akshi-node run")
+        return
+    if not (peer or listen or config or home):
+        click.echo(ctx.get_help())
+        ctx.exit(2)
+    run.run_node_here(
+        open_session(ctx, home, config, as_json=json), peers=tuple(peer or ()), listen=listen
+    )
+
+
+app = RootGroup(
+    callback=root,
+    params=parameters_of(root),
+    help=inspect.getdoc(root),
+    invoke_without_command=True,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+
+
+def _join(name: str, help_text: str, module: Any) -> None:
+    commands = group(help_text)
+    module.register(commands)
+    app.add_command(commands, name)
+
+
+init.register(app)
+run.register(app)
+load("node", "commands").register(app)
+_join("config", "Check and explain the configuration.", config_check)
+
+
+def completion(
+    shell: Annotated[Shells, Argument("SHELL", help="bash, zsh or fish.")],
+) -> None:
+    """Print a script that completes commands when you press Tab.
+
+    Example: akshi-node completion bash >> ~/.bashrc
+    """
+    script = get_completion_class(shell)
+    assert script is not None, "click knows them all"
+    click.echo(script(app, {}, PROGRAM, COMPLETION_VARIABLE).source())
+
+
+app.add_command(
+    click.Command(
+        "completion",
+        callback=completion,
+        params=parameters_of(completion),
+        **help_texts(completion),
+    )
+)
+
+
+def onboard() -> None:
+    """Print how to write, test and run an agent, in one page for a coding agent.
+
+    Example: akshi-node onboard >> AGENTS.md
+    """
+    package = Path(__file__).parents[1]
+    installed = package / "llms.txt"
+    page = installed if installed.exists() else package.parent / "llms.txt"
+    click.echo(page.read_text(encoding="utf-8"), nl=False)
+
+
+app.add_command(click.Command("onboard", callback=onboard, **help_texts(onboard)))

@@ -1,0 +1,153 @@
+"""Run a command of `akshi-node`, and turn every exception into a message and an exit code.
+
+Exit codes: 0 success, 1 a bug, 2 wrong usage or configuration, 3 refused, 4 unreachable, 5 the
+command worked and found a problem, 130 interrupted.
+"""
+
+import os
+import sys
+import traceback
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from identity.errors import AkshiError
+
+INTERRUPTED = 130
+
+try:
+    import click
+
+    from akshi_mesh.cli import output
+    from akshi_mesh.errors import OperatorError
+    from akshi_mesh.process.container_init import run_below_init
+    from akshi_mesh.program.commands import COMPLETION_VARIABLE, app
+except KeyboardInterrupt:  # Ctrl-C while the program loads shows no traceback
+    sys.exit(INTERRUPTED)
+
+BUG = 1
+USAGE = 2
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Run one command and return its exit code. Raise nothing."""
+    typed = list(sys.argv[1:] if arguments is None else arguments)
+    return run_below_init(partial(_run, typed))
+
+
+def _run(typed: list[str]) -> int:
+    with output.standard_streams():
+        return _run_command(typed)
+
+
+def _run_command(typed: list[str]) -> int:
+    output.remember_node(home=None, config=None)
+    # Untrusted text may contain characters that this terminal cannot encode.
+    for stream in (sys.stdout, sys.stderr):
+        if hasattr(stream, "reconfigure"):
+            stream.reconfigure(errors="backslashreplace")
+    try:
+        ended = app.main(
+            typed,
+            prog_name=output.PROGRAM,
+            complete_var=COMPLETION_VARIABLE,
+            standalone_mode=False,
+            obj=_call_offline,
+        )
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except BrokenPipeError:
+        # The reader of the pipe has closed it. Without this, Python would print an error at its
+        # exit.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        return 0
+    except (Exception, BaseExceptionGroup) as failure:
+        # Nothing above this function could report the failure. A trio nursery wraps even a Ctrl-C.
+        return explain(failure, with_traceback="--debug" in typed)
+    return ended if isinstance(ended, int) else 0
+
+
+def _call_offline(*arguments: Any) -> Any:
+    """Call an operation on the database of a stopped node."""
+    # This import is slow, and most commands do not need it.
+    from akshi_mesh.stopped_node import call_offline
+
+    return call_offline(*arguments)
+
+
+def explain(failure: BaseException, *, with_traceback: bool) -> int:
+    """Print the message and the hint of `failure`, and return the exit code."""
+    if with_traceback:
+        output.error_trace(failure)
+    leaves = list(_leaves(failure))
+    if any(isinstance(leaf, KeyboardInterrupt) for leaf in leaves):
+        return INTERRUPTED
+    # A group may hold several failures: report a bug if there is one, else the first failure.
+    return _explain_one(next(filter(_is_bug, leaves), leaves[0]))
+
+
+def _leaves(failure: BaseException) -> Iterator[BaseException]:
+    """Yield the exceptions inside nested exception groups, in order."""
+    if isinstance(failure, BaseExceptionGroup):
+        for inner in failure.exceptions:
+            yield from _leaves(inner)
+    else:
+        yield failure
+
+
+def _is_bug(failure: BaseException) -> bool:
+    on_purpose = (OperatorError, click.ClickException, click.Abort, OSError, AkshiError)
+    return not isinstance(failure, on_purpose)
+
+
+def _explain_one(failure: BaseException) -> int:
+    from akshi_mesh.api.error_mapping import as_control_error
+
+    if isinstance(failure, AkshiError):
+        failure = as_control_error(failure)
+    match failure:
+        case OperatorError():
+            problems = getattr(failure, "problems", (failure,))
+            for problem in problems:
+                output.error(str(problem))
+            if failure.hint:
+                output.hint(failure.hint)
+            return failure.exit_code
+        case click.ClickException():
+            return _explain_usage(failure)
+        case click.Abort():
+            return INTERRUPTED
+        case OSError(strerror=str(why)):
+            where = f"{failure.filename}: " if failure.filename else ""
+            output.error(f"{where}{why.lower()}")
+            output.hint("akshi-node doctor")
+            return USAGE
+        case _:
+            return _explain_bug(failure)
+
+
+def _explain_usage(failure: click.ClickException) -> int:
+    """Print the reason why the command line is wrong, and the command that shows the help."""
+    context = getattr(failure, "ctx", None)
+    command = context.command_path if context is not None else output.PROGRAM
+    if type(failure).__name__ == "NoArgsIsHelpError":
+        print(context.get_help() if context is not None else failure.format_message())
+        return USAGE
+    message = failure.format_message().rstrip(".").replace("\n", " ")
+    output.error(f"{message[:1].lower()}{message[1:]}")
+    output.hint(f"{command} --help")
+    return USAGE
+
+
+def _explain_bug(failure: BaseException) -> int:
+    steps = traceback.extract_tb(failure.__traceback__)
+    where = f" ({Path(steps[-1].filename).name} line {steps[-1].lineno})" if steps else ""
+    words = " ".join(str(failure).split())
+    output.error(f"internal error: {type(failure).__name__}: {words}{where}")
+    output.hint("please report it, with the output of the same command with --debug")
+    return BUG
+
+
+if __name__ == "__main__":
+    sys.exit(main())

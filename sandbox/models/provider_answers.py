@@ -1,0 +1,352 @@
+"""Decode the streamed answers of all kinds of providers.
+
+    openai      server-sent events, `data: {"choices": [{"delta": {…}}]}`, at the end `data: [DONE]`
+    anthropic   server-sent events, `data: {"type": "content_block_delta", …}`, … `message_stop`
+    ollama      one JSON object per line, `{"message": {…}}`, the last with "done": true
+
+Vectors come in one object: `{"data": [{"embedding": …}]}`, or `{"embeddings": […]}` of Ollama.
+
+The node streams answers so that it can stop them early, although the agent gets only the whole
+answer. Proxies and gateways often deviate from these protocols: they send comments, empty frames,
+`"error": null`, no `[DONE]`, or a whole answer instead of a stream. So the decoder ignores lines
+without content, and accepts any of the known signs for the end of an answer. If a part that may
+contain text cannot be decoded, it raises `RequestFailed`, since an agent must not get an
+incomplete answer.
+"""
+
+import base64
+import struct
+from dataclasses import dataclass, field
+from typing import Any, Final, Self
+
+from sandbox.capabilities.inference import (
+    ANSWER_CHARS_MAX,
+    CALL_ID_CHARS_MAX,
+    CALLS_MAX,
+    AskedCall,
+)
+from sandbox.errors import MalformedInput, RequestFailed
+from sandbox.formats import guest_json
+from sandbox.models.provider_refusals import check_event
+from sandbox.models.provider_usage import TokenCounts
+
+FINISH_CHARS_MAX: Final = 32
+REASONING_CHARS_MAX: Final = 128 * 1024
+BLOCKS_MAX: Final = 256  # of signed thinking in one answer; later ones are dropped
+VECTOR_VALUES_MAX: Final = 1 << 17  # numbers of all vectors
+
+
+@dataclass(slots=True)
+class PartialToolCall:
+    """The received part of a tool call; its arguments are pieces of JSON text."""
+
+    id: str = ""
+    name: str = ""
+    arguments: list[str] = field(default_factory=list)
+    extra: dict[str, Any] | None = None
+
+
+@dataclass(slots=True)
+class PartialAnswer:
+    """The received part of an answer. Its texts may contain halves of emoji: see `in_utf8`.
+
+    Attributes:
+        chars: of the text and of the tool calls.
+        calls: in the order in which they began.
+        thoughts: the pieces of what the model thought, which belongs to its tool calls.
+        state: what else the provider wants back with them, by the field that has it.
+        declined: the pieces of the words with which the model refuses to answer.
+        places: the call that the provider's index of a call means now.
+        finish: the provider's word for the reason why the model stopped.
+        is_done: True if the answer is complete.
+        vectors_wanted: the number of vectors that the answer must have; 0 for a text.
+        vectors: as `answer_of_vectors` wants them.
+    """
+
+    parts: list[str] = field(default_factory=list)
+    chars: int = 0
+    calls: list[PartialToolCall] = field(default_factory=list)
+    thoughts: list[str] = field(default_factory=list)
+    places: dict[int, PartialToolCall] = field(default_factory=dict)
+    state: dict[str, Any] = field(default_factory=dict)
+    declined: list[str] = field(default_factory=list)
+    counts: TokenCounts = field(default_factory=TokenCounts)
+    finish: str = ""
+    is_done: bool = False
+    vectors_wanted: int = 0
+    vectors: list[str] = field(default_factory=list)
+
+    @classmethod
+    def of_whole(cls, answer: dict[str, Any]) -> Self:
+        """Return an answer of the side process, within the limits of a provider's.
+
+        Raises:
+            RequestFailed: it is malformed or too long.
+        """
+        whole, calls, extra = cls(is_done=True), answer.get("calls"), answer.get("extra")
+        whole._feed_message({"refusal": answer.get("refusal"), "thinking": answer.get("reasoning")})
+        whole.feed_text(answer.get("text"))
+        for one in calls if isinstance(calls, list) else ():
+            if not isinstance(one, dict):
+                raise RequestFailed("a tool call that is no object")
+            call = whole._begin_call()
+            call.id, call.name = _word(one.get("id")), _word(one.get("name"))
+            whole._add_arguments(call, one.get("arguments"))
+        whole.state = extra if isinstance(extra, dict) else {}
+        whole._end(answer.get("finish"))
+        return whole
+
+    @property
+    def text(self) -> str:
+        return "".join(self.parts)
+
+    @property
+    def reasoning(self) -> str:
+        """Return the model's reasoning, or nothing if it is too long for a later prompt."""
+        is_short = sum(map(len, self.thoughts)) <= REASONING_CHARS_MAX
+        return "".join(self.thoughts) if is_short else ""
+
+    @property
+    def extra(self) -> dict[str, Any] | None:
+        """Return `state`, or None if there is none that fits into a later prompt."""
+        try:
+            text = _json([[[[self.state]]]])  # as deep as it lies there
+        except RequestFailed:
+            return None
+        return self.state if self.state and len(text) <= REASONING_CHARS_MAX else None
+
+    @property
+    def tool_calls(self) -> tuple[AskedCall, ...]:
+        return tuple(
+            AskedCall(call.id, call.name, "".join(call.arguments), call.extra)
+            for call in self.calls
+        )
+
+    @property
+    def is_complete(self) -> bool:
+        """Return True if the text is complete; the token counts may still follow."""
+        return self.is_done or bool(self.finish)
+
+    def feed(self, event: dict[str, Any]) -> None:
+        """Add one object of the answer of any provider.
+
+        Raises:
+            RequestFailed: the object is an error, or its text cannot be decoded.
+            ProviderRefused: it says that the model will not begin.
+        """
+        has_begun = self.chars or self.thoughts or self.state or self.is_complete
+        check_event(event, has_begun=bool(has_begun))
+        kind = event.get("type")
+        if self.vectors_wanted:
+            self._feed_vectors(event)
+        elif isinstance(kind, str) and kind.startswith(("message", "content_block")):
+            self._feed_anthropic(kind, event)
+        else:
+            self._feed_openai(event)
+        self.counts.feed(event, has_text=bool(self.chars))
+        if self.vectors_wanted:
+            self.counts.tokens_out = 0
+
+    def _feed_openai(self, event: dict[str, Any]) -> None:
+        """Add an event of OpenAI, or of Ollama."""
+        choices = event.get("choices")
+        for choice in choices[:1] if isinstance(choices, list) else ():
+            if not isinstance(choice, dict):
+                raise RequestFailed("a choice that is not an object")
+            delta = choice.get("delta")
+            if isinstance(delta, dict):
+                self._feed_message(delta)
+                self._end(delta.get("finish_reason"))
+            if not self.chars:  # ignore a last event that repeats the whole answer
+                self._feed_message(choice.get("message"))
+            self._end(choice.get("finish_reason"))
+        self._feed_message(event.get("message"))
+        if event.get("done") is True:
+            self._end(event.get("done_reason") or "stop")
+            self.is_done = True
+
+    def _feed_vectors(self, event: dict[str, Any]) -> None:
+        found = event.get("embeddings")
+        if found is None:
+            items = event.get("data")
+            items = items if isinstance(items, list) else []
+            if not all(isinstance(one, dict) and type(one.get("index")) is int for one in items):
+                raise RequestFailed("a vector without an index")
+            found = [one.get("embedding") for one in sorted(items, key=lambda one: one["index"])]
+        if not isinstance(found, list) or len(found) != self.vectors_wanted:
+            raise RequestFailed(f"not {self.vectors_wanted} vectors")
+        self.vectors, self.is_done = [_vector(one) for one in found], True
+
+    def _feed_message(self, message: object) -> None:
+        """Add the text and the tool calls of a message, or of a part of one."""
+        if not isinstance(message, dict):
+            return
+        self._add(message.get("content"))
+        if isinstance(refusal := message.get("refusal"), str):
+            self._measure(refusal)
+            self.declined.append(refusal)
+        self._feed_reasoning(message)
+        calls = message.get("tool_calls") or ()
+        for call in calls if isinstance(calls, list) else (calls,) if calls else ():
+            if not isinstance(call, dict):
+                raise RequestFailed("a tool call that is not an object")
+            self._feed_call(call)
+
+    def _feed_reasoning(self, message: dict[str, Any]) -> None:
+        """Add what the model thinks. The limit of the stream bounds its length."""
+        for key in ("reasoning_content", "thinking", "reasoning"):
+            if isinstance(thought := message.get(key), str) and thought:
+                self.thoughts.append(thought)
+                if key == "reasoning":  # a server that writes this field refuses the other one
+                    self.state["field"] = key
+                break
+        details = message.get("reasoning_details")  # of OpenRouter, and gateways like it
+        for detail in details if isinstance(details, list) else ():
+            if isinstance(detail, dict):
+                self._add_thinking("reasoning_details", detail, ("text", "summary", "signature"))
+
+    def _add_thinking(self, name: str, block: dict[str, Any], texts: tuple[str, ...]) -> None:
+        """Add a block to the state. If it has `texts`, it may continue those of the last block."""
+        blocks = self.state.setdefault(name, [])
+        last = blocks[-1] if blocks else {}
+        pieces = {key: block[key] for key in texts if isinstance(block.get(key), str)}
+        if not (blocks and pieces and all(last.get(k) == block.get(k) for k in ("type", "index"))):
+            if len(blocks) < BLOCKS_MAX:
+                blocks.append(dict(block))
+            return
+        for key, piece in pieces.items():
+            before = last.get(key)
+            before = before if isinstance(before, str) else ""
+            if len(before) <= REASONING_CHARS_MAX:  # beyond that, `extra` drops the state
+                last[key] = before + piece
+
+    def _feed_call(self, part: dict[str, Any]) -> None:
+        """Add a part of a tool call.
+
+        Providers disagree on what marks a new call: another index, another id, or, where there is
+        neither, a name. Gemini sends its parts without an index, others use 0 for all calls.
+        """
+        function = part.get("function")
+        function = function if isinstance(function, dict) else {}
+        index, id, name = part.get("index"), _word(part.get("id")), _word(function.get("name"))
+        if type(index) is int:
+            call = self.places.get(index)
+        else:
+            call = self.calls[-1] if self.calls and (id or not name) else None
+        if call is None or (id and call.id and id != call.id):
+            call = self._begin_call()
+            if type(index) is int:
+                self.places[index] = call
+        call.id, call.name = call.id or id, call.name or name
+        extra = part.get("extra_content")
+        if isinstance(extra, dict):
+            call.extra = extra
+            self._measure(_json(extra))
+        self._add_arguments(call, function.get("arguments"))
+
+    def _feed_anthropic(self, kind: str, event: dict[str, Any]) -> None:
+        delta, message = event.get("delta"), event.get("message")
+        delta = delta if isinstance(delta, dict) else {}
+        if kind == "message":  # a whole answer, not a stream
+            message = event
+        if isinstance(message, dict):
+            blocks = message.get("content")
+            for block in blocks if isinstance(blocks, list) else ():
+                self._feed_block(block)
+            self._end(message.get("stop_reason"))
+        elif kind == "content_block_start":
+            self._feed_block(event.get("content_block"))
+        elif kind == "content_block_delta":
+            self._add(delta.get("text"))
+            if delta.get("type") in ("thinking_delta", "signature_delta"):
+                piece = delta | {"type": "thinking"}
+                self._add_thinking("thinking_blocks", piece, ("thinking", "signature"))
+            if "partial_json" in delta:
+                if not self.calls:
+                    raise RequestFailed("arguments of no tool call")
+                self._add_arguments(self.calls[-1], delta["partial_json"])  # blocks do not overlap
+        elif kind == "message_delta":
+            self._end(delta.get("stop_reason"))
+        elif kind == "message_stop":
+            self.is_done = True
+
+    def _feed_block(self, block: object) -> None:
+        if not isinstance(block, dict):
+            raise RequestFailed("a block that is not an object")
+        if block.get("type") == "text":
+            self._add(block.get("text"))
+        elif block.get("type") in ("thinking", "redacted_thinking"):
+            self._add_thinking("thinking_blocks", block, ())
+        elif block.get("type") == "tool_use":
+            call = self._begin_call()
+            call.id, call.name = _word(block.get("id")), _word(block.get("name"))
+            self._add_arguments(call, block.get("input") or None)
+
+    def _begin_call(self) -> PartialToolCall:
+        if len(self.calls) == CALLS_MAX:
+            raise RequestFailed(f"more than {CALLS_MAX} tool calls")
+        call = PartialToolCall()
+        self.calls.append(call)
+        self._measure(" ")  # a call without arguments is an answer, too
+        return call
+
+    def _add_arguments(self, call: PartialToolCall, part: object) -> None:
+        if part is None:
+            return
+        text = part if isinstance(part, str) else _json(part)
+        self._measure(text)
+        call.arguments.append(text)
+
+    def _add(self, content: object) -> None:
+        """Add a text, or a list of parts as in a prompt."""
+        for part in content if isinstance(content, list) else [content]:
+            self.feed_text(part.get("text") if isinstance(part, dict) else part)
+
+    def feed_text(self, part: object) -> None:
+        """Add a piece of the text. Raises RequestFailed."""
+        if part is None:
+            return
+        if not isinstance(part, str):
+            raise RequestFailed("content that is not text")
+        self._measure(part)
+        self.parts.append(part)
+
+    def _measure(self, part: str) -> None:
+        self.chars += len(part)
+        if self.chars > ANSWER_CHARS_MAX:
+            raise RequestFailed(f"more than {ANSWER_CHARS_MAX} characters")
+        if part:
+            self.counts.tokens_out = None  # the count of before does not hold this part
+
+    def _end(self, finish: object) -> None:
+        if isinstance(finish, str) and finish:
+            self.finish = "".join(c for c in finish[:FINISH_CHARS_MAX] if c.isprintable())
+
+
+def _vector(value: object) -> str:
+    """Return a vector in base64, as 32-bit floats; providers also send it as numbers."""
+    try:
+        if isinstance(value, str):
+            data = base64.b64decode(value, validate=True)
+        elif isinstance(value, list):
+            data = struct.pack(f"<{len(value)}f", *value)
+        else:
+            data = b""
+    except (ValueError, struct.error, OverflowError) as malformed:
+        raise RequestFailed("a vector that is none") from malformed
+    if not data or len(data) % 4:
+        raise RequestFailed("a vector that is none")
+    return base64.b64encode(data).decode()
+
+
+def _word(value: object) -> str:
+    return value[: CALL_ID_CHARS_MAX + 1] if isinstance(value, str) else ""
+
+
+def _json(value: object) -> str:
+    try:
+        text = guest_json.write(value)
+        guest_json.check_depth(text)
+        return text
+    except (MalformedInput, RecursionError) as malformed:
+        raise RequestFailed("a tool call that is not JSON") from malformed

@@ -1,0 +1,296 @@
+"""The Responses API of OpenAI, which its newer libraries speak.
+
+The node keeps no conversations: each request has all messages, as these libraries send them. Tools
+that run at OpenAI are refused: they would act outside the gate.
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from sandbox.errors import MalformedInput
+from sandbox.models.openai import (
+    ROLES,
+    choice_of,
+    custom_input,
+    custom_names,
+    effort_of,
+    form_of,
+    image_in,
+    tool_of,
+    write_error,
+)
+from sandbox.models.protocol import (
+    CUT_OFF,
+    EMPTY,
+    FILTERED,
+    Answer,
+    ArgumentReader,
+    Event,
+    Json,
+    ModelProtocol,
+    ModelRequest,
+    ModelWriter,
+    list_of,
+    model_of,
+    refuse_keys,
+    restore_state,
+    state_of,
+    table_of,
+    without_none,
+)
+
+_TEXTS: Final = ("input_text", "output_text", "text")  # no set: a type may be any JSON value
+_INCOMPLETE: Final = {  # the reasons, by the end of an answer
+    **dict.fromkeys(CUT_OFF, "max_output_tokens"),
+    **dict.fromkeys(FILTERED, "content_filter"),
+}
+
+
+def read_responses(body: object) -> ModelRequest:
+    """Return the request in the body of `POST /responses`.
+
+    Only the form of the protocol is checked here. `read_prompt` checks the values.
+
+    Raises:
+        MalformedInput: it wants something that this node does not offer, or is malformed.
+    """
+    body = table_of(body, "body")
+    for key in ("previous_response_id", "conversation", "background"):
+        if body.get(key):
+            raise MalformedInput(f"{key}: this node keeps no conversations")
+    refuse_keys(body, "prompt", "top_logprobs")
+    given = body.get("input")
+    items = (
+        [{"role": "user", "content": given}] if isinstance(given, str) else list_of(body, "input")
+    )
+    if body.get("instructions"):
+        items = [{"role": "system", "content": body["instructions"]}, *items]
+    form = table_of(table_of(body.get("text") or {}, "text").get("format") or {}, "format")
+    tools = [table_of(one, "tools") for one in list_of(body, "tools")]
+    prompt: Json = {
+        "messages": _messages(items),
+        "model": model_of(body),
+        "max_tokens": body.get("max_output_tokens"),
+        "temperature": body.get("temperature"),
+        "tools": [tool_of(one.get("type"), one) for one in tools] or None,
+        "tool_choice": _choice(body.get("tool_choice")) if tools else None,
+        "parallel_tool_calls": body.get("parallel_tool_calls") if tools else None,
+        "reasoning_effort": effort_of(body),
+        **form_of(form.get("type", "text"), form, "format"),
+    }
+    return ModelRequest(
+        without_none(prompt),
+        is_streamed=body.get("stream") is True,
+        custom_tools=custom_names(tools, prompt["tools"] or ()),
+    )
+
+
+def _messages(items: list[Any]) -> list[Json]:
+    """Return the messages; text, reasoning and tool calls of one answer are separate items."""
+    messages, arguments = list[Json](), ArgumentReader()
+    states: dict[int, object] = {}  # by the place of the message whose calls follow it
+    state = None
+    for item in (table_of(one, "input") for one in items):
+        match item.get("type", "message"):
+            case "message":
+                role = item.get("role")
+                _add(messages, _message(ROLES.get(str(role), role), item.get("content")))
+            case "function_call" | "custom_tool_call":
+                if not messages or messages[-1]["role"] != "assistant":
+                    messages.append({"role": "assistant", "content": ""})
+                messages[-1].setdefault("tool_calls", []).append(_call(item, arguments))
+                if state is not None:
+                    states[len(messages) - 1], state = state, None
+            case "function_call_output" | "custom_tool_call_output":
+                result = _message("tool", item.get("output"))
+                messages.append(result | {"tool_call_id": item.get("call_id")})
+            case "reasoning":
+                state = item.get("encrypted_content")
+            case kind:
+                raise MalformedInput(f"input: this node has no {str(kind)[:40]}")
+    for place, state in states.items():
+        restore_state(messages[place], state, arguments)
+    return messages
+
+
+def _message(role: object, content: object) -> Json:
+    text, images = _content(content)
+    return {"role": role, "content": text or EMPTY} | ({"images": images} if images else {})
+
+
+def _add(messages: list[Json], message: Json) -> None:
+    """Add a message. A text between tool calls and their results belongs to the calls."""
+    last = messages[-1] if messages else {}
+    if message["role"] == "assistant" and "tool_calls" in last and not last["content"]:
+        last["content"] = message["content"]
+    else:
+        messages.append(message)
+
+
+def _call(item: Json, arguments: ArgumentReader) -> Json:
+    call = {"id": item.get("call_id"), "name": item.get("name")}
+    if item["type"] == "custom_tool_call":
+        return call | {"arguments": {"input": item.get("input")}}
+    return call | {"arguments": arguments.read(str(item.get("arguments") or ""))}
+
+
+def _content(content: object) -> tuple[str, list[Json]]:
+    """Return the text and the images of an item."""
+    if content is None or isinstance(content, str):
+        return content or "", []
+    if not isinstance(content, list):
+        raise MalformedInput("content: want a text, or an array of parts")
+    texts, images = [], []
+    for part in (table_of(one, "content") for one in content):
+        if part.get("type") in _TEXTS and isinstance(part.get("text"), str):
+            texts.append(part["text"])
+        elif part.get("type") == "refusal":
+            texts.append(str(part.get("refusal")))
+        elif part.get("type") == "input_image":
+            images.append(image_in(part.get("image_url")))
+        else:
+            raise MalformedInput(
+                f"content: a part is a text or an image, not {str(part.get('type'))[:40]}"
+            )
+    return "\n\n".join(texts), images
+
+
+def _choice(choice: object) -> object:
+    return choice_of(choice.get("type"), choice) if isinstance(choice, dict) else choice
+
+
+class ResponsesWriter(ModelWriter):
+    """Writes a response, or the events of its stream."""
+
+    def __init__(self, id: str, created_s: int, request: ModelRequest) -> None:
+        super().__init__(id, created_s, request)
+        self._number = 0  # of the next event
+
+    def whole(self, answer: Answer) -> Json:
+        reason = _INCOMPLETE.get(answer["finish"])
+        return {
+            **self._head("incomplete" if reason else "completed"),
+            "incomplete_details": {"reason": reason} if reason else None,
+            "output": self._items(answer),
+            "usage": _usage(answer),
+        }
+
+    def _begin(self) -> Iterator[Event]:
+        yield self._event("response.created", response=self._head("in_progress"))
+
+    def _begin_text(self) -> Iterator[Event]:
+        yield self._event("response.output_item.added", output_index=0, item=self._message([]))
+        yield self._event("response.content_part.added", **self._place(0), part=_text_part(""))
+
+    def _text(self, part: str) -> Event:
+        return self._event("response.output_text.delta", **self._place(0), delta=part, logprobs=[])
+
+    def _finish(self, answer: Answer) -> Iterator[Event]:
+        whole = self.whole(answer)
+        for index, item in enumerate(whole["output"]):
+            if item["type"] == "message":
+                yield from self._rest_of_message(item)
+            elif item["type"] == "reasoning":
+                yield self._event("response.output_item.added", output_index=index, item=item)
+            else:
+                yield from self._call_events(index, item)
+            yield self._event("response.output_item.done", output_index=index, item=item)
+        yield self._event(f"response.{whole['status']}", response=whole)
+
+    def _rest_of_message(self, item: Json) -> Iterator[Event]:
+        if not self._sent_chars:
+            yield self._event("response.output_item.added", output_index=0, item=self._message([]))
+        for number, part in enumerate(item["content"]):
+            place, kind = self._place(number), part["type"]
+            key = "refusal" if kind == "refusal" else "text"
+            if number or not self._sent_chars:
+                yield self._event("response.content_part.added", **place, part=part | {key: ""})
+            if kind == "refusal":
+                yield self._event("response.refusal.delta", **place, delta=part[key])
+                yield self._event("response.refusal.done", **place, refusal=part[key])
+            else:
+                yield self._event("response.output_text.done", **place, text=part[key], logprobs=[])
+            yield self._event("response.content_part.done", **place, part=part)
+
+    def _call_events(self, index: int, call: Json) -> Iterator[Event]:
+        key = "input" if call["type"] == "custom_tool_call" else "arguments"
+        begun = call | {key: "", "status": "in_progress"}
+        yield self._event("response.output_item.added", output_index=index, item=begun)
+        name = f"response.{call['type']}_{key}"
+        place = {"output_index": index, "item_id": call["id"]}
+        yield self._event(f"{name}.delta", **place, delta=call[key])
+        yield self._event(f"{name}.done", **place, name=call["name"], **{key: call[key]})
+
+    def _event(self, kind: str, **facts: Any) -> Event:
+        self._number += 1
+        return kind, {"type": kind, "sequence_number": self._number - 1, **facts}
+
+    def _place(self, part: int) -> Json:
+        return {"item_id": f"msg_{self._id}", "output_index": 0, "content_index": part}
+
+    def _items(self, answer: Answer) -> list[Json]:
+        """Return the message, the reasoning and the calls. A stream knows the message first."""
+        calls = [self._call(*one) for one in enumerate(answer.get("tool_calls", ()))]
+        parts = [_text_part(answer["text"])] if answer["text"] else []
+        if "refusal" in answer:
+            parts.append({"type": "refusal", "refusal": answer["refusal"]})
+        items = [self._message(parts or [_text_part("")])] if parts or not calls else []
+        if state := state_of(answer):
+            item = {"id": f"rs_{self._id}", "type": "reasoning", "summary": []}
+            items.append(item | {"encrypted_content": state})
+        return items + calls
+
+    def _message(self, parts: list[Json]) -> Json:
+        """Return the item with the text; it has no parts if it only begins."""
+        return {
+            "id": f"msg_{self._id}",
+            "type": "message",
+            "role": "assistant",
+            "status": "completed" if parts else "in_progress",
+            "content": parts,
+        }
+
+    def _call(self, number: int, call: Json) -> Json:
+        item = {"call_id": call["id"], "name": call["name"], "status": "completed"}
+        if call["name"] in self._request.custom_tools:
+            item |= {"type": "custom_tool_call", "input": custom_input(call["arguments"])}
+            return {"id": f"ctc_{self._id}{number}", **item}
+        item |= {"type": "function_call", "arguments": call["arguments"]}
+        return {"id": f"fc_{self._id}{number}", **item}
+
+    def _head(self, status: str) -> Json:
+        return {
+            "id": f"resp_{self._id}",
+            "object": "response",
+            "created_at": self._created_s,
+            "model": self._request.model,
+            "status": status,
+            "output": [],
+            "parallel_tool_calls": self._request.prompt.get("parallel_tool_calls", True),
+            "tool_choice": "auto",
+            "tools": [],
+            "error": None,
+            "incomplete_details": None,
+            "instructions": None,
+            "metadata": {},
+        }
+
+
+def _text_part(text: str) -> Json:
+    return {"type": "output_text", "text": text, "annotations": [], "logprobs": []}
+
+
+def _usage(answer: Answer) -> Json | None:
+    tokens_in, tokens_out = answer["usage"]["tokens_in"], answer["usage"]["tokens_out"]
+    if tokens_in is None or tokens_out is None:
+        return None
+    return {
+        "input_tokens": tokens_in,
+        "input_tokens_details": {"cached_tokens": answer["usage"].get("tokens_cached", 0)},
+        "output_tokens": tokens_out,
+        "output_tokens_details": {"reasoning_tokens": 0},
+        "total_tokens": tokens_in + tokens_out,
+    }
+
+
+RESPONSES: Final = ModelProtocol(read_responses, ResponsesWriter, write_error)

@@ -1,0 +1,223 @@
+"""Make an agent of what an ordinary compiler writes: a component or a program that wants WASI.
+
+    akshi:agent/task ──▶ adapter ── wasi:* ──▶ component ──▶ run
+    akshi:agent/...  ────────────────────────▶
+
+A program has no function `run`, only a `main`: then program.wasm calls that. A core module, which
+wants WASI 0.1, first gets into module.wasm, or into one of the two others of `wasi/build.py`.
+
+The result imports only our interfaces, as any agent, and runs in the same jail. So an agent gets no
+right from WASI, and the worker links none of it. See the binary format of the component model.
+"""
+
+from collections.abc import Iterable, Mapping
+from functools import cache
+from typing import Final
+
+from wasmtime import Engine, WasmtimeError, component
+
+from sandbox.errors import FaultCode, MalformedInput
+from sandbox.formats.component import CORE_MAGIC, MAGIC, read_declarations, read_sections
+from sandbox.worker.contract import ContractBroken, check_import
+from sandbox.worker.settings import WASI_MODULE_MARK, WASI_PARTS
+
+# Read when the zygote starts: its jailed children can open no file.
+ADAPTER, WEB, PROGRAM, MODULE, CALLER, LIBRARY = (
+    (WASI_PARTS / f"{part}.wasm").read_bytes()
+    for part in ("adapter", "web", "program", "module", "caller", "library")
+)
+_START: Final = "akshi:program/start@0.1.0"
+_MAIN: Final = "wasi:cli/run"
+_MODULES, _COMPONENTS, _INSTANCES, _ALIASES, _TYPES, _IMPORTS, _EXPORTS = 1, 4, 5, 6, 7, 10, 11
+_FUNCTION, _INSTANCE = b"\x01", b"\x05"  # sorts of items
+_MODULE_IMPORTS: Final = 2  # a section of a module
+_MODULE_FUNCTION = b"\0"  # the sort of an import or export of a module, behind its name
+_STRING, _U32 = b"\x73", b"\x79"
+_CODE, _FAULT = 1, 3  # numbers of the named types in each of our interfaces
+
+Members = dict[str, component.FuncType]
+
+
+def complete(wasm: bytes, engine: Engine) -> bytes:
+    """Return a component that imports no WASI: `wasm`, with the adapter if it needs that.
+
+    Raises:
+        ContractBroken: it imports something else, or an interface that the adapter lacks.
+    """
+    try:
+        if wasm.startswith(CORE_MAGIC):
+            wasm = _around(wasm)
+        if b"wasi:" not in wasm:
+            return wasm
+        declared, exports = read_declarations(wasm)
+        if b"wasi:" not in declared:
+            return wasm
+        wanted = component.Component(engine, declared).type.imports(engine)
+    except (MalformedInput, WasmtimeError) as malformed:
+        raise ContractBroken(str(malformed).partition("\n")[0]) from malformed
+    main = next((name for name in exports if name.partition("@")[0] in {"run", _MAIN}), None)
+    if main is None:
+        raise ContractBroken("no export named run")
+    for name, item in wanted.items():
+        if provider(name) is None:
+            check_import(name, item.ty, engine)
+    adapting = WEB if any(name.startswith("wasi:http/") for name in wanted) else ADAPTER
+    declared, _ = read_declarations(adapting)
+    own = component.Component(engine, declared).type.imports(engine)
+    imports: dict[str, Members] = {}
+    for name, item in [*own.items(), *wanted.items()]:
+        if provider(name) is None:
+            imports.setdefault(name, {}).update(_functions(item.ty, engine))
+    whole = _Composition(imports)
+    adapter = whole.instantiate(adapting, {name: whole.imports[name] for name in own})
+    agent = whole.instantiate(
+        wasm,
+        {
+            name: whole.imports[name] if given is None else whole.instance_of(adapter, given)
+            for name, given in ((name, provider(name)) for name in wanted)
+        },
+    )
+    if main != "run":
+        leave = _provided()["wasi:cli/exit"]
+        used = {
+            _START: whole.instance_of(adapter, _START),
+            _MAIN + leave[leave.index("@") :]: whole.instance_of(agent, main),
+            leave: whole.instance_of(adapter, leave),
+        }
+        agent = whole.instantiate(PROGRAM, used)
+    return whole.with_run_of(agent)
+
+
+def _around(module: bytes) -> bytes:
+    """Return a component that has this core module in it."""
+    around = CALLER if b"akshi:agent/" in module else MODULE
+    if _name("_start") + _MODULE_FUNCTION not in module and _name("run") in module:
+        around = LIBRARY
+        if _name("_initialize") + _MODULE_FUNCTION in module:
+            raise MalformedInput("a library that begins with _initialize; make it a component")
+    kinds = {kind: (began, end) for kind, began, end, _ in read_sections(module)}
+    began, end = kinds.get(_MODULE_IMPORTS, (0, 0))
+    first, write, rest = module[began:end].partition(_WRITE)
+    second = rest.replace(_WRITE, _WRITE.replace(b"preview1", b"preview0"))
+    module = module[:began] + first + write + second + module[end:]
+    return around.replace(WASI_MODULE_MARK, _section(_MODULES, module))
+
+
+def calls(module: bytes, interface: str, function: str) -> bool:
+    """Return whether a core module imports this host function, or the adapter for it."""
+    imported = _name(interface) + _name(function) + _MODULE_FUNCTION
+    return imported in module or imported in ADAPTER
+
+
+def provider(name: str) -> str | None:
+    """Return the adapter's interface for an import, or None: any version 0.2.x fits."""
+    interface, _, version = name.partition("@")
+    return _provided().get(interface) if version.startswith("0.2.") else None
+
+
+@cache
+def _provided() -> dict[str, str]:
+    """Return the interfaces that an adapter exports, by their names without a version."""
+    _, exports = read_declarations(WEB)
+    return {name.partition("@")[0]: name for name in exports}
+
+
+def _functions(item: object, engine: Engine) -> Members:
+    assert isinstance(item, component.ComponentInstanceType), "it was checked"
+    exports = item.exports(engine).items()
+    return {name: one.ty for name, one in exports if isinstance(one.ty, component.FuncType)}
+
+
+class _Composition:
+    """A component that is written section by section; its instances are numbered as they come."""
+
+    def __init__(self, imports: Mapping[str, Members]) -> None:
+        self.imports = {name: number for number, name in enumerate(imports)}
+        self._instances = len(imports)
+        self._components = 0
+        named = (b"\0" + _name(name) + _INSTANCE + _number(at) for name, at in self.imports.items())
+        self._wasm = MAGIC + _list(_TYPES, map(_interface, imports.values()))
+        self._wasm += _list(_IMPORTS, named)
+
+    def instantiate(self, wasm: bytes, arguments: Mapping[str, int]) -> int:
+        """Add a component, and return the number of its instance that gets these instances."""
+        passed = (_name(name) + _INSTANCE + _number(at) for name, at in arguments.items())
+        self._wasm += _section(_COMPONENTS, wasm)
+        self._wasm += _list(_INSTANCES, [b"\0" + _number(self._components) + _vector(passed)])
+        self._components += 1
+        return self._next()
+
+    def instance_of(self, instance: int, name: str) -> int:
+        """Return the number of an instance that `instance` exports."""
+        self._wasm += _list(_ALIASES, [_INSTANCE + b"\0" + _number(instance) + _name(name)])
+        return self._next()
+
+    def with_run_of(self, instance: int) -> bytes:
+        """Return the component, which exports the `run` of `instance`."""
+        run = _name("run")
+        self._wasm += _list(_ALIASES, [_FUNCTION + b"\0" + _number(instance) + run])
+        return self._wasm + _list(_EXPORTS, [b"\0" + run + _FUNCTION + b"\0\0"])
+
+    def _next(self) -> int:
+        self._instances += 1
+        return self._instances - 1
+
+
+def _interface(members: Members) -> bytes:
+    """Return the type of one of our interfaces, with these functions."""
+    codes = b"\x6d" + _vector(_name(str(code)) for code in FaultCode)
+    fault = b"\x72" + _vector([_name("code") + _number(_CODE), _name("why") + _STRING])
+    result = b"\x6a\x01" + _STRING + b"\x01" + _number(_FAULT)
+    first = _FAULT + 2
+    return b"\x42" + _vector(
+        (
+            *(b"\x01" + codes, _export("code", b"\x03\0" + _number(_CODE - 1))),
+            *(b"\x01" + fault, _export("fault", b"\x03\0" + _number(_FAULT - 1))),
+            b"\x01" + result,
+            *(b"\x01" + _signature(function, first - 1) for function in members.values()),
+            *(_export(name, b"\x01" + _number(first + n)) for n, name in enumerate(members)),
+        )
+    )
+
+
+def _export(name: str, item: bytes) -> bytes:
+    return b"\x04\0" + _name(name) + item
+
+
+def _signature(function: component.FuncType, result: int) -> bytes:
+    parameters = (
+        _name(name) + (_STRING if isinstance(kind, component.String) else _U32)
+        for name, kind in function.params
+    )
+    return b"\x40" + _vector(parameters) + b"\0" + _number(result)
+
+
+def _section(kind: int, content: bytes) -> bytes:
+    return bytes([kind]) + _number(len(content)) + content
+
+
+def _list(kind: int, items: Iterable[bytes]) -> bytes:
+    return _section(kind, _vector(items))
+
+
+def _vector(items: Iterable[bytes]) -> bytes:
+    listed = list(items)
+    return _number(len(listed)) + b"".join(listed)
+
+
+def _name(text: str) -> bytes:
+    data = text.encode()
+    return _number(len(data)) + data
+
+
+def _number(value: int) -> bytes:
+    """Return `value` as unsigned LEB128."""
+    data = bytearray()
+    while value > 0x7F:
+        data.append(value & 0x7F | 0x80)
+        value >>= 7
+    return bytes([*data, value])
+
+
+# Go imports this function twice, which a component may not.
+_WRITE: Final = _name("wasi_snapshot_preview1") + _name("fd_write")

@@ -1,0 +1,49 @@
+"""A token ends for good, and has only rights that clients can have."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from akshi_mesh.errors import UsageError
+from sync.clock import EARLIEST_MS
+from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
+from tests.akshi_mesh.gateways.test_clients import clients_at
+
+
+async def test_a_token_that_has_ended_stays_so_if_the_clock_is_set_back(tmp_path: Path) -> None:
+    clock = [1_000]
+    service = clients_at(tmp_path, clock, [])
+    service._served.set()
+    made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=2_000)
+    is_known = []
+    for clock[0] in (1_500, 2_500, 1_500):
+        is_known.append(service.caller(made.token) is not None)
+    assert is_known == [True, False, False]
+
+
+async def test_a_token_from_a_clock_that_was_ahead_lives_no_longer_for_it(
+    tmp_path: Path, nursery: trio.Nursery, autojump_clock: trio.testing.MockClock
+) -> None:
+    clock = [2 * EARLIEST_MS]
+    service = clients_at(tmp_path, clock, [])
+    await nursery.start(service.run, FakeApi())
+    until_ms = clock[0] + 1_000
+    made = await service.add("editor", allow=["a2a:reader"], caps=(), spend=None, until_ms=until_ms)
+    is_known = []
+    for clock[0] in (EARLIEST_MS, EARLIEST_MS + 999, EARLIEST_MS + 1_000):
+        await trio.sleep(60)
+        is_known.append(service.caller(made.token) is not None)
+    assert is_known == [True, True, False]
+
+
+@pytest.mark.parametrize(
+    ("right", "why"),
+    [("approvals:write", "want one of .* approvals:answer"), ("a2a:bob/x", "no trusted node")],
+)
+async def test_a_wrong_right_is_refused_in_the_words_of_clients(
+    right: str, why: str, tmp_path: Path
+) -> None:
+    service = clients_at(tmp_path, [0], [])
+    with pytest.raises(UsageError, match=why):
+        await service.add("editor", allow=[right], caps=(), spend=None, until_ms=None)

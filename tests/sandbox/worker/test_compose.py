@@ -1,0 +1,196 @@
+"""Ordinary programs and components that want WASI run as agents, in the worker's own engine."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+
+import cbor2
+import pytest
+from wasmtime import component, wat2wasm
+
+from sandbox.errors import Fault, FaultCode
+from sandbox.hostcall import (
+    Answer,
+    AttemptLimits,
+    Call,
+    Faulted,
+    FaultKind,
+    Frame,
+    GuestReturned,
+    Run,
+)
+from sandbox.worker.channel import Channel
+from sandbox.worker.compose import complete
+from sandbox.worker.contract import ContractBroken
+from sandbox.worker.guest import WasmEngine
+
+PROGRAM = Path(__file__).parents[2] / "agents" / "program.wasm"
+ANSWERS = {"task.now": "1766500000123", "task.random": "0123456789abcdef" * 4}
+LIMITS = AttemptLimits(fuel=1_000_000_000, memory_bytes=64 << 20)  # as `agents add` writes it
+
+
+class Node(Channel):
+    """Answers host calls, and remembers them."""
+
+    def __init__(self, answers: Mapping[str, str | Fault] = ANSWERS) -> None:
+        self.calls: list[tuple[object, ...]] = []
+        self._answers = answers
+
+    def send(self, frame: Frame) -> None:
+        assert isinstance(frame, Call)
+        self.calls.append((frame.function, *frame.arguments))
+
+    def receive(self) -> Frame:
+        return Answer(len(self.calls) - 1, self._answers.get(str(self.calls[-1][0]), ""))
+
+
+@pytest.fixture(scope="module")
+def engine() -> WasmEngine:
+    return WasmEngine()
+
+
+@pytest.fixture(scope="module")
+def program(engine: WasmEngine) -> bytes:
+    return engine.compile(PROGRAM.read_bytes())
+
+
+def run(engine: WasmEngine, code: bytes, text: str, node: Node) -> GuestReturned | Faulted:
+    message = {"messageId": "m", "role": "ROLE_USER", "parts": [{"text": text}]}
+    task = json.dumps({"id": "0" * 64, "from": "did:key:zTest", "message": message})
+    return engine.load(code, node).run(Run(LIMITS, task))
+
+
+def answer(engine: WasmEngine, code: bytes, text: str, node: Node | None = None) -> str:
+    returned = run(engine, code, text, node or Node())
+    assert isinstance(returned, GuestReturned)
+    assert returned.ok, returned.text
+    (part,) = json.loads(returned.text)
+    return str(part["text"])
+
+
+@pytest.mark.parametrize("text", ["", "hello", "zwölf\n\n  Boxkämpfer ", "z" * 60_000])
+def test_input_is_the_task_and_output_the_answer(
+    engine: WasmEngine, program: bytes, text: str
+) -> None:
+    assert answer(engine, program, text) == text
+
+
+def test_clock_and_randomness_are_host_calls(engine: WasmEngine, program: bytes) -> None:
+    node = Node()
+    assert answer(engine, program, "clock", node) == "1766500000123 "
+    assert node.calls == [("task.now",)]
+    node = Node()
+    drawn = answer(engine, program, "random", node)
+    assert node.calls == [("task.random", 32)]
+    assert answer(engine, program, "random") == drawn
+    other = Node({"task.random": "fedcba9876543210" * 4})
+    assert answer(engine, program, "random", other) != drawn
+
+
+def test_a_repeated_task_does_the_same(engine: WasmEngine, program: bytes) -> None:
+    """With the recorded answers: the same calls, the same result, the same work."""
+    for text in ("random", "clock", "sleep", "log"):
+        first, second = Node(), Node()
+        assert run(engine, program, text, first) == run(engine, program, text, second)
+        assert first.calls == second.calls
+
+
+@pytest.mark.parametrize(
+    ("name", "more"),
+    [("program.wasm", set()), ("fetcher.wasm", {"akshi:agent/http-fetch@0.1.0"})],
+)
+def test_an_agent_gets_no_right_from_wasi(engine: WasmEngine, name: str, more: set[str]) -> None:
+    """All that it can reach is what every agent may import, and the node asks for that as ever."""
+    whole = complete((PROGRAM.parent / name).read_bytes(), engine.engine)
+    imported = set(component.Component(engine.engine, whole).type.imports(engine.engine))
+    always = {"akshi:agent/types@0.1.0", "akshi:agent/task@0.1.0", "akshi:program/end@0.1.0"}
+    assert imported == always | more
+
+
+def test_a_sleep_waits(engine: WasmEngine, program: bytes) -> None:
+    node = Node()
+    assert int(answer(engine, program, "sleep", node)) in range(1_500, 1_503)
+    (waited,) = (call for call in node.calls if call[0] == "task.wait")
+    assert waited[1] in range(1_500, 1_503)
+
+
+def test_there_are_no_files_and_no_environment(engine: WasmEngine, program: bytes) -> None:
+    node = Node()
+    *errors, variables, arguments = answer(engine, program, "outside", node).split()
+    assert len(errors) == 3
+    assert "0" not in errors
+    assert (variables, arguments) == ("0", "0")
+    assert node.calls == []
+
+
+def test_standard_error_is_the_log_line_by_line(engine: WasmEngine, program: bytes) -> None:
+    node = Node()
+    assert answer(engine, program, "log", node) == "done"
+    assert node.calls == [("task.log", "warning", line) for line in ("one", "two halves", "rest")]
+
+
+def test_exit_ends_the_task(engine: WasmEngine, program: bytes) -> None:
+    assert answer(engine, program, "quit") == "whole"
+    failed = run(engine, program, "exit", Node())
+    assert isinstance(failed, GuestReturned)
+    assert not failed.ok
+    assert failed.text == "the program ended with an error: no such thing"
+    assert 0 < failed.fuel_used < 1_000_000
+
+
+def test_a_trap_says_what_the_program_said_last(engine: WasmEngine, program: bytes) -> None:
+    failed = run(engine, program, "trap", Node())
+    assert isinstance(failed, Faulted)
+    assert failed.kind is FaultKind.TRAP
+    assert failed.why.startswith("at the end of its wits; wasm `unreachable` instruction")
+
+
+def test_too_little_memory_is_named(engine: WasmEngine) -> None:
+    wat = '(module (memory (export "memory") 300) (func (export "_start")))'
+    code = engine.compile(wat2wasm(wat))
+    task = Run(AttemptLimits(fuel=1_000_000, memory_bytes=16 << 20), "{}")
+    failed = engine.load(code, Node()).run(task)
+    assert failed == Faulted(FaultKind.TRAP, "it begins with 19 MiB of memory: raise memory_mb")
+
+
+def test_bytes_that_are_no_text_do_not_break_the_answer(engine: WasmEngine, program: bytes) -> None:
+    assert answer(engine, program, "bytes") == '"\\\n\x01?é\n'
+
+
+def test_a_web_request_goes_through_http_fetch(engine: WasmEngine) -> None:
+    code = engine.compile((PROGRAM.parent / "fetcher.wasm").read_bytes())
+    reply = {"status": 200, "headers": {"content-type": "text/plain"}, "body": "a cup of tea"}
+    node = Node({"http-fetch.fetch": json.dumps(reply)})
+    assert answer(engine, code, "", node) == "200 a cup of tea"
+    ((function, request),) = node.calls
+    assert function == "http-fetch.fetch"
+    assert isinstance(request, bytes)
+    assert cbor2.loads(request) == {
+        "url": "https://example.org:8443/pot?size=2",
+        "method": "POST",
+        "headers": {"X-Kind": "tea"},  # the node writes Host itself
+        "body_base64": "aG90IHdhdGVy",
+    }
+
+
+def test_a_refused_web_request_is_an_error_that_the_log_explains(engine: WasmEngine) -> None:
+    code = engine.compile((PROGRAM.parent / "fetcher.wasm").read_bytes())
+    node = Node({"http-fetch.fetch": Fault(FaultCode.NOT_ALLOWED, "no such host")})
+    assert answer(engine, code, "", node) == "error 015"  # HTTP-request-denied
+    assert node.calls[1:] == [("task.log", "warning", "no such host")]
+
+
+@pytest.mark.parametrize(
+    ("wat", "why"),
+    [
+        ("(module)", "no program for WASI: .* no export named `memory`"),
+        ('(module (import "env" "f" (func)))', "no program for WASI: .* named `env`"),
+        (
+            '(component (import "wasi:cli/exit@0.3.0" (instance)))',
+            "no export named run",
+        ),
+    ],
+)
+def test_compose_refuses_a_program_that_cannot_run(engine: WasmEngine, wat: str, why: str) -> None:
+    with pytest.raises(ContractBroken, match=why):
+        engine.compile(wat2wasm(wat))
