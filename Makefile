@@ -25,7 +25,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: advisories security-release install setup dev demo test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server nftables model microvm test-microvm clean
+.PHONY: advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server nftables model microvm test-microvm clean
 
 # What a node needs. `dev` also installs the tools to change and test this repository.
 setup install: $(RUNTIME)
@@ -34,6 +34,12 @@ dev: $(DEV)
 
 demo: $(RUNTIME)
 	$(BIN)/akshi-node testnet demo --nodes 3 --corpus docs --question "What happens when an agent calls a capability it does not have?"
+
+quick: $(DEV)
+	$(BIN)/ruff format --check .
+	$(BIN)/ruff check .
+	$(BIN)/mypy
+	$(BIN)/python -m tests.quick
 
 test: $(DEV)
 	$(BIN)/ruff format --check .
