@@ -14,10 +14,12 @@ from sync.support import RELEASE
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.memberships import Signers, members_of
 from tests.releases.nodes import FIXTURES, RELEASES, Node, python_of, wait_for
-from tests.releases.record import dialling, new_node, trust
+from tests.releases.record import GUEST_CONFIG, add_agent, deploy_guest, dialling, new_node, trust
 from tests.releases.test_aliases import PROGRAM
 
 FIRST = "c7dbeb3"
+VERSIONS = {FIRST: "0.1.0", "0ab1d61e": "0.1.0", "87278921": "0.2.0"}
+WITH_FLEETS = [one for one in RELEASES if VERSIONS[one] != "0.1.0"]
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -34,7 +36,8 @@ def test_tasks_and_entries_cross_before_and_after_the_peer_is_upgraded(release, 
             wait_for(
                 lambda: sorted(new.texts("notes") + old.texts("notes")) == ["new"] * 2 + ["old"] * 2
             )
-            check_that_a_deployment_names_the_upgrade(new, tmp_path)
+            if release not in WITH_FLEETS:
+                check_that_a_deployment_names_the_upgrade(new, tmp_path)
             if release == FIRST:
                 check_that_the_upgrade_is_named(new)
             else:
@@ -42,14 +45,33 @@ def test_tasks_and_entries_cross_before_and_after_the_peer_is_upgraded(release, 
         queued = new.send("old/echo", "after the upgrade")
     with new.running("--listen", "127.0.0.1:0"):
         (absent,) = new.post("peers")
-        assert absent["release"] == "0.1.0"
+        assert absent["release"] == VERSIONS[release]
         assert ("agent-entries" in absent["lacks"]) == (release == FIRST)
         with Node(old.home).running(*dialling(new)) as upgraded:
             assert new.answer(queued) == "after the upgrade"
             wait_for(lambda: len(new.texts("clerk") + upgraded.texts("clerk")) == 4)
             (peer,) = new.post("peers")
             assert (peer["release"], peer["lacks"], peer["upgrade"]) == (RELEASE, [], "")
-            wait_for(lambda: new.post("deploy_status")[0]["targets"][0]["state"] == "waiting")
+            if release not in WITH_FLEETS:
+                wait_for(lambda: new.post("deploy_status")[0]["targets"][0]["state"] == "waiting")
+
+
+@pytest.mark.parametrize("release", WITH_FLEETS)
+@pytest.mark.parametrize("is_registrar_old", [True, False])
+def test_a_fleet_of_two_releases_deploys_and_uses_a_pool(release, is_registrar_old, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+    hq, member = (old, new) if is_registrar_old else (new, old)
+    hq.command("fleet", "init", "--name", "acme", "--node-name", "hq", "--no-broker")
+    add_agent(hq, GUEST_CONFIG)
+    with hq.running("--listen", "127.0.0.1:0"):
+        member.command("join", "--name", "gpu-1", typed=hq.command("fleet", "invite", "--tag=gpu"))
+        trust(member, hq, "boss")
+        rights = ("--agent=guest", "--cap=database", "--cap=journal")
+        member.command("deploy", "allow", "boss", *rights)
+        with member.running(*dialling(hq)):
+            assert hq.ask("@gpu/echo", "ping") == "ping"
+            hq.command(*deploy_guest(hq, "1", to="@gpu"))
+            assert hq.calls("gpu-1/guest", ["journal.append", "note", "deployed"])
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -1,5 +1,6 @@
 """Install a commit from this repository's history, and run nodes of it or of the work tree."""
 
+import hashlib
 import io
 import json
 import os
@@ -48,6 +49,27 @@ def installed(commit):
 
 def python_of(commit):
     return installed(commit) / ".venv/bin/python"
+
+
+def _runtime_of(commit, home):
+    """Return the Python runtime of `commit`, and its place in `home`; nothing without a history."""
+    name = f"{commit}:sandbox/runtimes/python/runtime.wasm.xz"
+    data = subprocess.run(["git", "show", name], cwd=ROOT, capture_output=True, check=False).stdout
+    return data, home / "kept-code" / hashlib.sha256(data).hexdigest()
+
+
+def drop_runtime(home, commit):
+    """Take the copy of the Python runtime out of a home: it has 10 MB, and the history has it."""
+    _runtime_of(commit, home)[1].unlink(missing_ok=True)
+
+
+def unpack_home(commit, home):
+    """Write the home of a release's fixtures, as the release has left it."""
+    with tarfile.open(FIXTURES / commit / "home.tar.xz") as archive:
+        archive.extractall(home, filter="tar")
+    data, file = _runtime_of(commit, home)
+    if data and file.parent.exists():
+        file.write_bytes(data)
 
 
 def wait_for(find):

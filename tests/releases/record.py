@@ -1,7 +1,8 @@
 """Let a commit write its fixtures: `make fixtures COMMIT=…`.
 
     surface.txt, reference.toml   its public surface (surface.py)
-    home.tar.xz                   the home of alice, after she has worked with bob
+    home.tar.xz                   the home of alice, after she has worked with bob; since 0.2.0 also
+                                  with a package, a denial, a parked task and a fleet
     answers.json                  what her node answered before it ended, and when
     bundle.tar.gz, task.tar.gz    her audit log as a bundle, and the part about one task
     backup.akshi                  her backup, if the release has the command
@@ -20,7 +21,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from tests.releases.nodes import FIXTURES, ROOT, Node, installed, python_of, wait_for
+from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
 
 SECRET = "fixture-0123456789abcdef"
 PAYING = """
@@ -67,6 +68,20 @@ def answer(task):
     charges = [akshi.Charge(300_000, "EUR", "ledger", payee) for payee in task.text.split()[1:]]
     return f"bought {len([akshi.spend.charge(one) for one in charges])}"
 """
+ASKER_CONFIG = """
+[[agents]]
+name = "asker"
+source = "asker.py"
+"""
+ASKER = "def answer(task):\n    return f\"{task.text} in {task.ask('Where?').text}\"\n"
+GUEST_CONFIG = """
+[[agents]]
+name = "guest"
+wasm_path = "caller.wasm"
+[agents.capabilities]
+database = true
+journal = true
+"""
 # Routes that only read, with their arguments. A release that lacks one is not asked.
 READS = {
     **dict.fromkeys(("whoami", "trust_list", "grant_list", "secrets_list", "spend_show"), {}),  # noqa: RUF024
@@ -74,6 +89,7 @@ READS = {
     "journal_read": {"journal": "notes", "limit": 99},
     "journals": {},
     "agent_caps": {"name": "clerk"},
+    **dict.fromkeys(("fleet_members", "deploy_rights"), {}),  # noqa: RUF024
 }
 
 
@@ -89,6 +105,7 @@ def new_node(home, commit=None, *, with_python=False):
     if node.has_python:
         (home / "buyer.py").write_text(BUYER)
     (home / "runtime.toml").write_text(CONFIG + PYTHON_CONFIG * node.has_python)
+    node.has_fleets = (files / "akshi_mesh/features/fleet").exists()
     return node
 
 
@@ -114,6 +131,41 @@ def _work_with(alice, bob):
     alice.command("grant", "make", bob.did, "--allow", "a2a:echo")
 
 
+def add_agent(node, section):
+    with (node.home / "runtime.toml").open("a") as file:
+        file.write(section)
+
+
+def deploy_guest(sender, version, *, to):
+    """Pack the agent `guest` of the running `sender`, and return the command that deploys it."""
+    file = sender.home.parent / f"guest-{version}.akshi"
+    sender.command("agents", "pack", "guest", "--version", version, "--out", file)
+    return "agents", "deploy", file, "--to", to
+
+
+def _take_a_package(alice, bob):
+    """Let bob deploy two versions of an agent, and take a right from it."""
+    alice.command("deploy", "allow", "bob", "--agent", "guest", "--cap=database", "--cap=journal")
+    add_agent(bob, GUEST_CONFIG)
+    with bob.running(*dialling(alice)):
+        for version in ("1", "2"):
+            bob.command(*deploy_guest(bob, version, to="alice"))
+    alice.command("agents", "deny", "guest", "journal")
+
+
+def _admit(alice, carol):
+    line = alice.command("fleet", "invite", "--tag", "gpu")
+    carol.command("join", "--name", "carol", typed=line)
+    alice.command("trust", "add", "acme", "--tag", "gpu", "--allow", "a2a:echo")
+
+
+def _park(alice):
+    """Return the id of a task that waits for a reply, and is only a row."""
+    task_id = alice.send("self/asker", "rain")
+    wait_for(lambda: alice.post("agents_show", agent="asker")["tasks_parked"])
+    return task_id
+
+
 def _pay_once(alice, agent, text):
     """Begin a task that pays the baker and the grocer, and approve only the first."""
     task_id = alice.send(f"self/{agent}", text)
@@ -136,8 +188,19 @@ def live(work, commit, *, with_python):
     trust(bob, alice, "alice")
     place = ("--endpoint", "https://api.example.com/v1", "--agent", "clerk", "--key", "file")
     alice.command("secrets", "set", "weather", *place, typed=SECRET)
+    later = {}  # what only releases with fleets have
+    if alice.has_fleets:
+        alice.command("fleet", "init", "--name", "acme", "--node-name", "alice", "--no-broker")
+    if alice.has_fleets and alice.has_python:
+        (alice.home / "asker.py").write_text(ASKER)
+        add_agent(alice, ASKER_CONFIG)
     with alice.running("--listen", "127.0.0.1:0"):
         _work_with(alice, bob)
+        if alice.has_fleets:
+            _take_a_package(alice, bob)
+            _admit(alice, new_node(work / "carol", commit))
+        if alice.has_fleets and alice.has_python:
+            later["parked"] = _park(alice)
         table = ["database.execute", "CREATE TABLE birds (name TEXT)", "[]"]
         alice.calls(
             "self/clerk", table, ["database.execute", "INSERT INTO birds VALUES (?)", '["kite"]']
@@ -154,7 +217,7 @@ def live(work, commit, *, with_python):
         queued = alice.send("bob/echo", "when you are back")
         asked = {route: alice.api.post(f"/v1/{route}", json=body) for route, body in READS.items()}
         answers = {route: one.json() for route, one in asked.items() if one.status_code == 200}
-    facts = {"unfinished": unfinished, "queued": queued, "answers": answers}
+    facts = {"unfinished": unfinished, "queued": queued, "answers": answers, **later}
     return alice, {"ended_ms": time.time_ns() // 1_000_000, **facts}
 
 
@@ -166,6 +229,7 @@ def _anonymous(member):
 def record_release(alice, facts, commit):
     folder = FIXTURES / commit
     folder.mkdir(exist_ok=True)
+    drop_runtime(alice.home, commit)
     surface = [alice.python, "-I", Path(__file__).with_name("surface.py")]
     (folder / "surface.txt").write_bytes(subprocess.check_output(surface))
     (folder / "reference.toml").write_bytes(subprocess.check_output([*surface, "--example"]))

@@ -10,7 +10,6 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-import tarfile
 from contextlib import closing
 
 import pytest
@@ -23,7 +22,7 @@ from identity.file_format import HOME_FORMAT
 from sync.storage.database import Database
 from sync.storage.migrations import FORMAT
 from sync.support import RELEASE
-from tests.releases.nodes import FIXTURES, RELEASES, ROOT, Node, wait_for
+from tests.releases.nodes import FIXTURES, RELEASES, ROOT, Node, unpack_home, wait_for
 from tests.releases.record import READS, SECRET
 
 BACKUPS = [one for one in RELEASES if (FIXTURES / one / "backup.akshi").exists()]
@@ -50,10 +49,12 @@ def check_past(node, facts):
     for route in facts["answers"]:
         then, now = facts["answers"][route], node.post(route, **READS[route])
         if route == "task_list":  # a restart may change the order, and hold a task that has begun
-            begun = facts["unfinished"].values()
+            begun = [*facts["unfinished"].values(), facts.get("parked")]
             then, now = (
                 {one["id"]: one for one in tasks if one["id"] not in begun} for tasks in (then, now)
             )
+        if route == "fleet_members":  # a registrar renews its own membership when it starts
+            then = [{key: one[key] for key in ("did", "name", "tags", "state")} for one in then]
         assert as_before(now, then) == then, route
     assert node.texts("clerk") == ["of alice's clerk", "of bob's clerk"]
     # The node can only remove the secret from an answer if it has decrypted it.
@@ -65,6 +66,18 @@ def check_agents(node, facts):
     assert json.loads(node.calls("self/clerk", BIRDS)[0])["rows"] == [["kite"]]
     if "buyer" in facts["unfinished"]:
         assert node.ask("self/buyer", "nothing") == "bought 0"
+
+
+def check_package_and_parked_task(node, facts):
+    """Check what only the homes of releases since 0.2.0 have."""
+    if "parked" not in facts:
+        return
+    guest = node.post("agents_show", agent="guest")
+    assert (guest["version"], guest["capabilities"]) == ("2", ["database"])
+    assert node.calls("self/guest", ["task.now"])
+    node.command("agents", "rollback", "guest")
+    assert node.post("agents_show", agent="guest")["version"] == "1"
+    assert node.command("task", "reply", facts["parked"], "Oslo") == "rain in Oslo"
 
 
 def check_old_routes(node):
@@ -88,8 +101,7 @@ def check_old_routes(node):
 def test_a_home_opens_whole_and_its_tasks_go_on(release, tmp_path):
     facts = facts_of(release)
     node = Node(tmp_path / "home", since_ms=facts["ended_ms"])
-    with tarfile.open(FIXTURES / release / "home.tar.xz") as archive:
-        archive.extractall(node.home, filter="tar")
+    unpack_home(release, node.home)
     with node.running():
         assert (node.home / "format").read_text() == f"{HOME_FORMAT}\n"
         check_past(node, facts)
@@ -101,6 +113,7 @@ def test_a_home_opens_whole_and_its_tasks_go_on(release, tmp_path):
         assert ledger["baker"] == ledger["grocer"] == 300_000 * len(facts["unfinished"])
         assert node.texts("clerk").count("once") == 1
         check_agents(node, facts)
+        check_package_and_parked_task(node, facts)
         assert node.post("fsck")["ok"]
         assert node.post("journal_verify")["ok"]
     node.command("audit", "verify")
@@ -124,7 +137,7 @@ def test_a_backup_is_restored(release, tmp_path):
     with node.running():
         check_past(node, facts)
         check_agents(node, facts)
-        assert node.post("status")["tasks_held"] == len(facts["unfinished"])
+        assert node.post("status")["tasks_held"] == len(facts["unfinished"]) + ("parked" in facts)
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -66,6 +66,7 @@ PyNaCl. The key as tools for transparency logs want it:
 RELEASED = {
     "3af28f2ba3885b9c8cb973015588df983c53cacdb3d34c77be3e5105a3f83e55": _FIRST_README,  # c7dbeb3
     "84609081be986e32f0c2a664b5c1743bec56fb75d8beff7d8adc72a4d8375629": README,  # 0ab1d61e
+    "ec423f6a047ddb42cd0d1ff8d1f6501350d87abc47b2fb310c4f94929f10231d": README,  # 87278921
 }
 
 
