@@ -24,7 +24,10 @@ import sys, time
 behind_ns, time_ns = int(sys.argv.pop(1)), time.time_ns
 time.time_ns = lambda: time_ns() - behind_ns
 time.time = lambda: time.time_ns() / 1e9
-from akshi_mesh.program.main import main
+try:
+    from akshi_mesh.program.main import main
+except ModuleNotFoundError:  # up to 0.2.0
+    from akshi_mesh.cli.main import main
 sys.exit(main())
 """
 

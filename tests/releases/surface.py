@@ -33,8 +33,8 @@ SDK_NAMES = {
 
 
 def commands():
-    from akshi_mesh.program.commands import app
-
+    package = "program" if (ROOT / "akshi_mesh/program").exists() else "cli"  # up to 0.2.0
+    app = import_module(f"akshi_mesh.{package}.commands").app
     if IS_FIRST:
         app = import_module("typer.main").get_command(app)
     return _command(app, "command akshi-node")
