@@ -26,11 +26,12 @@ from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.formats import json_cbor
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call, with two exceptions
+PROMPT_BYTES_MAX: Final = 9 << 20  # without its images: 8 MiB of text, and the keys around it
 IMAGES_BYTES_MAX: Final = 24 << 20  # of one prompt, in base64: three photos of 6 MB
 RESULT_BYTES_MAX: Final = 8 << 20  # of an MCP tool: one such photo
 # Space for the fixed fields of any frame: type, numbers, and the lengths of up to three texts.
 FRAME_BYTES_MAX: Final = TEXT_BYTES_MAX + 64
-LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + IMAGES_BYTES_MAX  # of a call or an answer
+LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX  # of a prompt
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
@@ -86,7 +87,12 @@ _NUMBERS: Final = {name: number for number, name in enumerate(_NAMES)}
 
 def arguments_bytes_max(function: str) -> int:
     """Return the limit for all arguments of one call."""
-    return TEXT_BYTES_MAX + (IMAGES_BYTES_MAX if function == "inference.prompt" else 0)
+    return PROMPT_BYTES_MAX + IMAGES_BYTES_MAX if is_long(function) else TEXT_BYTES_MAX
+
+
+def is_long(function: str) -> bool:
+    """Return True if the argument of `function` may be a whole conversation."""
+    return function == "inference.prompt"
 
 
 def answer_bytes_max(function: str) -> int:
@@ -180,8 +186,9 @@ class Call:
         """Return the frame for a guest's call. Only workers call this: it parses JSON."""
         kinds = FUNCTIONS[function]
         assert len(kinds) == len(arguments), "a call with too few or too many arguments"
+        chars_max = arguments_bytes_max(function)
         read = tuple(
-            json_cbor.from_text(argument, chars_max=arguments_bytes_max(function))
+            json_cbor.from_text(argument, chars_max=chars_max, is_long=is_long(function))
             if kind == "j" and isinstance(argument, str)
             else argument
             for kind, argument in zip(kinds, arguments, strict=True)

@@ -55,6 +55,7 @@ from sandbox.errors import (
     place_of,
 )
 from sandbox.formats import guest_json
+from sandbox.formats.json_cbor import VALUES_MAX
 from sandbox.gate import (
     BEGUN,
     Answer,
@@ -90,6 +91,7 @@ from sandbox.hostcall import (
     Frame,
     GuestReturned,
     Run,
+    is_long,
 )
 from sandbox.hostcall import (
     Answer as AnswerFrame,
@@ -297,7 +299,8 @@ class Attempt:
         with share:
             function = function_of(call)
             is_held = function is not None and holds(self.context.agent, function)
-            if call.size <= TEXT_BYTES_MAX:
+            # A value has a byte or more, so a short prompt has no more values than other calls.
+            if call.size <= (VALUES_MAX if is_long(call.function) else TEXT_BYTES_MAX):
                 return read_request(call, is_held=is_held)
         return await in_thread(partial(read_request, call, is_held=is_held), share.charge)
 

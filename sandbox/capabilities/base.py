@@ -339,7 +339,6 @@ class HostCall:
         has_other_targets: the node chooses the target, and another one if the first is unavailable.
         is_read_again: only the hash of a long answer is stored, and a later attempt reads it again.
         json_bytes_max: of one JSON argument; by default what fits into an envelope.
-        images_bytes_max: of the images in the arguments, which count for no other limit.
         parameters: of `read`.
         example: valid arguments. A function that has some is an MCP tool for native agents.
     """
@@ -354,7 +353,6 @@ class HostCall:
     has_other_targets: ClassVar[bool] = False
     is_read_again: ClassVar[bool] = False
     json_bytes_max: ClassVar[int] = guest_json.PARTS_BYTES_MAX
-    images_bytes_max: ClassVar[int] = 0
     parameters: ClassVar[tuple[Parameter, ...]]
     example: ClassVar[tuple[object, ...] | None] = None
 

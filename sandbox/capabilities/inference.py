@@ -41,7 +41,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
-from sandbox.hostcall import IMAGES_BYTES_MAX
+from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.rules.approvals import SHOWN_BYTES_MAX
 from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money
 
@@ -49,11 +49,11 @@ if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
 
 
-PROMPT_BYTES_MAX: Final = 512 * 1024  # of the whole request, without its images
+LONG_BYTES: Final = 64 << 10  # of text; a thread works on a prompt that has more
 # Of each end of a prompt that is too long for a question; a character takes up to 4 bytes there.
 SHOWN_END_CHARS: Final = 1_500
 _AROUND_SHOWN_BYTES: Final = 128  # the names of the function and of the route
-MESSAGES_MAX: Final = 256
+MESSAGES_MAX: Final = 16_384
 TOKENS_MAX: Final = 1_000_000  # of an answer; each route has its own lower limit
 STOPS_MAX: Final = 4
 STOP_CHARS_MAX: Final = 64
@@ -178,6 +178,7 @@ class Prompt:
         strict: asks the provider to guarantee that the answer follows `schema`.
         json_object: the answer is any JSON object. Then `schema` is `{"type": "object"}`.
         dimensions: the length of each vector.
+        counted_bytes: `text_bytes`, if the reader has counted them already.
     """
 
     messages: tuple[Message, ...]
@@ -195,13 +196,24 @@ class Prompt:
     strict: bool | None = None
     json_object: bool = False
     dimensions: int | None = None
+    counted_bytes: int | None = field(default=None, compare=False)
+
+    @property
+    def text_bytes(self) -> int:
+        """The size of all texts, without the images."""
+        return sum(map(len, self._texts)) if self.counted_bytes is None else self.counted_bytes
+
+    @property
+    def is_long(self) -> bool:
+        """Return True if work on the whole prompt would hold the event loop."""
+        return self.text_bytes + len(self.messages) * _TOKENS_A_MESSAGE > LONG_BYTES
 
     @property
     def tokens_max(self) -> int:
         """An upper limit for the tokens of the prompt: every token of a text has a byte or more."""
         images = sum(len(message.images) for message in self.messages)
         return (
-            sum(map(len, self._texts))
+            self.text_bytes
             + (len(self.messages) + len(self.embed)) * _TOKENS_A_MESSAGE
             + images * _TOKENS_AN_IMAGE
             + (_TOKENS_FOR_TOOLS if self.tools or self.schema else 0)
@@ -217,7 +229,8 @@ class Prompt:
     def texts(self) -> tuple[bytes, ...]:
         """All texts of the guest that would leave the node, with its images in base64."""
         images = (image.base64 for message in self.messages for image in message.images)
-        return (*self._texts, *map(str.encode, (*self.stop, *images)))
+        texts = (b"\0".join(self._texts),) if self.is_long else self._texts  # one search, not many
+        return (*texts, *map(str.encode, (*self.stop, *images)))
 
     @property
     def _texts(self) -> tuple[bytes, ...]:
@@ -278,7 +291,7 @@ def read_prompt(table: object) -> Prompt:
     )
     if prompt.images_bytes > IMAGES_BYTES_MAX:
         raise _wrong(f"the images of a prompt have at most {IMAGES_BYTES_MAX >> 20} MiB in base64")
-    return prompt
+    return replace(prompt, counted_bytes=prompt.text_bytes)
 
 
 def _with_images_of_tools(messages: Sequence[Message]) -> Iterator[Message]:
@@ -386,9 +399,9 @@ def _digest(image: Table) -> Table:
     return {"mediaType": image["mediaType"], "bytes": size, "sha256": digest.hexdigest()}
 
 
-def _shown(table: Table) -> str:
+def _shown(table: Table, *, is_long: bool = False) -> str:
     """Return a prompt as JSON. If no question could hold that, its size, its hash and its ends."""
-    text = guest_json.write(table)
+    text = guest_json.write(table, is_long=is_long)
     start = guest_json.write(text[:SHOWN_BYTES_MAX])  # as it stands in a question
     if len(start.encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX:
         return text
@@ -399,7 +412,8 @@ def _shown(table: Table) -> str:
         "start": text[:SHOWN_END_CHARS],
     }
     if messages := table.get("messages"):  # the newest are last, often before the tools
-        cut["end_of_messages"] = guest_json.write(messages)[-SHOWN_END_CHARS:]
+        newest = guest_json.write(messages[-SHOWN_END_CHARS:], is_long=is_long)
+        cut["end_of_messages"] = newest[-SHOWN_END_CHARS:]
     return guest_json.write(cut)
 
 
@@ -746,17 +760,18 @@ class AskModel(CallWithoutTarget):
     effect = Effect.OUTSIDE
     has_other_targets = True
     json_bytes_max = PROMPT_BYTES_MAX
-    images_bytes_max = IMAGES_BYTES_MAX
 
     prompt: Prompt
     written: Table = field(default_factory=dict, compare=False)  # with digests for its images
     streams: bool = False  # the sender of the task sees the text while it arrives
+    shown: str = field(default="", compare=False)  # of a long prompt, which a thread has read
 
     @classmethod
     def read(cls, prompt: object) -> Self:
         found, table = read_prompt(prompt), cast(Table, prompt)
         written = _with_digests(table) if found.images_bytes else table
-        return cls(found, written, streams=bool(_flag(table, "stream")))
+        shown = _shown(written, is_long=True) if found.is_long else ""
+        return cls(found, written, streams=bool(_flag(table, "stream")), shown=shown)
 
     @classmethod
     def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:  # noqa: ARG003 - the route decides
@@ -768,7 +783,7 @@ class AskModel(CallWithoutTarget):
 
     @property
     def shown_arguments(self) -> tuple[str, ...] | None:
-        return (_shown(self.written),)
+        return (self.shown or _shown(self.written),)
 
     @property
     def risk_fields(self) -> tuple[str, ...]:

@@ -45,14 +45,16 @@ def read(text: str, *, chars_max: int = PARTS_BYTES_MAX) -> Any:
         raise MalformedInput(failure.why) from failure
 
 
-def write(value: object) -> str:
+def write(value: object, *, is_long: bool = False) -> str:
     """Return `value` as JSON, in its only compact form.
+
+    `is_long` is for a thread: it is slower, but other threads run between two values.
 
     Raises:
         MalformedInput: it contains invalid Unicode or an infinite number.
     """
     try:
-        text = _ENCODER.encode(value)
+        text = "".join(_ENCODER.iterencode(value)) if is_long else _ENCODER.encode(value)
         text.encode()
     except ValueError as failure:  # includes UnicodeEncodeError
         raise MalformedInput(

@@ -19,6 +19,8 @@ from sandbox.errors import MalformedInput, ProtocolBroken
 from sandbox.formats import guest_json
 
 VALUES_MAX: Final = 16_384
+LONG_VALUES_MAX: Final = 1 << 18  # of a prompt, which a thread reads: `is_long`
+LONG_TEXT_BYTES_MAX: Final = 9 << 20
 TEXT_BYTES_MAX: Final = 1 << 20  # of a text that is not ASCII, which takes 2 ms to decode
 WHY_CHARS_MAX: Final = 200
 _UNREADABLE: Final = b"\xf7"  # CBOR's `undefined`
@@ -30,32 +32,33 @@ _DOUBLE = struct.Struct(">d")
 _LENGTHS: Final = {24: 1, 25: 2, 26: 4, 27: 8}  # number of length bytes after the first byte
 
 
-def from_text(text: str, *, chars_max: int) -> bytes:
+def from_text(text: str, *, chars_max: int, is_long: bool = False) -> bytes:
     """Return the encoded argument for a guest's JSON `text`; an empty text means null.
 
     This runs in the guest's worker. It never raises: an error is part of the encoded bytes.
     """
     try:
-        return dumps(guest_json.read(text, chars_max=chars_max) if text else None)
+        return dumps(guest_json.read(text, chars_max=chars_max) if text else None, is_long=is_long)
     except MalformedInput as malformed:
         return _UNREADABLE + malformed.why[:WHY_CHARS_MAX].encode("utf-8", "replace")
 
 
-def dumps(value: object) -> bytes:
+def dumps(value: object, *, is_long: bool = False) -> bytes:
     """Return the only valid encoding of a JSON value.
 
     Raises:
         MalformedInput: more than VALUES_MAX values, or a value that is not strict JSON.
     """
     parts: list[bytes] = []
+    values_max = LONG_VALUES_MAX if is_long else VALUES_MAX
     for count, part in enumerate(_parts(value, guest_json.DEPTH_MAX)):
-        if count >= VALUES_MAX:
-            raise MalformedInput(f"more than {VALUES_MAX} values")
+        if count >= values_max:
+            raise MalformedInput(f"more than {values_max} values")
         parts.append(part)
     return b"".join(parts)
 
 
-def loads(data: bytes) -> Any:
+def loads(data: bytes, *, is_long: bool = False) -> Any:
     """Return the value that a worker sent.
 
     Raises:
@@ -65,7 +68,7 @@ def loads(data: bytes) -> Any:
     """
     if data.startswith(_UNREADABLE):
         raise MalformedInput(data[1 : 1 + 4 * WHY_CHARS_MAX].decode("utf-8", "replace"))
-    reader = _Reader(data)
+    reader = _Reader(data, is_long=is_long)
     try:
         value = reader.value(guest_json.DEPTH_MAX)
     except (IndexError, struct.error, UnicodeDecodeError) as malformed:
@@ -151,10 +154,11 @@ def _head(kind: int, number: int) -> bytes:
 class _Reader:
     """Decodes values from left to right, reading each byte once."""
 
-    def __init__(self, data: bytes) -> None:
+    def __init__(self, data: bytes, *, is_long: bool = False) -> None:
         self.at = 0
         self._data = data
-        self._left = VALUES_MAX
+        self._left = self._values_max = LONG_VALUES_MAX if is_long else VALUES_MAX
+        self._text_bytes_max = LONG_TEXT_BYTES_MAX if is_long else TEXT_BYTES_MAX
 
     def value(self, depth_left: int) -> Any:
         first = self._data[self.at]
@@ -214,7 +218,9 @@ class _Reader:
     def _count(self) -> None:
         self._left -= 1
         if self._left < 0:
-            raise ProtocolBroken("worker", why=f"an argument of more than {VALUES_MAX} values")
+            raise ProtocolBroken(
+                "worker", why=f"an argument of more than {self._values_max} values"
+            )
 
     def _number(self, info: int) -> int:
         if info < 24:
@@ -229,8 +235,8 @@ class _Reader:
 
     def _text(self, length: int) -> str:
         data = self._take(length)
-        if length > TEXT_BYTES_MAX and not data.isascii():
-            raise MalformedInput(f"a text over {TEXT_BYTES_MAX} bytes")
+        if length > self._text_bytes_max and not data.isascii():
+            raise MalformedInput(f"a text over {self._text_bytes_max} bytes")
         return data.decode()
 
     def _float(self) -> float:

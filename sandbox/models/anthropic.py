@@ -7,9 +7,10 @@ Anthropic are refused: they would act outside the gate.
 from collections.abc import Iterator
 from typing import Any, Final
 
-from sandbox.capabilities.inference import PROMPT_BYTES_MAX, read_prompt
+from sandbox.capabilities.inference import read_prompt
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json, json_cbor
+from sandbox.hostcall import PROMPT_BYTES_MAX
 from sandbox.models.protocol import (
     CUT_OFF,
     EMPTY,
@@ -90,7 +91,7 @@ def count_tokens(body: object) -> tuple[str, Json]:
         MalformedInput: as for a request with this body.
     """
     request = read_messages(body)
-    argument = json_cbor.dumps(request.prompt)
+    argument = json_cbor.dumps(request.prompt, is_long=True)
     prompt = read_prompt(request.prompt)
     text_bytes = len(argument) - prompt.images_bytes
     if text_bytes > PROMPT_BYTES_MAX:

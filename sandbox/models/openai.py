@@ -10,9 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from sandbox.capabilities.inference import PROMPT_BYTES_MAX, TEXTS_MAX
+from sandbox.capabilities.inference import TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.models.protocol import (
+    BODY_BYTES_MAX,
     CUT_OFF,
     EMPTY,
     FILTERED,
@@ -107,7 +108,7 @@ def effort_of(body: Json) -> object:
 def _refuse_unknown_forms(body: Json) -> None:
     if body.get("n") not in (None, 1):
         raise MalformedInput("n: this node gives one answer")
-    refuse_keys(body, "logprobs", "logit_bias", "audio")
+    refuse_keys(body, "logprobs")
     if body.get("web_search_options") is not None:
         raise MalformedInput("web_search_options: this node offers no tools of the provider")
     if "audio" in list_of(body, "modalities"):
@@ -211,7 +212,7 @@ def tool_of(kind: object, tool: Json) -> Json:
     grammar = table_of(form.get("grammar", form), "grammar of a tool")
     if grammar.get("definition"):
         told = (described["description"], grammar.get("syntax"), grammar["definition"])
-        if not all(isinstance(text, str) and len(text) <= PROMPT_BYTES_MAX for text in told):
+        if not all(isinstance(text, str) and len(text) <= BODY_BYTES_MAX for text in told):
             raise MalformedInput("format of a tool: want a syntax and a definition")
         described["description"] = "{}\n\n`input` follows this {} grammar:\n{}".format(*told)
     return described | {"inputSchema": _CUSTOM_SCHEMA}

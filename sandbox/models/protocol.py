@@ -12,20 +12,20 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from sandbox.capabilities.inference import PROMPT_BYTES_MAX
+from sandbox.capabilities.inference import LONG_BYTES
 from sandbox.errors import STATUS_OF, FaultCode, MalformedInput, ProviderRefusal
 from sandbox.formats import guest_json, json_cbor, long_json
-from sandbox.formats.json_cbor import VALUES_MAX
-from sandbox.hostcall import IMAGES_BYTES_MAX
-from sandbox.pacing.threads import in_thread
+from sandbox.formats.json_cbor import LONG_VALUES_MAX, VALUES_MAX
+from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
+from sandbox.pacing.threads import in_thread, in_thread_if
 
 Json = dict[str, Any]
 Answer = Mapping[str, Any]  # of `inference.prompt`
 Event = tuple[str, Json | None]  # the name of a server-sent event or "", and its data
 RequestT = TypeVar("RequestT")
 
-BODY_BYTES_MAX: Final = 1 << 20  # without images: a prompt has 512 KiB, and JSON escapes some of it
-LONG_BODY_BYTES_MAX: Final = BODY_BYTES_MAX + IMAGES_BYTES_MAX
+BODY_BYTES_MAX: Final = 1 << 20  # of a request that needs no turn
+LONG_BODY_BYTES_MAX: Final = BODY_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_MAX
 STATE: Final = "akshi:"  # begins the state of a model in a block or an item of reasoning
 NO_MODEL: Final = "no-model"  # beside the codes of faults: the caller may use no such model
 EMPTY: Final = " "  # the node takes no empty text, but a tool may have printed nothing
@@ -179,10 +179,12 @@ def refuse_keys(body: Json, *keys: str) -> None:
 
 async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]) -> RequestT:
     """Return what `read` finds in a body that may hold photos; raise MalformedInput."""
-    if len(data) <= BODY_BYTES_MAX:
-        return read(body_of(bytes(data)))
+    if len(data) <= BODY_BYTES_MAX and guest_json.values_in(bytes(data)) <= VALUES_MAX:
+        return await in_thread_if(
+            partial(read, body_of(bytes(data))), is_long=len(data) > LONG_BYTES
+        )
     # This reader is not strict. `argument_of` refuses what the node cannot pass on.
-    body = await long_json.read(data, values_max=VALUES_MAX)
+    body = await long_json.read(data, values_max=LONG_VALUES_MAX)
     if body is None:
         raise MalformedInput("not JSON")
     return await in_thread(partial(read, body))
@@ -190,20 +192,21 @@ async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]
 
 async def argument_of(prompt: Json) -> bytes:
     """Return a prompt as the argument of its host call; raise MalformedInput."""
-    if _chars_in(prompt) <= BODY_BYTES_MAX:
-        return json_cbor.dumps(prompt)
-    return await in_thread(partial(json_cbor.dumps, prompt))
+    encode = partial(json_cbor.dumps, prompt, is_long=True)
+    return await in_thread_if(encode, is_long=_is_long(prompt))
 
 
-def _chars_in(value: object) -> int:
-    """Return the length of all texts in a JSON value."""
+def _is_long(value: object) -> bool:
+    """Return True if a JSON value has much text, or many values."""
     chars, values = 0, [value]
     for one in values:  # it grows meanwhile
         if isinstance(one, str):
             chars += len(one)
         elif isinstance(one, dict | list):
             values += one.values() if isinstance(one, dict) else one
-    return chars
+        if chars > BODY_BYTES_MAX or len(values) > VALUES_MAX // 4:
+            return True
+    return False
 
 
 def body_of(data: bytes) -> Any:
@@ -219,21 +222,22 @@ def body_of(data: bytes) -> Any:
 class ArgumentReader:
     """Reads the arguments of the tool calls in one request.
 
-    They are JSON as text, so `body_of` does not count their values. Together they may have
-    VALUES_MAX; more are refused before they are parsed, which would block the loop.
+    They are JSON as text, so `body_of` does not count their values. Each may have VALUES_MAX,
+    and all together LONG_VALUES_MAX; more are refused before they are parsed.
     """
 
     def __init__(self) -> None:
-        self._left = VALUES_MAX
+        self._left = LONG_VALUES_MAX
 
     def read(self, text: str) -> Any:
         """Return the arguments of the next call; raise MalformedInput."""
-        if len(text) > PROMPT_BYTES_MAX:
-            raise MalformedInput(f"JSON over {PROMPT_BYTES_MAX} characters")
-        self._left -= guest_json.values_in(text.encode(errors="surrogatepass"))
-        if self._left < 0:
-            raise MalformedInput(f"more than {VALUES_MAX} values in the arguments of tool calls")
-        return guest_json.read(text, chars_max=PROMPT_BYTES_MAX) if text else {}
+        if len(text) > BODY_BYTES_MAX:
+            raise MalformedInput(f"JSON over {BODY_BYTES_MAX} characters")
+        values = guest_json.values_in(text.encode(errors="surrogatepass"))
+        self._left -= values
+        if self._left < 0 or values > VALUES_MAX:
+            raise MalformedInput("too many values in the arguments of tool calls")
+        return guest_json.read(text, chars_max=BODY_BYTES_MAX) if text else {}
 
 
 def state_of(answer: Answer) -> str:

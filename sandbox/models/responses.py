@@ -58,7 +58,7 @@ def read_responses(body: object) -> ModelRequest:
     for key in ("previous_response_id", "conversation", "background"):
         if body.get(key):
             raise MalformedInput(f"{key}: this node keeps no conversations")
-    refuse_keys(body, "prompt", "top_logprobs")
+    refuse_keys(body, "prompt")
     given = body.get("input")
     items = (
         [{"role": "user", "content": given}] if isinstance(given, str) else list_of(body, "input")

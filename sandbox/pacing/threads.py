@@ -32,3 +32,8 @@ async def in_thread(
         return await trio.to_thread.run_sync(measured)
     finally:
         charge(1_000 * used_s)
+
+
+async def in_thread_if(work: Callable[[], ResultT], *, is_long: bool) -> ResultT:
+    """Do as `in_thread` for long work. Short work costs less than the change of threads."""
+    return await in_thread(work) if is_long else work()

@@ -7,10 +7,11 @@ import pytest
 
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.base import ARGUMENTS_BYTES_MAX, Unreadable
-from sandbox.capabilities.inference import PROMPT_BYTES_MAX, AskModel
+from sandbox.capabilities.inference import AskModel
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.formats.guest_json import PARTS_BYTES_MAX
 from sandbox.gate import Audit, Begin, Commit, Conclude, Perform, Reserve, RollBack, Settle
+from sandbox.hostcall import PROMPT_BYTES_MAX
 from tests.sandbox.fakes import asked
 from tests.sandbox.test_gate import FULL
 from tests.sandbox.test_gate_outside import AWAY, EUROS, HERE, PROMPT, THERE, answer, begun
@@ -35,6 +36,13 @@ def test_only_images_may_use_the_room_for_images():
     assert isinstance(read("a", "A" * PROMPT_BYTES_MAX), AskModel)
     too_long = Unreadable(f"JSON over {PROMPT_BYTES_MAX} bytes, without its images")
     assert read("a" * PROMPT_BYTES_MAX, "AAAA") == too_long
+
+
+def test_a_prompt_may_have_thousands_of_messages_and_8_mib_of_text():
+    messages = [{"role": "user", "content": "ä" * 512}] * 8_192
+    call = asked(0, "inference.prompt", (json.dumps({"messages": messages}),)).call
+    assert call.prompt.text_bytes == 8 << 20
+    assert json.loads(call.shown_arguments[0])["bytes"] > 8 << 20
 
 
 PAID = replace(THERE, cost=EUROS)

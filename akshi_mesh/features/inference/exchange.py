@@ -10,10 +10,11 @@ read an answer, the node's own decoder, which forgives more, gets the same bytes
 import json
 import math
 import re
-from collections.abc import AsyncIterable, AsyncIterator, Iterable, Mapping, Set
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Set
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, TypeVar
 
 import trio
 
@@ -33,6 +34,7 @@ from sandbox.errors import (
     first_of,
 )
 from sandbox.formats import long_json
+from sandbox.formats.json_cbor import LONG_VALUES_MAX
 from sandbox.formats.lines import LineTooLong
 from sandbox.formats.sse import EVENT_BYTES_MAX, EventLines, Events
 from sandbox.models import provider_bodies as bodies
@@ -47,9 +49,12 @@ from sandbox.models.provider_refusals import (
 from sandbox.models.provider_requests import body_of
 from sandbox.models.provider_usage import TokenCounts
 from sandbox.pacing.rate import settle
+from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 from sandbox.rules.secrets import Redactor
+
+ResultT = TypeVar("ResultT")
 
 REFUSAL_BYTES_MAX: Final = 16 << 10
 STREAM_BYTES_MAX: Final = 8 << 20  # for any answer
@@ -120,7 +125,7 @@ class Exchange:
                 if self._dialect == PLAIN:
                     await self._ask_plainly()
                 else:
-                    with self._side.line(self._dialect, self._question()) as line:
+                    with self._side.line(self._dialect, await self._work(self._question)) as line:
                         await self._ask_through(line)
         except ExceptionGroup as group:
             raise first_of(group) from None
@@ -144,7 +149,7 @@ class Exchange:
 
     async def _ask_plainly(self) -> None:
         spec, prompt = self._spec, self._inquiry.prompt
-        body = body_of(spec.provider, self._inquiry.route, prompt)
+        body = await self._work(partial(body_of, spec.provider, self._inquiry.route, prompt))
         if spec.num_ctx is not None:
             body = bodies.merged(body, {"options": {"num_ctx": spec.num_ctx}})
         url = (spec.embeddings_url if prompt.embed else None) or spec.url
@@ -161,7 +166,8 @@ class Exchange:
         self._url, self._fields = url, body.keys()
         if not inquiry.prompt.embed:
             body = bodies.merged(body, json.loads(self._spec.extra_body))
-        data = bodies.written(body, inquiry.images)
+        is_long = inquiry.prompt.is_long
+        data = await self._work(partial(bodies.written, body, inquiry.images, is_long=is_long))
         self._timer.deadline = trio.current_time() + timeout_s
         with closing(HttpClient()) as client:
             async with client.connection(url, is_private=True, timeout_s=timeout_s) as connection:
@@ -178,6 +184,10 @@ class Exchange:
                     raise ProviderRefused(await refusal_in(response))
                 yield response
 
+    async def _work(self, work: Callable[[], ResultT]) -> ResultT:
+        """Return the result of work on the whole prompt."""
+        return await in_thread_if(work, is_long=self._inquiry.prompt.is_long)
+
     def _question(self) -> bytes:
         spec = self._spec
         question = {
@@ -188,7 +198,9 @@ class Exchange:
             "needs_responses": RESPONSES in self.mends,
             "prompt": self._inquiry.prompt,
         }
-        return json.dumps(question, default=_fields_of).encode()
+        if self._inquiry.prompt.is_long:  # other threads run between two values
+            return b"".join(map(str.encode, _QUESTIONS.iterencode(question)))
+        return _QUESTIONS.encode(question).encode()
 
     async def _ask_through(self, line: Line) -> None:
         redactor = self._inquiry.secrets.redactor(self._spec.user, self._spec.url)
@@ -240,9 +252,11 @@ class Exchange:
         """Return the address, the body and the headers of a request of the side process."""
         spec, (first, _, rest) = self._spec, request.partition(b"\n")
         try:
-            head, body = await long_json.read(first), await long_json.read(rest)
+            head = await long_json.read(first)
+            body = await long_json.read(rest, values_max=2 * LONG_VALUES_MAX)
             is_responses = head["api"] == RESPONSES and spec.provider == "openai"
-            body = bodies.checked(body, self._inquiry.route, is_responses=is_responses)
+            check = partial(bodies.checked, body, self._inquiry.route, is_responses=is_responses)
+            body = await self._work(check)
             headers = {key: head["headers"][key] for key in _SIDE_HEADERS if key in head["headers"]}
             if not all(map(_HEADER_VALUE.fullmatch, headers.values())):
                 raise RequestFailed("a request with an odd header")
@@ -288,6 +302,9 @@ async def refusal_in(response: HttpResponse) -> ErrorBody:
 def _fields_of(value: Any) -> dict[str, object]:
     """Return the fields of a dataclass; `asdict` would copy each value of each schema."""
     return {name: getattr(value, name) for name in value.__slots__}
+
+
+_QUESTIONS: Final = json.JSONEncoder(ensure_ascii=False, default=_fields_of)
 
 
 def _not_asked(name: str, answer: object) -> Exception:

@@ -54,6 +54,7 @@ from sandbox.models.provider_bodies import NONCE_BYTES, without_images
 from sandbox.models.provider_refusals import AnswerFailed, ErrorBody, ProviderRefused
 from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, settle
+from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
 from sandbox.rules.budget import MICRO_MAX, Money
 
@@ -234,8 +235,9 @@ class Router:
             ActFailed: with `unknown` if the provider may charge for the request.
         """
         state = self.states[route.name]
+        texts = await in_thread_if(lambda: prompt.texts, is_long=prompt.is_long)
         for user in (agent, state.spec.user):
-            found = await self._secrets.leaks(user, *prompt.texts)
+            found = await self._secrets.leaks(user, *texts)
             if found is not None:
                 raise ActFailed(FaultCode.NOT_ALLOWED, f"the prompt holds the secret {found}")
         breaker = self._breakers[agent, route.name]

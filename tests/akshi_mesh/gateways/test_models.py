@@ -353,11 +353,10 @@ def test_a_program_whose_token_is_taken_back_gets_no_answer_any_more(served: Ser
     [
         ({"n": 2}, "n: "),
         ({"tools": [TOOL], "tool_choice": "always"}, "tool_choice"),
-        ({"messages": []}, "1 to 256 messages"),
+        ({"messages": []}, "1 to 16384 messages"),
         ({"messages": [{"role": "nobody", "content": "x"}]}, "role"),
-        ({"messages": [{"role": "user", "content": "x" * 600_000}]}, "over 524288 bytes"),
-        ({"messages": [{"role": "user", "content": "x" * 1_200_000}]}, "over 524288 bytes"),
-        ({"metadata": [0] * 20_000}, "more than 16384 values"),
+        ({"messages": [{"role": "user", "content": "x" * (9 << 20)}]}, "over 9437184 bytes"),
+        ({"metadata": [0] * 270_000}, "over 262144 values"),
         (
             {
                 "messages": [

@@ -200,9 +200,9 @@ def test_prompt_tokens_of_an_image() -> None:
 
 def test_read_prompt_refuses_too_many_messages() -> None:
     message = {"role": "user", "content": "a"}
-    read_prompt(arrived(json.dumps({"messages": [message] * MESSAGES_MAX})))
+    read_prompt({"messages": [message] * MESSAGES_MAX})
     with pytest.raises(MalformedInput):
-        read_prompt(arrived(json.dumps({"messages": [message] * (MESSAGES_MAX + 1)})))
+        read_prompt({"messages": [message] * (MESSAGES_MAX + 1)})
 
 
 @given(st.text(min_size=1))

@@ -204,7 +204,6 @@ def test_the_form_of_the_answer_reaches_the_prompt() -> None:
 @pytest.mark.parametrize(
     ("protocol", "more", "name"),
     [
-        (CHAT, {"logit_bias": {"1": 100}}, "logit_bias"),
         (CHAT, {"web_search_options": {}}, "web_search_options"),
         (CHAT, {"reasoning_effort": "much"}, "reasoning_effort"),
         (CHAT, {"messages": [{"role": "user", "content": [{"type": "file"}]}]}, "not file"),

@@ -114,11 +114,11 @@ def test_the_arguments_of_all_tool_calls_share_one_limit() -> None:
     """Each alone is small. Together, parsing them would block the loop."""
     arguments = "[" + "0," * (VALUES_MAX // 4) + "0]"
     function = {"name": "add", "arguments": arguments}
-    calls = [{"id": str(number), "type": "function", "function": function} for number in range(4)]
+    calls = [{"id": str(number), "type": "function", "function": function} for number in range(64)]
     chat = {"model": "small", "messages": [{"role": "assistant", "tool_calls": calls}]}
     with pytest.raises(MalformedInput, match="in the arguments of tool calls"):
         read_chat(chat)
-    items = [{"type": "function_call", "call_id": "1", **function}] * 4
+    items = [{"type": "function_call", "call_id": "1", **function}] * 64
     with pytest.raises(MalformedInput, match="in the arguments of tool calls"):
         read_responses({"model": "small", "input": items})
     read_responses({"model": "small", "input": items[:3]})

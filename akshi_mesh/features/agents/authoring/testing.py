@@ -150,7 +150,7 @@ class JailedAgents:
     async def _answer(self, call: Call) -> str | Fault:
         """Answer as a node does what needs no capability, and by the test's handlers the rest."""
         arguments = tuple(
-            guest_json.write(json_cbor.loads(one)) if isinstance(one, bytes) else one
+            guest_json.write(json_cbor.loads(one, is_long=True)) if isinstance(one, bytes) else one
             for one in call.arguments
         )
         if call.function not in self._host.host_handlers():

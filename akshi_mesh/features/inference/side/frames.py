@@ -9,7 +9,7 @@ from enum import IntEnum
 from typing import Final
 
 HEADER: Final = struct.Struct("!BII")  # kind, number, length
-BYTES_MAX: Final = 8 << 20  # the texts of a prompt or an answer, with escapes
+BYTES_MAX: Final = 32 << 20  # the texts of a prompt or an answer, with escapes
 
 
 class SideFrame(IntEnum):
