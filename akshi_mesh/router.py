@@ -41,6 +41,7 @@ from identity.envelope import Envelope, Kind
 from identity.errors import IdentityError, Malformed
 from identity.keys import Did
 from sandbox.pacing.rate import TokenBucket, charge
+from sandbox.pacing.signal import Signal
 from sync.engine import SyncEngine, TakenMessages
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreUnreadable
 from sync.journal.messages import ForkFound
@@ -112,7 +113,7 @@ class MessageRouter:
     def __init__(self, *, me: bytes) -> None:
         self._me = me
         self._local: deque[bytes] = deque()
-        self._work = trio.Event()
+        self._work = Signal()
         self._timer = trio.CancelScope()  # at its deadline, `run` wakes up
         self._waiting: dict[bytes | str, set[trio.Event]] = {}
         self._forgeries: dict[bytes, int] = {}
@@ -163,12 +164,11 @@ class MessageRouter:
         while True:
             with trio.move_on_at(self._engine.deadline) as self._timer:
                 await self._work.wait()
-            self._work = trio.Event()  # a new event first, so that no work is missed meanwhile
             # Other tasks that are ready run first, so that their receipts join this flush.
             await trio.lowlevel.checkpoint()
             if not self._try_writing(self._do_due_work):
                 await trio.sleep(TROUBLE_PAUSE_S)
-                self._work.set()
+                self._work.notify()
 
     def _do_due_work(self) -> None:
         if self.trouble is not None:
@@ -187,7 +187,7 @@ class MessageRouter:
             for _ in range(handled):
                 self._local.popleft()
         if self._local:
-            self._work.set()
+            self._work.notify()
         self._engine.flush()
 
     def _try_writing(self, act: Callable[[], None]) -> bool:
@@ -217,7 +217,7 @@ class MessageRouter:
         if self.trouble is None:
             self._writable = trio.Event()
         self.trouble = failure
-        self._work.set()  # `run` then tries the disk again
+        self._work.notify()  # `run` then tries the disk again
 
     # --- LinkSink ---------------------------------------------------------------------------------
 
@@ -334,7 +334,7 @@ class MessageRouter:
             if len(self._local) >= LOCAL_MESSAGES_MAX:
                 return False
             self._local.append(body)
-            self._work.set()
+            self._work.notify()
         return True
 
     def start(self, attempt: StartAttempt) -> None:
@@ -413,10 +413,10 @@ class MessageRouter:
     def flush_soon(self) -> None:
         # Most transactions leave nothing to flush, and one round of `run` costs 60 µs (measured).
         if self._engine.journals.may_have_unsealed:
-            self._work.set()
+            self._work.notify()
         elif (due_at := self._engine.deadline) < self._timer.deadline:
             if due_at <= trio.current_time():
-                self._work.set()
+                self._work.notify()
             else:
                 self._timer.deadline = due_at
 
@@ -495,7 +495,7 @@ class CommitWindow:
         self._is_busy = is_busy
         self._is_running = False
         self._waiting: list[tuple[Change, trio.lowlevel.Task]] = []
-        self._opened = trio.Event()
+        self._opened = Signal()
 
     @property
     def is_shared(self) -> bool:
@@ -512,7 +512,7 @@ class CommitWindow:
                 return make()
         change = Change(make)
         self._waiting.append((change, trio.lowlevel.current_task()))
-        self._opened.set()
+        self._opened.notify()
         # An event in a shielded scope does the same, at four times the cost.
         await trio.lowlevel.wait_task_rescheduled(_go_on_waiting)
         charge(1_000 * change.used_s)
@@ -533,7 +533,6 @@ class CommitWindow:
         try:
             while True:
                 await self._opened.wait()
-                self._opened = trio.Event()
                 await trio.sleep(WINDOW_S)
                 left = len(self._waiting)
                 while left > 0:
@@ -541,7 +540,7 @@ class CommitWindow:
                     if left > 0:
                         await trio.lowlevel.checkpoint()
                 if self._waiting:
-                    self._opened.set()
+                    self._opened.notify()
         finally:
             self._is_running = False
             while self._waiting:

@@ -155,15 +155,22 @@ def write_private(path: Path, data: bytes, *, replace: bool = True) -> None:
         raise FileExists(str(path)) from failure
 
 
-def replace_file(path: Path, data: bytes, *, mode: int = 0o600, like_old: bool = False) -> None:
-    """Write `data` to `path` atomically and durably, as `replacing` does."""
-    with replacing(path, mode=mode, like_old=like_old) as file:
+def replace_file(
+    path: Path, data: bytes, *, mode: int = 0o600, like_old: bool = False, is_durable: bool = True
+) -> None:
+    """Write `data` to `path` in one step, as `replacing` does."""
+    with replacing(path, mode=mode, like_old=like_old, is_durable=is_durable) as file:
         file.write(data)
 
 
 @contextmanager
 def replacing(
-    path: Path, *, mode: int = 0o600, like_old: bool = False, must_be_new: bool = False
+    path: Path,
+    *,
+    mode: int = 0o600,
+    like_old: bool = False,
+    must_be_new: bool = False,
+    is_durable: bool = True,
 ) -> Iterator[BinaryIO]:
     """Yield a new file, which takes the place of `path` if the block ends without an error.
 
@@ -175,6 +182,7 @@ def replacing(
         mode: the permissions of the file, less the umask.
         like_old: keep the permissions of a file that is there; under root, also its owner.
         must_be_new: raise FileExistsError instead of replacing anything.
+        is_durable: wait for the disk; without this, a power cut can leave an empty file.
 
     Raises:
         OSError: the disk is full, read-only, or broken; what was at `path` is still there.
@@ -188,8 +196,9 @@ def replacing(
                     os.fchown(file.fileno(), old.st_uid, old.st_gid)
                 os.fchmod(file.fileno(), stat.S_IMODE(old.st_mode))
             yield file
-            file.flush()
-            os.fsync(file.fileno())
+            if is_durable:
+                file.flush()
+                os.fsync(file.fileno())
         if must_be_new:
             path.hardlink_to(beside)  # unlike a rename, a link never replaces a file
         else:
@@ -201,8 +210,9 @@ def replacing(
     finally:
         with suppress(FileNotFoundError, NotADirectoryError):
             beside.unlink()
-    with suppress(PermissionError):  # a folder may allow writing, but not reading
-        _fsync_directory(path.parent)
+    if is_durable:
+        with suppress(PermissionError):  # a folder may allow writing, but not reading
+            _fsync_directory(path.parent)
 
 
 def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:

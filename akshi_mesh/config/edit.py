@@ -11,14 +11,11 @@ parse to exactly these: nothing else in the file can get another meaning.
 
 import codecs
 import copy
-import os
-import stat
-import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import tomlkit
 from tomlkit.container import Container
@@ -29,8 +26,7 @@ from akshi_mesh.config.load import DiskFiles, read_config
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath, decode_text, parse_toml
 from akshi_mesh.errors import UsageError
-
-NEW_FILE_MODE: Final = 0o600
+from identity.files import replace_file
 
 
 class ConfigEdit:
@@ -117,7 +113,7 @@ class ConfigEdit:
         mark = codecs.BOM_UTF8 if self._data.startswith(codecs.BOM_UTF8) else b""
         data = mark + self.text.encode()
         try:
-            _replace(self.path.resolve(), data)
+            replace_file(self.path.resolve(), data, like_old=True)
         except OSError as failure:
             raise UsageError(f"{self.path}: {failure.strerror}") from failure
         self._data = data
@@ -135,7 +131,7 @@ class ConfigEdit:
     def undo(self) -> None:
         """Put the file back as it was before `write`, if the disk allows it."""
         with suppress(OSError):
-            _replace(self.path.resolve(), self._original)
+            replace_file(self.path.resolve(), self._original, like_old=True)
 
     def _read(self) -> bytes:
         try:
@@ -268,21 +264,3 @@ def _spaced(before: str, after: str) -> str:
             spaced.append("")
         spaced.append(line)
     return "\n".join(spaced)
-
-
-def _replace(path: Path, data: bytes) -> None:
-    """Write `data`, with the mode and owner of the old file; a crash leaves one of the two."""
-    old = path.stat() if path.exists() else None
-    descriptor, name = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            os.fchmod(descriptor, stat.S_IMODE(old.st_mode) if old else NEW_FILE_MODE)
-            if old and os.geteuid() == 0:
-                os.fchown(descriptor, old.st_uid, old.st_gid)
-            file.write(data)
-            file.flush()
-            os.fsync(descriptor)
-        Path(name).replace(path)
-    except OSError:
-        Path(name).unlink(missing_ok=True)
-        raise

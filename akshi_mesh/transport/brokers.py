@@ -39,6 +39,7 @@ from akshi_mesh.transport.circuit import (
 )
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
 
 log = structlog.get_logger()
@@ -185,7 +186,7 @@ class Brokers:
             raise
 
     async def _keep(self, broker: _Broker) -> None:
-        pause_s = PAUSE_FIRST_S
+        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5), 0
         with broker.scope:
             while True:
                 began = trio.current_time()
@@ -199,8 +200,8 @@ class Brokers:
                         )
                 broker.tried.set()
                 has_lasted = trio.current_time() - began >= STABLE_S
-                pause_s = PAUSE_FIRST_S if has_lasted else min(2 * pause_s, PAUSE_MAX_S)
-                await trio.sleep(pause_s * (0.5 + secrets.randbelow(500) / 1_000))
+                failures = 0 if has_lasted else failures + 1
+                await trio.sleep(backoff.pause_s(failures + 1))
 
     async def _serve(self, broker: _Broker) -> None:
         connect = await load_client()

@@ -76,6 +76,7 @@ from akshi_mesh.transport.relay import Relay, RelayStream
 from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, SYNC
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
+from sandbox.pacing.signal import Signal
 from sandbox.pacing.ticks import wait_tick
 
 UPGRADE_EVERY_S: Final = 600.0  # between two attempts to replace a relayed link by a direct one
@@ -188,7 +189,7 @@ class Links:
         self._nursery: trio.Nursery | None = None
         self._relay_is_first = False  # alternates: see `_on_room`
         self.has_neighbours = False  # True while there is a direct link or a broker
-        self._policy_changed = trio.Event()
+        self._policy_changed = Signal()
         self._link_numbers = itertools.count(1)
         self._live: dict[int, _LiveLink] = {}  # by number; for a moment, a peer may have two
         self._current: dict[bytes, _LiveLink] = {}  # the link that each peer uses
@@ -685,7 +686,7 @@ class Links:
     def _inform_policy(self, event: Event) -> None:
         for effect in self._policy.handle(event, trio.current_time()):
             self._perform(effect)
-        self._policy_changed.set()
+        self._policy_changed.notify()
 
     def _perform(self, effect: Effect) -> None:
         match effect:
@@ -714,8 +715,6 @@ class Links:
         while True:
             with trio.move_on_at(self._policy.deadline):
                 await self._policy_changed.wait()
-            if self._policy_changed.is_set():  # else `reach` still waits for this one
-                self._policy_changed = trio.Event()
             for effect in self._policy.wake(trio.current_time()):
                 self._perform(effect)
 

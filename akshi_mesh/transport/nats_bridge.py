@@ -30,6 +30,7 @@ from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage
 from akshi_mesh.transport.errors import BrokerLost, LoginRefused
 from akshi_mesh.transport.nats_wire import LINE_BYTES_MAX, NatsWire
 from identity.keys import SigningKey
+from sandbox.pacing.signal import Signal
 
 CONNECT_S: Final = 10  # for TCP, and again for all up to the subscription
 PING_S: Final = 2  # so a frozen server is left within 8 s
@@ -90,7 +91,7 @@ class NatsBridge:
         self._access = access
         self._subject = subject
         self._trio = trio.lowlevel.current_trio_token()
-        self._news = trio.Event()
+        self._news = Signal()
         self._lost: BrokerLost | None = None
         self._inbox: deque[BrokerMessage] = deque()
         self._put_bytes = self._taken_bytes = 0  # each thread writes one of them
@@ -142,12 +143,11 @@ class NatsBridge:
     async def _wait_news(self) -> None:
         if self._lost is not None:
             raise self._lost
-        await self._news.wait()
+        await self._news.watch().wait()
 
     def _wake(self) -> None:
         self._is_trio_called = False
-        self._news.set()
-        self._news = trio.Event()
+        self._news.notify()
 
     def _call_thread(self, function: Callable[[], object]) -> None:
         with suppress(RuntimeError):  # its loop has ended

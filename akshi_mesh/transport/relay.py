@@ -23,6 +23,7 @@ import trio
 from akshi_mesh.transport.errors import MalformedRecord
 from akshi_mesh.transport.wire import RELAY
 from sandbox.pacing.rate import TokenBucket
+from sandbox.pacing.signal import Signal
 
 CIRCUIT_BYTES: Final = 16
 DATA_BYTES_MAX: Final = 16_384  # in one message
@@ -76,7 +77,7 @@ class RelayStream(trio.abc.Stream):
         self.via = via
         self._arrived = bytearray()
         self._is_over = self._is_closed = False
-        self._news = trio.Event()
+        self._news = Signal()
 
     def feed(self, data: bytes) -> None:
         """Add received bytes; empty `data` means the end of the stream."""
@@ -86,8 +87,7 @@ class RelayStream(trio.abc.Stream):
         self._wake()
 
     def _wake(self) -> None:
-        self._news.set()
-        self._news = trio.Event()
+        self._news.notify()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         view = memoryview(data)
@@ -200,7 +200,7 @@ class Relay:
         self._opened: dict[tuple[bytes, bytes], bytes] = {}
         self._openings: dict[tuple[bytes, bytes], TokenBucket] = {}  # by sponsor and target
         self._waiting: dict[bytes, dict[bytes, _Waiting]] = {}  # by neighbour and circuit
-        self._room = trio.Event()
+        self._room = Signal()
 
     def open(self, via: bytes, to: bytes) -> RelayStream:
         """Open a circuit to `to` through `via`. If `to` is not reachable, the stream ends."""
@@ -297,7 +297,7 @@ class Relay:
 
     async def wait_room(self) -> None:
         """Wait until a queued message was sent or dropped."""
-        await self._room.wait()
+        await self._room.watch().wait()
 
     def has_room(self, peer: bytes) -> None:
         """Send queued messages, since the link to `peer` has room again."""
@@ -340,5 +340,4 @@ class Relay:
         return other
 
     def _wake(self) -> None:
-        self._room.set()
-        self._room = trio.Event()
+        self._room.notify()

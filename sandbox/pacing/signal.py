@@ -9,7 +9,7 @@ class Signal:
     A `notify` is kept until a `wait` has returned for it, so a loop that works between two waits
     misses none. Several notifications may end in one return, and a return may come from a change
     that the caller has seen already. Each of several tasks must look and `wait` without a
-    checkpoint in between, since any of them takes the notification that is kept.
+    checkpoint in between, since any of them takes the notification that is kept; or use `watch`.
     """
 
     __slots__ = ("_event",)
@@ -30,6 +30,11 @@ class Signal:
         """Drop a notification that is kept, since the caller is about to look anyway."""
         if self._event.is_set():
             self._event = trio.Event()
+
+    def watch(self) -> trio.Event:
+        """Return the event that the next `notify` sets, for one of several tasks that work."""
+        self.clear()
+        return self._event
 
     async def wait(self) -> None:
         """Return when `notify` has been called."""

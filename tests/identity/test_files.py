@@ -19,6 +19,7 @@ from identity.errors import (
     MalformedKey,
     PassphraseNeeded,
 )
+from identity.files import replace_file, replacing
 from identity.trust import Right, TrustStore
 from tests.raising import raises_exactly, raises_malformed
 from tests.strategies import key_of
@@ -261,3 +262,30 @@ def test_write_own_replaces_only_a_file_of_this_user(
     with pytest.raises(PermissionError, match="choose another name"):
         files.write_own(path, b"new")
     assert path.read_bytes() == b"own"
+
+
+def test_a_file_is_replaced_whole_or_not_at_all(tmp_path):
+    path = tmp_path / "notes"
+    path.write_bytes(b"old")
+    path.chmod(0o640)
+
+    def fill_the_disk():
+        with replacing(path) as file:
+            file.write(b"half")
+            raise OSError("full")
+
+    with pytest.raises(OSError, match="full"):
+        fill_the_disk()
+    assert (list(tmp_path.iterdir()), path.read_bytes()) == ([path], b"old")
+    replace_file(path, b"new", like_old=True)
+    assert (path.read_bytes(), path.stat().st_mode & 0o777) == (b"new", 0o640)
+
+
+def test_replacing_follows_no_link_and_names_the_real_file_in_errors(tmp_path):
+    (tmp_path / "other").write_bytes(b"kept")
+    (tmp_path / "link").symlink_to("other")
+    replace_file(tmp_path / "link", b"new")
+    assert (tmp_path / "other").read_bytes() == b"kept"
+    with pytest.raises(FileNotFoundError) as caught:
+        replace_file(tmp_path / "nowhere" / "notes", b"")
+    assert caught.value.filename == str(tmp_path / "nowhere" / "notes")

@@ -30,6 +30,7 @@ from sandbox.errors import (
     MalformedApproval,
     PortRefused,
 )
+from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.approvals import (
     ALWAYS,
@@ -289,7 +290,7 @@ class LocalApprovals:
         self.queue = queue.QuestionQueue(self.database)
         self._waiting: dict[str, trio.Event] = {}
         self._queued: dict[bytes, trio.Event] = {}  # by nonce
-        self._stir = trio.Event()
+        self._changed = Signal()
         self._listeners: list[Callable[[Approval], None]] = []
 
     def listen(self, listener: Callable[[Approval], None]) -> None:
@@ -314,8 +315,7 @@ class LocalApprovals:
                 log.warning("approval.trouble", why=str(trouble), hint=trouble.hint)
                 pause_s = TROUBLE_PAUSE_S
             with trio.move_on_after(pause_s):
-                await self._stir.wait()
-            self._stir = trio.Event()
+                await self._changed.wait()
 
     # --- for agents -------------------------------------------------------------------------------
 
@@ -499,14 +499,14 @@ class LocalApprovals:
             is_next = is_called or not self.queue.has(asker)
             if why_not or not is_next or self.table.count_open(asker) >= PENDING_PER_AGENT_MAX:
                 self.queue.add(nonce, question.task_id, asker=asker, capability=capability)
-                self._stir.set()
+                self._changed.notify()
                 return None
             self.queue.remove(nonce)
             self.table.prune(asker, now_ms=now_ms)
             id = f"apr-{self.draw(ID_BYTES).hex()}"
             approval = Approval.asked(id, question, now_ms=now_ms)
             changed.append(self._keep(approval))
-        self._stir.set()  # this question may be the next to expire
+        self._changed.notify()  # this question may be the next to expire
         log.warning(
             "approval.asked",
             approval=id,
@@ -563,7 +563,7 @@ class LocalApprovals:
         self.audit.record(_record(approval))
         if approval.state is not ApprovalState.PENDING:
             self.wake(approval.subject.nonce)
-            self._stir.set()  # the queue may move
+            self._changed.notify()  # the queue may move
         return approval
 
     def _asker(self, subject: Subject) -> str:

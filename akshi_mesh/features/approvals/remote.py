@@ -28,6 +28,7 @@ from identity.envelope import Envelope, Kind
 from identity.errors import Malformed
 from identity.keys import Did
 from sandbox.errors import ApprovalRefused, MalformedApproval
+from sandbox.pacing.signal import Signal
 from sandbox.rules.approvals import (
     HASH_BYTES,
     ID_PATTERN,
@@ -155,7 +156,7 @@ class RemoteApprovals:
     settled_ms: Callable[[], int]
 
     def __post_init__(self) -> None:
-        self._answered = trio.Event()
+        self._answered = Signal()
         self._listeners: list[Callable[[], None]] = []
         # Copies of the rows, of up to 52 KB each: to read and decode all of them takes 0.1 s.
         self._cache: dict[tuple[bytes, str], RemoteApproval] = {}
@@ -190,7 +191,6 @@ class RemoteApprovals:
                 pause_s = RETRY_S if waiting else IDLE_S
             with trio.move_on_after(pause_s):
                 await self._answered.wait()
-            self._answered = trio.Event()
 
     def send_answers(self, peer: bytes) -> None:
         """Send `peer` the answers that have not arrived; its link came up or has room."""
@@ -256,7 +256,7 @@ class RemoteApprovals:
                 (data, int(approves), peer, id),
             )
         self.send(peer, data)
-        self._answered.set()
+        self._answered.notify()
         self._notify()
         return RemoteApproval(peer, approval, "", approves, waits=True)
 

@@ -46,6 +46,7 @@ from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
 from identity.keys import Did, SigningKey
 from sandbox.errors import AuditUnavailable, SandboxError
 from sandbox.pacing.rate import LoopShare
+from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState
 from sandbox.rules.permissions import claimed_hops
@@ -352,7 +353,7 @@ class ApprovalService:
             key_of=self.key_of,
             client_of=self.client_of,
         )
-        self._changed = trio.Event()  # replaced after each change
+        self._changed = Signal()
         self.local.listen(lambda _: self._has_changed())
         self.remote.listen(self._has_changed)
         self._notifier = OperatorNotifier(
@@ -415,7 +416,7 @@ class ApprovalService:
         """Yield the changes since `after`, or the waiting questions, then each new change."""
         share = LoopShare()  # peers may have hundreds of long questions here
         while True:
-            changed = self._changed
+            changed = self._changed.watch()
             with share.charged():
                 changes, after = await self.views.changes(after)
             for change in changes:
@@ -458,8 +459,7 @@ class ApprovalService:
     # --- inside -----------------------------------------------------------------------------------
 
     def _has_changed(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     def _entitled_keys(self) -> list[bytes]:
         return [key for key in self._operators if self.is_trusted(key)]

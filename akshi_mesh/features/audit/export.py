@@ -31,7 +31,7 @@ from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of, origin_of, range_root
 from akshi_mesh.features.audit.receipts import of_task
 from akshi_mesh.features.audit.verify_audit import companions, place
-from identity.files import create_anew
+from identity.files import replace_file
 from sandbox.audit import AuditRecord
 from sync.merkle import consistency_path, inclusion_path
 from sync.tasks.lists import find_tasks
@@ -115,10 +115,7 @@ def export_directory(reader: AuditReader, note: bytes, directory: Path) -> int:
     for name, data in log_files(reader, note):
         path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        fresh = path.with_name(f".{path.name}.fresh")
-        with create_anew(fresh) as file:
-            file.write(data)
-        fresh.rename(path)
+        replace_file(path, data, mode=0o666, is_durable=False)  # there may be thousands
         written += 1
     return written
 
@@ -127,10 +124,7 @@ def note_exported(note: bytes, path: Path) -> None:
     """Leave the checkpoint of a whole export for `SizeLimit`."""
     with suppress(OSError):  # the home may be read-only; then nothing is removed
         path.parent.mkdir(mode=0o700, exist_ok=True)
-        fresh = path.with_name(f".{path.name}.fresh")
-        with create_anew(fresh) as file:
-            file.write(note)
-        fresh.rename(path)
+        replace_file(path, note, mode=0o666)
 
 
 # --- proofs ---------------------------------------------------------------------------------------

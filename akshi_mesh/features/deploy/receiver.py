@@ -23,6 +23,7 @@ from akshi_mesh.features.deploy.rights import DeployRights
 from akshi_mesh.features.deploy.transfer import Send
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.rate import TokenBucket
+from sandbox.pacing.signal import Signal
 
 NOT_FOR_YOU: Final = "it takes deployments only from peers on file and from its own fleet"
 OUTDATED: Final = "a later order for this agent has come; deploy again to replace that"
@@ -74,7 +75,7 @@ class DeployReceiver:
         self._working: dict[Place, Interruption] = {}
         self._untold: set[Place] = set()
         self._buckets: dict[bytes, TokenBucket] = {}
-        self._stir = trio.Event()
+        self._changed = Signal()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -84,7 +85,8 @@ class DeployReceiver:
         async with trio.open_nursery() as nursery:
             task_status.started()
             while True:
-                places, self._untold, self._stir = self._untold, set(), trio.Event()
+                self._changed.clear()
+                places, self._untold = self._untold, set()
                 rows = [self.orders.rows[place] for place in places if place in self.orders.rows]
                 for row in rows:
                     if row.is_at_work and row.place not in self._working:
@@ -94,7 +96,7 @@ class DeployReceiver:
                     for row, report in zip(rows, self.report_on(rows), strict=True):
                         self.send(row.peer, report)  # if it is lost, the order comes again
                 await trio.sleep(PAUSE_S)
-                await self._stir.wait()
+                await self._changed.wait()
         raise AssertionError("unreachable: it runs until cancelled")
 
     def take(self, peer: bytes, order: DeployOrder) -> None:
@@ -115,7 +117,7 @@ class DeployReceiver:
     def tell(self, place: Place) -> None:
         """Report on an order soon."""
         self._untold.add(place)
-        self._stir.set()
+        self._changed.notify()
 
     def look_again(self) -> None:
         """Review the orders that wait for a person, since rights have changed."""

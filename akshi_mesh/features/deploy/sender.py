@@ -1,7 +1,6 @@
 """Carry out this node's deployments: store each step, then send its orders until they are over."""
 
 import math
-import os
 import shutil
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -24,8 +23,10 @@ from akshi_mesh.features.deploy.rollout import (
 from akshi_mesh.features.deploy.store import RELEASES, TARGETS, RecordTable
 from akshi_mesh.features.deploy.transfer import PackageServer, Send, digest_of_file, make_folder
 from akshi_mesh.process.containment import contained
+from identity.files import replacing
 from identity.keys import Did
 from sandbox.audit import AuditEvent
+from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 
 AGAIN_S: Final = 10.0  # until an order at work is repeated, in case a report was lost
@@ -76,7 +77,7 @@ class DeploySender:
         self._noted: dict[Place, set[OrderState]] = {}  # the states of the last order
         self._hello_until_s = -math.inf
         self._files = trio.Lock()
-        self._stir = trio.Event()
+        self._changed = Signal()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -84,13 +85,14 @@ class DeploySender:
         """Give and repeat orders until cancelled."""
         task_status.started()
         while True:
-            self._stir, pause_s = trio.Event(), AGAIN_S
+            self._changed.clear()
+            pause_s = AGAIN_S
             with contained("deploy.delayed"):
                 is_open = self._step()
                 is_new = trio.current_time() < self._hello_until_s
                 pause_s = math.inf if not is_open else LOOK_S if is_new else AGAIN_S
             with trio.move_on_after(pause_s):
-                await self._stir.wait()
+                await self._changed.wait()
             await trio.sleep(PAUSE_S)
 
     # --- commands ---------------------------------------------------------------------------------
@@ -169,7 +171,7 @@ class DeploySender:
         names = ", ".join(one.name for one in changed if isinstance(one, RolloutTarget))
         self._save(rollout, changed, [(code, f"{what} for {names}", b"")])
         self.rollouts[rollout.agent] = rollout
-        self._stir.set()
+        self._changed.notify()
         await self._tidy(rollout)
 
     async def _tidy(self, rollout: Rollout) -> None:
@@ -187,12 +189,10 @@ class DeploySender:
 
     def _keep(self, file: Path) -> tuple[bytes, int]:
         make_folder(self.folder)
-        new = Path(shutil.copyfile(file, self.folder / "new"))
-        with new.open("rb") as written:
-            os.fsync(written.fileno())
-        digest, size = digest_of_file(new), new.stat().st_size
-        new.replace(self.folder / digest.hex())
-        return digest, size
+        digest = digest_of_file(file)
+        with file.open("rb") as source, replacing(self.folder / digest.hex()) as kept:
+            shutil.copyfileobj(source, kept)
+            return digest, kept.tell()
 
     def _delete_others(self, kept: set[str]) -> None:
         with suppress(OSError):
@@ -217,7 +217,7 @@ class DeploySender:
         with contained("deploy.delayed", agent=report.agent):
             if changed:
                 self._save(rollout, changed, notes)
-                self._stir.set()
+                self._changed.notify()
             noted.add(report.state)
             is_waiting = report.state == OrderState.WAITING
             self._repeat_at[place] = trio.current_time() + (WAITING_S if is_waiting else AGAIN_S)
@@ -229,14 +229,14 @@ class DeploySender:
             if peer in rollout.targets:
                 self._repeat_at.pop((agent, peer), None)
                 self._hello_until_s = trio.current_time() + HELLO_S
-                self._stir.set()
+                self._changed.notify()
 
     def link_room(self, peer: bytes) -> None:
         self.server.link_room(peer)
 
     def link_down(self, peer: bytes) -> None:
         self.server.link_down(peer)
-        self._stir.set()  # a first node may have gone
+        self._changed.notify()  # a first node may have gone
 
     # --- steps ------------------------------------------------------------------------------------
 

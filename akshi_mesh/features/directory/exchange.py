@@ -22,6 +22,7 @@ from akshi_mesh.features.directory.operations import AgentHealth
 from akshi_mesh.process.containment import contained
 from sandbox.formats.a2a.profile import Profile
 from sandbox.pacing.background import Background
+from sandbox.pacing.signal import Signal
 
 ANSWER_S: Final = 2.5  # for a peer to answer; a card must leave the node within 3 s
 PAUSE_S: Final = 0.2  # between two answers to one peer
@@ -64,7 +65,7 @@ class DirectoryExchange:
         self._answers: dict[bytes, DirectoryAnswer] = {}  # the last one of each peer that was asked
         self._asking: set[bytes] = set()  # peers that wait for an answer
         self._answering: set[bytes] = set()  # peers for which `_answer` runs
-        self._new_link = trio.Event()
+        self._new_link = Signal()
         self._background = Background()
         self.run = self._background.run
 
@@ -115,8 +116,7 @@ class DirectoryExchange:
 
     def link_up(self, peer: bytes) -> None:
         self._asked[peer] = _Asked()
-        self._new_link.set()
-        self._new_link = trio.Event()
+        self._new_link.notify()
 
     def link_room(self, peer: bytes) -> None:
         """Do nothing: the asker repeats a question whose answer was lost."""

@@ -23,6 +23,8 @@ from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost, MailRefused
 from akshi_mesh.transport.jetstream import FLEET_API
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 
 log = structlog.get_logger()
 
@@ -44,11 +46,11 @@ class BrokerChore:
         self.trouble = ""
         self._event = event
         self._work = work
-        self._due = trio.Event()
+        self._due = Signal()
         self._next_tried = trio.Event()
 
     def make_due(self) -> None:
-        self._due.set()
+        self._due.notify()
 
     async def wait_tried(self) -> str:
         """Wait for an attempt that begins after this call, and return `trouble`."""
@@ -60,11 +62,13 @@ class BrokerChore:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         task_status.started()
-        pause_s = PAUSE_FIRST_S
+        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
         while True:
-            with trio.move_on_after(pause_s if self.trouble else float("inf")):
+            with trio.move_on_after(
+                backoff.pause_s(failures + 1) if self.trouble else float("inf")
+            ):
                 await self._due.wait()
-            tried, self._due, self._next_tried = self._next_tried, trio.Event(), trio.Event()
+            tried, self._next_tried = self._next_tried, trio.Event()
             before, trouble = self.trouble, "see the log of this node"
             with contained(self._event):
                 try:
@@ -76,7 +80,7 @@ class BrokerChore:
                         log.warning(self._event, why=trouble)
             self.trouble = trouble
             tried.set()
-            pause_s = min(2 * pause_s, PAUSE_MAX_S) if trouble else PAUSE_FIRST_S
+            failures = failures + 1 if trouble else 0
 
 
 class RegistrarBroker:

@@ -21,6 +21,7 @@ from akshi_mesh.transport.circuit import ABSENT, subject_name
 from akshi_mesh.transport.errors import BrokerLost, HandshakeFailed, LoginRefused
 from akshi_mesh.transport.wire import LENGTH_BYTES
 from identity.keys import SigningKey
+from sandbox.pacing.backoff import Backoff
 
 ANSWER_S: Final = 6.0  # for one way; the registrar waits for a new mailbox before it answers
 STARTING_S: Final = 4.0  # for a broker or a registrar that was just started to open its port
@@ -132,7 +133,7 @@ class RegistrarClient:
             Denied: the registrar refuses, or each broker refuses the login.
             PeerSilent: no way leads to the registrar.
         """
-        began, pause_s = trio.current_time(), PAUSE_FIRST_S
+        began, backoff, tries = trio.current_time(), Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
         while True:
             failures: list[Exception] = []
             for exchange in self._ways():
@@ -148,8 +149,8 @@ class RegistrarClient:
             if (left_s := until - trio.current_time()) <= 0:
                 why = "; ".join(dict.fromkeys(map(str, failures))) or "no way to it is known"
                 raise PeerSilent(f"the registrar cannot be reached: {why}", hint=LOOK_AT_REGISTRAR)
-            await trio.sleep(min(left_s, pause_s * (0.5 + secrets.randbelow(1_000) / 1_000)))
-            pause_s = min(2 * pause_s, PAUSE_MAX_S)
+            tries += 1
+            await trio.sleep(min(left_s, backoff.pause_s(tries)))
 
     async def ask_by(self, exchange: Exchange, request: RegistrarRequest) -> RegistrarAnswer:
         """Ask in one way. Raises Denied, NoAnswer, or what `exchange` raises."""

@@ -19,6 +19,7 @@ from akshi_mesh.transport.circuit import BrokerMessage, key_of_name
 from akshi_mesh.transport.errors import DialFailed, HandshakeFailed
 from akshi_mesh.transport.limits import SourceBudgets
 from sandbox.pacing.rate import LoopShare
+from sandbox.pacing.signal import Signal
 
 WAITING_MAX: Final = 1_024  # requests of one connection; a further one is dropped, and comes again
 AT_ONCE: Final = 16  # of these; a join waits for its mailbox
@@ -43,7 +44,7 @@ class RegistrarServer:
         self._broker = broker
         self._budgets = SourceBudgets(burst=REQUESTS_BURST, per_s=REQUESTS_PER_S)
         self._share: LoopShare | None = None
-        self._revoked = trio.Event()
+        self._revoked = Signal()
 
     async def answer(self, message: bytes) -> bytes | None:
         """Return the sealed answer, or None if there is none for this message."""
@@ -93,7 +94,7 @@ class RegistrarServer:
 
     def spread_revocations(self) -> None:
         """See that all members get the newest list, also where no broker carries it."""
-        self._revoked.set()
+        self._revoked.notify()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -102,7 +103,6 @@ class RegistrarServer:
         task_status.started()
         while True:
             await self._revoked.wait()
-            self._revoked = trio.Event()
             registrar = self._registrar()
             if registrar is not None and not self._node.links.brokers.sessions:
                 with contained("fleet.revocations_not_spread"):

@@ -1,6 +1,5 @@
 """The operations of a fleet, and the renewal of this node's membership."""
 
-import secrets
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache, partial
@@ -36,6 +35,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.tcp import reached_at
 from identity.keys import Did
 from identity.membership import LIFE_MS, check_tags, is_tag
+from sandbox.pacing.backoff import Backoff
 
 if TYPE_CHECKING:
     from akshi_mesh.node_context import NodeContext
@@ -259,19 +259,19 @@ class FleetService:
         """Renew at the start, when this node's addresses change, and then daily."""
         task_status.started()
         told: tuple[Address, ...] | None = None
-        pause_s = PAUSE_FIRST_S
+        failures = 0
         while True:
-            wait_s, own = LOOK_EVERY_S, self._host.members.own
+            backoff, own = Backoff(LOOK_EVERY_S, LOOK_EVERY_S), self._host.members.own
             if own is not None and self._host.enrolment is not None:
                 addresses, age_ms = self._host.reached_at(), self._host.now_ms() - own.issued_ms
                 if addresses != told or not 0 <= age_ms < RENEW_AFTER_MS:
                     if await self._renewed():
-                        told, pause_s = addresses, PAUSE_FIRST_S
+                        told, failures = addresses, 0
                     else:
                         is_refused = isinstance(self._trouble, Denied)
                         longest_s = REFUSED_PAUSE_S if is_refused else LOOK_EVERY_S
-                        wait_s, pause_s = pause_s, min(2 * pause_s, longest_s)
-            await trio.sleep(wait_s * (0.75 + secrets.randbelow(500) / 1_000))
+                        backoff, failures = Backoff(PAUSE_FIRST_S, longest_s), failures + 1
+            await trio.sleep(backoff.pause_s(failures))
 
     async def _renewed(self) -> bool:
         is_renewed = False

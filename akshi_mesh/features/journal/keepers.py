@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import lru_cache, partial
+from itertools import count
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -28,6 +29,8 @@ from identity.errors import AkshiError, IdentityError
 from identity.keys import Did
 from identity.membership import Membership
 from identity.trust import EVERY_MEMBER
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sync.errors import StorageUnavailable
 from sync.journal.members import open_any_time
 from sync.journal.messages import LevelAsked, PolicyChanged
@@ -139,8 +142,8 @@ class Keepers:
     members_with: Callable[[str], Awaitable[Sequence[Member]]]
 
     def __post_init__(self) -> None:
-        self._changed = trio.Event()
-        self._wakes: dict[str, trio.Event] = {}  # of each journal that has a task here
+        self._changed = Signal()
+        self._wakes: dict[str, Signal] = {}  # of each journal that has a task here
         self._growths = Counter[str]()
         self._level_at: dict[tuple[str, bytes], int] = {}  # `_growths`, by journal and keeper
         self._failed: set[bytes] = set()  # keepers that are tried last
@@ -155,9 +158,9 @@ class Keepers:
         reading = self.policy.read_until
         async with trio.open_nursery() as nursery:
             while True:
-                self._changed = trio.Event()
+                self._changed.clear()
                 for journal in self.policy.journals() - self._wakes.keys():
-                    self._wakes[journal] = trio.Event()
+                    self._wakes[journal] = Signal()
                     nursery.start_soon(self._serve, journal)
                 with trio.move_on_at(min(reading.values(), default=math.inf)):
                     await self._changed.wait()
@@ -167,14 +170,14 @@ class Keepers:
         raise AssertionError("unreachable: the nursery ends only by raising")
 
     def trust_changed(self) -> None:
-        self._changed.set()
+        self._changed.notify()
         for wake in self._wakes.values():
-            wake.set()
+            wake.notify()
 
     def grew(self, journal: str) -> None:
         if journal in self._wakes:
             self._growths[journal] += 1
-            self._wakes[journal].set()
+            self._wakes[journal].notify()
 
     async def fetch(self, journal: str) -> NotLevel | None:
         """Get the entries that a keeper has, for a reader; return why some may be missing."""
@@ -183,7 +186,7 @@ class Keepers:
         is_new = journal not in self.policy.read_until
         self.policy.read_until[journal] = trio.current_time() + IDLE_S
         if is_new:
-            self._changed.set()
+            self._changed.notify()
             self._tell_peers()
         with trio.move_on_after(READ_S):
             try:
@@ -234,22 +237,23 @@ class Keepers:
         return members
 
     async def _serve(self, journal: str) -> None:
-        pause_s = ASK_MAX_S
+        backoff, failures = Backoff(ASK_MAX_S, PAUSE_MAX_S), 0
         while journal in self.policy.journals():
-            wake = self._wakes[journal] = trio.Event()
+            wake = self._wakes[journal].watch()
             try:
                 is_keeper = self.policy.keeps(journal)
                 has_linked = await (self._converge if is_keeper else self._hand_over)(journal)
             except (NotLevel, StorageUnavailable) as trouble:
                 self._troubles[journal] = NotLevel(str(trouble), hint=trouble.hint)
+                failures += 1
+                pause_s = backoff.pause_s(failures)
                 # A keeper that is away must not delay what the other keepers get.
                 await trio.sleep(min(pause_s, ROUND_S))
                 with trio.move_on_after(max(0.0, pause_s - ROUND_S)):
                     await wake.wait()
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
             else:
                 self._troubles.pop(journal, None)
-                pause_s = ASK_MAX_S
+                failures = 0
                 await trio.sleep(ROUND_S if has_linked else 0)
                 await wake.wait()
         self._troubles.pop(journal, None)
@@ -301,10 +305,11 @@ class Keepers:
 
     async def _level(self, journal: str, keeper: Member) -> None:
         """Return once `keeper` and this node have the same entries, or raise NotLevel."""
-        key, journals, pause_s = keeper.key, self.mesh.journals, ASK_FIRST_S
+        key, journals = keeper.key, self.mesh.journals
+        backoff = Backoff(ASK_FIRST_S, ASK_MAX_S, jitter=0)
         self._failed.add(key)  # also if the caller gives up
         with trio.move_on_after(LEVEL_S):
-            while True:
+            for pause_s in map(backoff.pause_s, count(1)):
                 try:
                     await self.links.reach(key)
                     self.mesh.handle_journal_event(LevelAsked(key))
@@ -319,7 +324,6 @@ class Keepers:
                     return
                 if pause_s == ASK_MAX_S and not journals.offered(journal).get(key, True):
                     raise self._not_shared(journal, keeper)
-                pause_s = min(2 * pause_s, ASK_MAX_S)
         self._failed.add(key)
         why = f"the keeper {keeper.name} does not take all entries"
         raise NotLevel(why, hint="there: akshi-node status")

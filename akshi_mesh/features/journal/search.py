@@ -20,6 +20,7 @@ import structlog
 import trio
 
 from sandbox.capabilities.journal import FindEntries
+from sandbox.pacing.signal import Signal
 from sync.errors import DatabaseDamaged, MalformedQuery, StoreError
 from sync.search import WHOLE, Part, Ranking, SearchHit, SearchIndex, fused
 from sync.storage.database import Database
@@ -52,7 +53,7 @@ class JournalSearch:
     def __init__(self, database: Database, index: SearchIndex) -> None:
         self._database = database
         self._index = index
-        self._work = trio.Event()
+        self._work = Signal()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -64,7 +65,7 @@ class JournalSearch:
         """
         task_status.started()
         while True:
-            self._work = trio.Event()  # a new event first, so that no entry is missed meanwhile
+            self._work.clear()
             try:
                 is_done = await self.ask(
                     lambda source: self._index.catch_up(source, budget_s=SLICE_S)
@@ -80,7 +81,7 @@ class JournalSearch:
 
     def wake(self) -> None:
         """Tell the service that there may be new entries."""
-        self._work.set()
+        self._work.notify()
 
     async def find(
         self, journal: str, wanted: FindEntries, *, now_ms: int, part: Part = WHOLE

@@ -21,6 +21,7 @@ from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.circuit import DENIED, BrokerMessage, subject_name
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 
 BATCH: Final = 16  # letters of one pull
@@ -78,14 +79,15 @@ class Mailbox:
             with suppress(trio.WouldBlock):
                 put.send_nowait(message)
 
-        inbox, share, pause_s = self.session.new_inbox(), LoopShare(), PAUSE_FIRST_S
+        inbox, share = self.session.new_inbox(), LoopShare()
+        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
         self.session.subscribe(inbox, arrived)
         while True:
             await self._find()
             if self.trouble is None and not self._lacks_leader:
                 await self._pull(inbox, letters, share)
-            pause_s = min(2 * pause_s, PAUSE_MAX_S) if self.trouble else PAUSE_FIRST_S
-            await trio.sleep(pause_s)
+            failures = failures + 1 if self.trouble else 0
+            await trio.sleep(backoff.pause_s(failures + 1))
 
     async def wait_empty(self) -> None:
         """Return once all letters are read and acknowledged, or there is no mailbox."""

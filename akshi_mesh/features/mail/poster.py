@@ -21,6 +21,8 @@ from akshi_mesh.transport.letter import Letter, LetterCipher
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from sandbox.pacing.background import Background
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable
@@ -56,7 +58,7 @@ class Poster:
         self.troubles: dict[bytes, MailRefused] = {}  # of the peers for which something waits
         self.unposted: set[bytes] = set()  # peers for which something may be due
         self._mail = self.mesh.tasks.mail
-        self._news: dict[bytes, trio.Event] = {}
+        self._news: dict[bytes, Signal] = {}
         self._turns = trio.CapacityLimiter(AT_ONCE)
         self._background = Background()
 
@@ -72,9 +74,9 @@ class Poster:
     def notify(self, peer: bytes) -> None:
         """Look soon at what waits for `peer`."""
         if peer in self._news:
-            self._news[peer].set()
+            self._news[peer].notify()
         elif self._background.is_running and self._mail.serves(peer):
-            self._news[peer] = trio.Event()
+            self._news[peer] = Signal()
             self._background.start_soon(self._serve, peer)
         else:
             return
@@ -86,10 +88,10 @@ class Poster:
             self.notify(peer)
 
     async def _serve(self, peer: bytes) -> None:
-        pause_s = PAUSE_FIRST_S
+        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
         while self._mail.serves(peer):
             await trio.sleep(GATHER_S)
-            self._news[peer] = news = trio.Event()
+            news = self._news[peer].watch()
             try:
                 async with self._turns:
                     await self._post_all(peer)
@@ -98,10 +100,11 @@ class Poster:
                 if str(refusal) != str(self.troubles.get(peer)):
                     log.info("mail.waits", did=str(Did(peer)), why=str(refusal))
                 self.troubles[peer] = MailRefused(str(refusal), hint=refusal.hint)
-                wait_s, pause_s = pause_s, min(2 * pause_s, PAUSE_MAX_S)
+                failures += 1
+                wait_s = backoff.pause_s(failures)
             else:
                 self.troubles.pop(peer, None)
-                pause_s = PAUSE_FIRST_S
+                failures = 0
                 if why := self._mail.why_unposted(peer):
                     self.troubles[peer] = MailRefused(why)
                 elif not news.is_set():

@@ -9,10 +9,11 @@ import http.client
 import json
 import os
 import sys
+import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -22,7 +23,7 @@ from urllib.parse import urlsplit
 from akshi_mesh.api.connection import RemoteNode
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.mcp import jsonc
-from identity.files import create_anew
+from identity.files import replace_file
 from sandbox.formats.mcp import INTERNAL_ERROR, META, request_headers
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
@@ -72,30 +73,24 @@ def installing(path: Path, program: Assistant) -> Iterator[Callable[[str, str], 
         Refused: the file is not a JSON object, or cannot be written.
     """
     real = Path(os.path.realpath(path))  # a link may lead to another file system
-    fresh = real.with_name(f"{real.name}.new")
 
-    def prepare(url: str, token: str) -> None:
+    def changed(url: str, token: str) -> bytes:
         data = real.read_bytes() if real.exists() else b""
         encoding = json.detect_encoding(data)
         text = jsonc.with_value(data.decode(encoding), (program.key, NAME), entry(url, token))
-        real.parent.mkdir(parents=True, exist_ok=True)
-        with create_anew(fresh, 0o600) as file:  # it has the token
-            file.write(text.encode(encoding))
+        return text.encode(encoding)
 
     def write(url: str, token: str) -> None:
         with _unchanged(path, "; its token has ended, so run this command again"):
-            prepare(url, token)
-            fresh.replace(real)
+            replace_file(real, changed(url, token))  # only its owner may read the token
 
-    try:
-        with _unchanged(path):
-            prepare("", "")
-            if real.exists():
-                real.open("r+b").close()  # a file that is read-only, or immutable
-        yield write
-    finally:
-        with suppress(OSError):
-            fresh.unlink()
+    with _unchanged(path):
+        real.parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryFile(dir=real.parent) as trial:
+            trial.write(changed("", ""))
+        if real.exists():
+            real.open("r+b").close()  # a file that is read-only, or immutable
+    yield write
 
 
 @contextmanager

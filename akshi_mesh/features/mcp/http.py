@@ -43,6 +43,7 @@ from sandbox.errors import PortRefused, RequestFailed
 from sandbox.formats.lines import LineTooLong
 from sandbox.formats.mcp import SESSION_HEADER, VERSION_HEADER
 from sandbox.pacing.rate import settle
+from sandbox.pacing.signal import Signal
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
@@ -112,7 +113,7 @@ class RemoteServer:
         self._post_to: Url | None = None  # with the older transport
         self._free = trio.Semaphore(CONNECTIONS_MAX)
         self._stream: _GetStream | None = None
-        self._stream_wanted = trio.Event()
+        self._stream_wanted = Signal()
 
     async def send(self, message: Message, headers: Mapping[str, str]) -> None:
         """Send a message; if it is a request, pass its answer to the session.
@@ -229,7 +230,7 @@ class RemoteServer:
         """Have the GET stream opened: a server drops the questions that it cannot send."""
         if self._stream is None:
             self._stream = _GetStream(headers, is_older=is_older)
-            self._stream_wanted.set()
+            self._stream_wanted.notify()
         stream = self._stream
         with trio.move_on_after(wait_s):
             await stream.has_begun.wait()
@@ -240,7 +241,6 @@ class RemoteServer:
         """Read each GET stream that a request wants."""
         while True:
             await self._stream_wanted.wait()
-            self._stream_wanted = trio.Event()
             if (stream := self._stream) is not None:
                 with stream.scope:
                     await self._keep(stream)

@@ -69,6 +69,7 @@ from sandbox.errors import (
 from sandbox.hostcall import RESULT_BYTES_MAX, TEXT_BYTES_MAX
 from sandbox.pacing import alarm
 from sandbox.pacing.background import Background
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort, StillAllowed
 from sandbox.rules.endpoint import Url
@@ -517,8 +518,7 @@ class McpService:
             return
         server.failures = 1 if lasted_s >= STABLE_S else server.failures + 1
         server.trouble = trouble
-        first, longest = BACKOFF_S
-        pause_s = min(longest, first * 2 ** min(server.failures - 1, 16))
+        pause_s = Backoff(*BACKOFF_S, jitter=0).pause_s(server.failures)
         server.not_before_s = trio.current_time() + pause_s
 
 

@@ -24,6 +24,8 @@ from akshi_mesh.http.client import post
 from akshi_mesh.node_context import NodeContext, Waiting
 from akshi_mesh.process.containment import contained
 from sandbox.errors import RequestFailed, SandboxError
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sandbox.ports import SecretsPort
 
 SECRETS_USER: Final = "notify"  # for `akshi-node secrets set NAME --agent notify`
@@ -71,7 +73,7 @@ class NotifyService:
         self._cleaned = cleaned
         self._waiting: dict[tuple[str, str], Waiting] = {}  # not sent yet, by place and id
         self._notified: set[tuple[str, str]] = set()  # open questions that were sent already
-        self._is_new = trio.Event()
+        self._is_new = Signal()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Send messages until cancelled. Return at once if nobody wants any."""
@@ -91,29 +93,30 @@ class NotifyService:
                     self._notified.discard(key)
                 elif key not in self._notified:
                     self._waiting[key] = one
-                    self._is_new.set()
+                    self._is_new.notify()
 
     async def _send_notifications(self) -> NoReturn:
-        pause_s = PAUSE_S
+        backoff, failures = Backoff(PAUSE_S, PAUSE_MAX_S, jitter=0), 0
         while True:
             await self._is_new.wait()
             await trio.sleep(GATHER_S)
-            self._is_new = trio.Event()
+            self._is_new.clear()
             if not self._waiting:  # all are answered already
                 continue
             named, is_sent = list(self._waiting), False
+            pause_s = backoff.pause_s(failures + 1)
             with contained("notify.failed", again_s=pause_s):
                 await self._send(self._message(list(self._waiting.values())))
                 is_sent = True
             if not is_sent:
-                self._is_new.set()
+                self._is_new.notify()
                 await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, PAUSE_MAX_S)
+                failures += 1
                 continue
             for key in named:
                 if self._waiting.pop(key, None) is not None:  # else it was answered meanwhile
                     self._notified.add(key)
-            pause_s = PAUSE_S
+            failures = 0
             await trio.sleep(PAUSE_S)
 
     def _message(self, waiting: list[Waiting]) -> Notice:

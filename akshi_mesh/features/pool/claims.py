@@ -14,12 +14,14 @@ from dataclasses import dataclass
 from typing import Final
 
 from akshi_mesh.features.pool.messages import NUMBER_MAX, Room, RoomMessage, Standing
+from sandbox.pacing.backoff import Backoff
 
 FRESH_S: Final = 0.6  # for which an answer "free" is believed
 AGAIN_S: Final = 2.0  # between two questions to a member that is full or silent
 GATHER_S: Final = 0.1  # for the answers of the others, so that the least busy one is found
 SHUN_FIRST_S: Final = 0.05  # after a refusal; it doubles with each further one in a row
 SHUN_MAX_S: Final = 30.0
+_SHUNNING: Final = Backoff(SHUN_FIRST_S, SHUN_MAX_S, jitter=0)
 UNACKNOWLEDGED_MAX: Final = 32  # tasks on their way to one member, whatever room it claims
 MEMBERS_MAX: Final = 4_096  # whose habits are remembered; beyond this, all are forgotten
 
@@ -130,8 +132,7 @@ class Claims:
         habits = self._of(member)
         habits.refusals = habits.refusals + 1 if is_refusal else 0
         if is_refusal:
-            pause_s = SHUN_FIRST_S * 2.0 ** min(habits.refusals - 1, 16)
-            habits.shunned_until_s = now + min(pause_s, SHUN_MAX_S)
+            habits.shunned_until_s = now + _SHUNNING.pause_s(habits.refusals)
         for questions in self._questions.values():
             if (question := questions.get(member)) and question.room and question.room.is_free:
                 del questions[member]

@@ -12,6 +12,7 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
+from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 from sync.tasks.receiver import TaskReceiver
 from sync.tasks.store import ReceivedTable
@@ -56,7 +57,7 @@ class PoolMember:
         self.is_draining = self.database.value("SELECT 1 FROM pool_drained") is not None
         # By agent, in the order of their turns: each asker's number, and the end of its question.
         self._askers: dict[str, dict[bytes, tuple[int, float]]] = {}
-        self._changed = trio.Event()
+        self._changed = Signal()
 
     def room(self, agent: str) -> Room:
         if agent not in self.agents:
@@ -91,12 +92,12 @@ class PoolMember:
             if is_draining:
                 self.database.execute("INSERT INTO pool_drained VALUES (0)")
         self.is_draining = is_draining
-        self._changed.set()
+        self._changed.notify()
         self.on_change()
 
     def load_changed(self, agent: str) -> None:
         if agent in self._askers:
-            self._changed.set()
+            self._changed.notify()
         self.on_change()
 
     async def run(
@@ -108,7 +109,6 @@ class PoolMember:
         while True:
             with trio.move_on_after(pause_s):
                 await self._changed.wait()
-            self._changed = trio.Event()
             are_left = [self._tell(agent) for agent in list(self._askers)]
             pause_s = TURN_S if any(are_left) else math.inf
 

@@ -21,6 +21,7 @@ from akshi_mesh.features.pool.claims import Claims
 from akshi_mesh.features.pool.messages import RoomMessage, Standing
 from akshi_mesh.features.pool.search import MemberSearch
 from akshi_mesh.process.containment import contained
+from sandbox.pacing.signal import Signal
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.support import Feature
@@ -74,7 +75,7 @@ class Placer:
         self._placing.on_answer = self._settled
         self._claims = Claims(self._placing.orders.bound_to)
         self._searches: dict[OrderQueue, _Search] = {}
-        self._changed = trio.Event()
+        self._changed = Signal()
         self._wake_at = math.inf
         self._nursery: trio.Nursery | None = None
 
@@ -85,7 +86,7 @@ class Placer:
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             while True:
-                self._changed = trio.Event()
+                self._changed.clear()
                 is_done = False
                 with contained("pool.not_placed"):
                     await self._round()
@@ -137,7 +138,7 @@ class Placer:
         return words.Unheard.OLD if is_old else words.Unheard.SILENT
 
     def _wake(self) -> None:
-        self._changed.set()
+        self._changed.notify()
 
     def _settled(self, member: bytes, is_refusal: bool) -> None:
         self._claims.settled(member, trio.current_time(), is_refusal=is_refusal)

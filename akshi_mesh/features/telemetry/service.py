@@ -23,6 +23,8 @@ from akshi_mesh.errors import Unreachable
 from akshi_mesh.http.client import post
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sandbox.pacing.spans import Span
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
@@ -63,7 +65,7 @@ class SpanExporter:
         self._cleaned = cleaned
         self._waiting: deque[Span] = deque()
         self._of_trace = Counter[str]()  # the waiting spans
-        self._is_new = trio.Event()
+        self._is_new = Signal()
         self._is_failing = False
         self._dropped = 0
         self._resource = {
@@ -80,7 +82,7 @@ class SpanExporter:
             return
         self._of_trace[trace_id] += 1
         self._waiting.append(span)
-        self._is_new.set()
+        self._is_new.notify()
 
     def warnings(self) -> Iterator[str]:
         """Yield a line for `akshi-node status` while the collector takes nothing."""
@@ -100,19 +102,19 @@ class SpanExporter:
                     await self._send_some(self._url)
 
     async def _send_all(self, url: Url) -> NoReturn:
-        pause_s = GATHER_S
+        backoff, failures = Backoff(GATHER_S, PAUSE_MAX_S, jitter=0), 0
         while True:
             if not self._waiting:
-                self._is_new = trio.Event()
+                self._is_new.clear()
                 await self._is_new.wait()
-            await trio.sleep(pause_s)
-            next_s = min(2 * pause_s, PAUSE_MAX_S)
+            await trio.sleep(backoff.pause_s(failures + 1))
+            failures += 1
             self._is_failing = True
-            with contained("telemetry.failed", again_s=next_s):
+            with contained("telemetry.failed", again_s=backoff.pause_s(failures + 1)):
                 while self._waiting:
                     await self._send_some(url)
                 self._is_failing = False
-            pause_s = next_s if self._is_failing else GATHER_S
+            failures = failures if self._is_failing else 0
 
     async def _send_some(self, url: Url) -> None:
         """Send the oldest spans.

@@ -28,6 +28,7 @@ from identity.keys import PUBLIC_KEY_BYTES, Did
 from identity.membership import CHAIN_BYTES_MAX, LIST_BYTES_MAX, NUMBER_MAX, RevocationList
 from identity.trust import TrustStore
 from sandbox.pacing.rate import TokenBucket
+from sandbox.pacing.signal import Signal
 
 log = structlog.get_logger()
 
@@ -106,7 +107,7 @@ class FleetLinks:
         self._is_too_old = is_too_old
         self._peers: dict[bytes, _Peer] = {}
         self._sessions: set[BrokerSession] = set()
-        self._changed = trio.Event()  # the fleets, or this node's membership
+        self._changed = Signal()  # the fleets, or this node's membership
         self._answers = TokenBucket(burst=LISTS_PER_S_MAX, per_s=LISTS_PER_S_MAX, now_s=0.0)
         self._book.on_change.append(self._members_changed)
         self._book.on_list.append(self._spread)
@@ -221,7 +222,7 @@ class FleetLinks:
     async def serve(self, session: BrokerSession) -> None:
         """Hear the lists of all fleets that count here; as a registrar, also give its own."""
         while True:
-            changed = self._changed
+            changed = self._changed.watch()
             async with trio.open_nursery() as nursery:
                 if self.has_fleets:
                     nursery.start_soon(self._hear, session)
@@ -236,8 +237,7 @@ class FleetLinks:
                     nursery.start_soon(self._ask_once, session, fleet)
 
     def _wake(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     async def _hear(self, session: BrokerSession) -> None:
         endings = [session.subscribe(REVOKED, self._heard)]

@@ -7,13 +7,13 @@ other files: a component, or the Python runtime, the SDK and the agent's own mod
 import contextlib
 import hashlib
 import json
-import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Self
 
+from identity.files import replace_file
 from sandbox.errors import InvalidAgent
 from sandbox.runtimes.files import WASM_BYTES_MAX, read_file
 
@@ -66,9 +66,7 @@ class KeptCode:
         manifest = code.manifest
         missing = [one for one in (*code.parts.values(), manifest) if not self._file(one).exists()]
         for part in missing:
-            self._write(part)
-        if missing:
-            _sync(self._directory)
+            replace_file(self._file(part), part.read())
         return manifest.digest.hex()
 
     def read(self, code_id: str) -> Code:
@@ -93,28 +91,9 @@ class KeptCode:
     def _file(self, part: CodePart) -> Path:
         return self._directory / part.digest.hex()
 
-    def _write(self, part: CodePart) -> None:
-        beside = self._directory / "new"
-        try:
-            flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW
-            with os.fdopen(os.open(beside, flags, 0o600), "wb") as out:
-                out.write(part.read())
-            _sync(beside)
-            beside.rename(self._file(part))
-        finally:
-            beside.unlink(missing_ok=True)
-
 
 def _read_checked(path: Path, digest: bytes) -> bytes:
     data = read_file(path, bytes_max=WASM_BYTES_MAX)
     if hashlib.sha256(data).digest() != digest:
         raise InvalidAgent(str(path), why="it has changed since the node first read it")
     return data
-
-
-def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

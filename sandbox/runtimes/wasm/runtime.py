@@ -14,7 +14,6 @@ import itertools
 import lzma
 import os
 import platform
-import secrets
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
@@ -28,6 +27,7 @@ import structlog
 import trio
 
 from identity.cid import wasm_cid
+from identity.files import replacing
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import (
     InvalidAgent,
@@ -344,20 +344,14 @@ class CodeCache:
 
     def remember(self, digest: bytes, code: bytes) -> None:
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        file = self._file(digest)
-        beside = file.with_suffix(f".{secrets.token_hex(8)}")
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
         try:
-            with os.fdopen(os.open(beside, flags, 0o600), "wb") as out:
+            with replacing(self._file(digest), is_durable=False) as out:
                 out.write(self._mac(digest, code))
                 out.write(code)
-            beside.rename(file)
             self._remove_old()
         except OSError as full:
             # If the cache cannot be written, the next start only takes longer.
-            log.warning("aot.unwritable", file=file.name, why=str(full))
-            with contextlib.suppress(OSError):
-                beside.unlink()
+            log.warning("aot.unwritable", file=self._file(digest).name, why=str(full))
 
     @contextlib.asynccontextmanager
     async def lock_if_missing(self, digest: bytes) -> AsyncIterator[None]:

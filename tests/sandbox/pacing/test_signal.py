@@ -44,3 +44,13 @@ async def test_a_wait_that_is_cancelled_keeps_the_notification(autojump_clock):
         scope.cancel()
         await signal.wait()
     assert await returns(signal)
+
+
+async def test_a_task_that_watches_misses_nothing_that_another_has_taken(autojump_clock):
+    signal = Signal()
+    signal.notify()
+    watched = signal.watch()
+    assert not watched.is_set()
+    signal.notify()
+    assert await returns(signal)
+    assert watched.is_set()

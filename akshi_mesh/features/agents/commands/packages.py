@@ -25,7 +25,7 @@ from akshi_mesh.features.agents.packages.format import (
 )
 from akshi_mesh.features.agents.rights import read_allowed
 from akshi_mesh.process.uploads import Uploads
-from identity.files import create_anew
+from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
 from sandbox.runtimes.files import read_file
@@ -48,10 +48,7 @@ def pack(
             why = f"{out} would change the files of the agent {spec.name}"
             raise UsageError(f"{why}; choose an --out outside its folder")
     out.parent.mkdir(parents=True, exist_ok=True)
-    beside = out.with_name(f".{out.name}.new")
-    with create_anew(beside) as file:
-        file.write(packed.data)
-    beside.replace(out)
+    replace_file(out, packed.data, mode=0o666)
     with Uploads(session.home).holding(packed.data) as upload:
         seen = session.call(operations.preview, upload)
     facts = {key: value for key, value in asdict(packed).items() if key != "data"}

@@ -73,7 +73,7 @@ def build(
     """
     from akshi_mesh.features.agents.authoring import build as building
     from akshi_mesh.features.agents.authoring.inspect import inspect as look
-    from identity.files import create_anew
+    from identity.files import replace_file
 
     project = building.open_project(directory)
     try:
@@ -82,10 +82,7 @@ def build(
         for line in failed.words:
             output.note(line)
         raise
-    beside = project.output.with_name(f".{project.output.name}.new")
-    with create_anew(beside) as file:
-        file.write(component)
-    beside.replace(project.output)
+    replace_file(project.output, component, mode=0o666)
     made = look(project.output)
     assert made.sha256 == hashlib.sha256(component).digest(), "the file is complete"
     if session.as_json:

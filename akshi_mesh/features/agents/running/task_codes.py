@@ -15,6 +15,8 @@ import trio
 
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import AuditUnavailable, InvalidAgent
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Image
 from sandbox.runtimes.wasm.runtime import PythonImage, WasmImage, WasmRuntime
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
@@ -53,7 +55,7 @@ class TaskCodes:
         self._agents = agents
         self._pinned: dict[bytes, str] = {}
         self._read_pinned()
-        self._used = trio.Event()
+        self._used = Signal()
 
     def change(self, agent: AgentSpec, image: Image | None, *, waiting: Collection[bytes]) -> None:
         """Do as `CodePort.change`."""
@@ -75,7 +77,7 @@ class TaskCodes:
             raise
         except StoreError as trouble:
             raise AuditUnavailable(why=str(trouble)) from trouble
-        self._used.set()
+        self._used.notify()
 
     def is_pinned(self, task_id: bytes) -> bool:
         """Do as `CodePort.is_pinned`."""
@@ -93,24 +95,24 @@ class TaskCodes:
             self._pinned.pop(task_id, None)
             return None
         finally:
-            self._used.set()
+            self._used.notify()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         """Remove the code that no agent and no task needs, until cancelled."""
         task_status.started()
-        pause_s = PAUSE_S
+        backoff, looks = Backoff(PAUSE_S, PAUSE_S_MAX, jitter=0), 1
         while True:
             await trio.sleep(PAUSE_S)
-            self._used = trio.Event()
+            used = self._used.watch()
             try:
                 await self._runtime.keep_only(self._needed)
             except (StorageUnavailable, OSError) as trouble:
                 log.warning("code.not_removed", why=str(trouble))
-            with trio.move_on_after(pause_s if self._pinned else math.inf):
-                await self._used.wait()
-            pause_s = PAUSE_S if self._used.is_set() else min(2 * pause_s, PAUSE_S_MAX)
+            with trio.move_on_after(backoff.pause_s(looks) if self._pinned else math.inf):
+                await used.wait()
+            looks = 1 if used.is_set() else looks + 1
 
     def _needed(self) -> set[str]:
         if self._pinned:

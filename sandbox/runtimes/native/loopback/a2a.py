@@ -30,6 +30,7 @@ from sandbox.formats.a2a.answer import (
 from sandbox.formats.a2a.protocol import COMPLETED, INPUT_REQUIRED, RUNNING, WRONG_SHAPE, Json
 from sandbox.hostcall import GuestReturned
 from sandbox.pacing.rate import LoopShare
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.loopback import conversation
 from sandbox.runtimes.native.loopback.a2a_link import ANSWER_BYTES_MAX, SERVER, A2ALink
 from sandbox.runtimes.native.loopback.calls import HostCalls
@@ -118,7 +119,8 @@ class _ServerTask:
         self._answered_s = -math.inf
         self._streamed_bytes = 0
         self._progress = self._text = ""  # that the sender has seen
-        self._begun, self._changed = trio.Event(), trio.Event()
+        self._begun = trio.Event()
+        self._changed = Signal()
         self._showing, self._cancelling = trio.Lock(), trio.Lock()
         self._was_cancelled = False
 
@@ -142,7 +144,6 @@ class _ServerTask:
         """Show the sender the progress and the text, until cancelled."""
         while True:
             await self._changed.wait()
-            self._changed = trio.Event()
             await self._show_news()
             await trio.sleep(_SHOW_S)
 
@@ -212,7 +213,7 @@ class _ServerTask:
             self._message = event["message"]
             return True
         self._begun.set()
-        self._changed.set()
+        self._changed.notify()
         return not self._goes_on()
 
     def _begin(self, update: Json) -> None:

@@ -19,6 +19,7 @@ from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.gate import read_request
 from sandbox.hostcall import STARTED_MAX, Answer, Argument, Call, Frame
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 JSON_HEADERS: Final = (("content-type", "application/json"),)
@@ -37,21 +38,21 @@ class OpenCall:
         self.ended = trio.Event()
         self._result: str | Fault = ""
         self._text = io.StringIO()  # not read yet; an answer has at most ANSWER_CHARS_MAX
-        self._changed = trio.Event()
+        self._changed = Signal()
 
     def add_text(self, text: str) -> None:
         self._text.write(text)
-        self._changed.set()
+        self._changed.notify()
 
     def end(self, result: str | Fault) -> None:
         self._result = result
         self.ended.set()
-        self._changed.set()
+        self._changed.notify()
 
     async def text(self) -> str:
         """Return the text that has arrived since the last time; nothing after the end."""
         while not self._text.tell() and not self.ended.is_set():
-            self._changed = trio.Event()
+            self._changed.clear()
             await self._changed.wait()
         text, self._text = self._text.getvalue(), io.StringIO()
         return text

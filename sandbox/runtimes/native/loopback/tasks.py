@@ -18,6 +18,7 @@ import trio
 from sandbox.errors import MalformedInput
 from sandbox.formats import guest_json
 from sandbox.hostcall import Faulted, Frame, GuestReturned
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall, TaskCalls, json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
@@ -109,7 +110,7 @@ class TaskTable:
         self.overlaps = False
         self._finish = finish
         self._cancels: deque[str] = deque()  # of tasks in the table; the program has not heard
-        self._changed = trio.Event()
+        self._changed = Signal()
 
     def add(self, task: ProgramTask) -> None:
         self.tasks[task.id] = task
@@ -129,11 +130,10 @@ class TaskTable:
 
     def notify(self) -> None:
         """Wake those in `wait_changed`."""
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     async def wait_changed(self) -> None:
-        await self._changed.wait()
+        await self._changed.watch().wait()
 
     async def next(self, *, with_cancels: bool = False) -> ProgramTask | str:
         """Return the next task when there is one, or the id of a task that is cancelled."""
