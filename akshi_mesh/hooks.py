@@ -203,6 +203,8 @@ class HomeHooks:
         self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
         # The lines of `doctor` about the node's fleet.
         self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
+        # The lines of `doctor` about the models of a configuration.
+        self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with the database of a backup before it becomes that of a node.

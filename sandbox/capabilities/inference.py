@@ -580,32 +580,38 @@ class Price:
     """The price of a million tokens, for input and for output.
 
     Input that the provider reads from its cache, or writes to it, may have a price of its own.
+
+    Attributes:
+        tiers: in rising order. A prompt of more tokens than the number has that price, for all of
+            its tokens and for those of its answer.
     """
 
     million_in: Money
     million_out: Money
     million_cached: Money | None = None
     million_written: Money | None = None
+    tiers: "tuple[tuple[int, Price], ...]" = ()
 
     def __post_init__(self) -> None:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
     def ceiling(self, *, tokens_in: int, tokens_out: int) -> Money:
-        """Return the highest price of these tokens, whatever the cache does."""
-        counts = {"tokens_in": tokens_in, "tokens_out": tokens_out}
+        """Return the highest price of at most these tokens, whatever the cache does."""
+        ends = [above for above, _ in self.tiers if above < tokens_in]  # a tier may be cheaper
         return max(
-            self.of(**counts),
-            self.of(**counts, cached=tokens_in),
-            self.of(**counts, written=tokens_in),
+            self.of(tokens_in=count, tokens_out=tokens_out, **part)
+            for count in (*ends, tokens_in)
+            for part in ({}, {"cached": count}, {"written": count})
         )
 
     def of(self, *, tokens_in: int, tokens_out: int, cached: int = 0, written: int = 0) -> Money:
         """Return the price, rounded up; `cached` and `written` are parts of `tokens_in`."""
+        tier = next((price for above, price in reversed(self.tiers) if tokens_in > above), self)
         parts = (
-            (tokens_in - cached - written) * self.million_in.micro
-            + cached * (self.million_cached or self.million_in).micro
-            + written * (self.million_written or self.million_in).micro
-            + tokens_out * self.million_out.micro
+            (tokens_in - cached - written) * tier.million_in.micro
+            + cached * (tier.million_cached or tier.million_in).micro
+            + written * (tier.million_written or tier.million_in).micro
+            + tokens_out * tier.million_out.micro
         )
         # More than an amount can hold is as good as all of it: every cap is below.
         return Money(min(-(-parts // MICRO), MICRO_MAX), self.million_in.currency)

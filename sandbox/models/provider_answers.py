@@ -170,9 +170,7 @@ class PartialAnswer:
         if found is None:
             items = event.get("data")
             items = items if isinstance(items, list) else []
-            if not all(isinstance(one, dict) and type(one.get("index")) is int for one in items):
-                raise RequestFailed("a vector without an index")
-            found = [one.get("embedding") for one in sorted(items, key=lambda one: one["index"])]
+            found = [one.get("embedding") for _, one in sorted(enumerate(items), key=_rank)]
         if not isinstance(found, list) or len(found) != self.vectors_wanted:
             raise RequestFailed(f"not {self.vectors_wanted} vectors")
         self.vectors, self.is_done = [_vector(one) for one in found], True
@@ -321,6 +319,17 @@ class PartialAnswer:
     def _end(self, finish: object) -> None:
         if isinstance(finish, str) and finish:
             self.finish = "".join(c for c in finish[:FINISH_CHARS_MAX] if c.isprintable())
+
+
+def _rank(placed: tuple[int, object]) -> tuple[int, bool]:
+    """Return where a vector belongs: at its index, else at its place in the list.
+
+    Gemini leaves out the index 0, so a vector without an index wins a tie.
+    """
+    place, item = placed
+    if not isinstance(item, dict) or type(item.get("index")) not in {int, type(None)}:
+        raise RequestFailed("a vector with an odd index")
+    return (place, False) if item.get("index") is None else (item["index"], True)
 
 
 def _vector(value: object) -> str:

@@ -27,8 +27,9 @@ _BOUNDS: Final = frozenset(
 def body_of(provider: Provider, route: Route, prompt: Prompt) -> Table:
     """Return the body of the request. The model name comes from the route, never from the agent."""
     if prompt.embed:
-        # Ollama always sends numbers. In base64, the answer is a quarter as long.
-        form = {"encoding_format": "base64"} if provider == "openai" else {}
+        # In base64, the answer is a quarter as long. Ollama always sends numbers, and would embed
+        # only the start of a long text.
+        form: Table = {"encoding_format": "base64"} if provider == "openai" else {"truncate": False}
         length = {} if prompt.dimensions is None else {"dimensions": prompt.dimensions}
         return {"model": route.model, "input": list(prompt.embed), **form, **length}
     return {"model": route.model, "stream": True, **_BODIES[provider](route, prompt)}

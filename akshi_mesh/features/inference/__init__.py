@@ -7,6 +7,7 @@ providers.py     the providers that the node knows by name
 clients.py       prompts of programs with a token, under the rules for agents
 trials.py        the owner's test prompts
 proposals.py     a route for the name of a provider, with its prices
+ollama.py        finds the models that a local Ollama passes on to its service
 adding.py        writes and removes routes
 questions.py     what `models add` asks at a terminal
 

@@ -5,7 +5,6 @@
 Nothing is stored before the test prompt has its answer.
 """
 
-import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -50,9 +49,11 @@ class RouteEditor:
             UsageError: the route or the key is not valid, or the name is taken.
             BadNews: the model does not answer, or the running node does not take the file.
         """
-        if not all(isinstance(value, str | int | float) for value in route.values()):
+        tiers = route.get("price_tiers", [])
+        tables = [{**route, "price_tiers": ""}, *(tiers if isinstance(tiers, list) else [tiers])]
+        if not all(map(_is_flat, tables)):
             raise BadRequest("the settings of a new route are texts and numbers")
-        read_route(route, key)
+        is_paid = read_route(route, key).price is not None
 
         def with_route() -> ConfigEdit:
             return _with_route(self.path, route, default=default, replace=replace)
@@ -69,7 +70,6 @@ class RouteEditor:
                 with edit.undone_on_failure():
                     await _store(self.call, route, key)
         await self._reload()
-        is_paid = any(re.search("[1-9]", route.get(one, "")) for one in ("price_in", "price_out"))
         return AddedRoute(
             dict(route),
             str(edit.path),
@@ -110,6 +110,12 @@ class RouteEditor:
         except OperatorError as failure:
             why = f"runtime.toml is written, but the running node does not use it: {failure}"
             raise BadNews(why, hint=failure.hint or "akshi-node reload") from failure
+
+
+def _is_flat(table: object) -> bool:
+    return isinstance(table, dict) and all(
+        isinstance(value, str | int | float) for value in table.values()
+    )
 
 
 def _with_route(

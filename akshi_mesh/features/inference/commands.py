@@ -86,12 +86,13 @@ def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> Non
 
 
 def _route_row(route: RouteInfo) -> Sequence[str]:
+    tier = f" up to {route.tiers_above[0]:,} tokens" if route.tiers_above else ""
     return (
         route.name,
         route.provider,
         route.model,
         "local" if route.is_local else "remote",
-        f"{route.price_in} in, {route.price_out} out" if route.price_in else "free",
+        f"{route.price_in} in, {route.price_out} out{tier}" if route.price_in else "free",
         "default" if route.is_default else "",
     )
 

@@ -4,7 +4,7 @@ import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, ClassVar, Final, Literal
 
 from akshi_mesh.config.model import Config, Name
 from akshi_mesh.config.section import Distinct, Fits, Parsed, Section, WrongValue
@@ -26,6 +26,7 @@ from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import SecretBinding, SecretSource
 
 ROUTES_MAX: Final = 64
+TIERS_MAX: Final = 8
 MODEL_CHARS_MAX: Final = 128
 TIMEOUT_S_DEFAULT: Final = 120.0
 TIMEOUT_S_MAX: Final = 3_600
@@ -55,6 +56,21 @@ Effort = Annotated[str, Fits(EFFORTS.__contains__, f"one of {', '.join(EFFORTS)}
 
 
 @dataclass(frozen=True, slots=True)
+class PriceTier:
+    """[[router.routes.price_tiers]]: the prices for a prompt of more than `above_tokens`."""
+
+    above_tokens: Annotated[int, Between(1, 100 * TOKENS_MAX)]
+    price_in: Money
+    price_out: Money
+    price_cached: Money | None = None
+    price_cache_write: Money | None = None
+
+    @property
+    def prices(self) -> tuple[Money, Money, Money | None, Money | None]:
+        return self.price_in, self.price_out, self.price_cached, self.price_cache_write
+
+
+@dataclass(frozen=True, slots=True)
 class RouteConfig:
     """[[router.routes]]: one model. Prices are for a million tokens."""
 
@@ -76,6 +92,10 @@ class RouteConfig:
     like: Model | None = None
     num_ctx: Annotated[int, Between(1, 100 * TOKENS_MAX)] | None = None
     extra_body: Annotated[str, Parsed(_extra_body, takes=dict)] = "{}"
+    price_tiers: Annotated[
+        tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
+    ] = ()
+    omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
 
     def __post_init__(self) -> None:
         known = PROVIDERS[self.provider]
@@ -93,8 +113,9 @@ class RouteConfig:
             and PROVIDERS[self.dialect].protocol != known.protocol
         ):
             raise WrongValue("dialect", why=f"{self.provider!r} does not speak {self.dialect!r}")
-        if self.num_ctx is not None and known.protocol != "ollama":
-            raise WrongValue("num_ctx", why="'num_ctx' is only for the provider \"ollama\"")
+        for key in ("num_ctx", "omit_fields"):
+            if getattr(self, key) and known.protocol != "ollama":
+                raise WrongValue(key, why=f'{key!r} is only for the provider "ollama"')
         if self.local and not is_loopback(self.url):
             raise WrongValue("local", why=f"{self.url.host} is not this machine, so not 'local'")
         self._check_prices()
@@ -106,8 +127,9 @@ class RouteConfig:
     def _check_prices(self) -> None:
         if (self.price_in is None) != (self.price_out is None):
             raise WrongValue(why="'price_in' and 'price_out' belong together")
-        for key in ("price_out", "price_cached", "price_cache_write"):
-            price = getattr(self, key)
+        keys = ("price_out", "price_cached", "price_cache_write")
+        of_tiers = (("price_tiers", one) for tier in self.price_tiers for one in tier.prices)
+        for key, price in (*((key, getattr(self, key)) for key in keys), *of_tiers):
             if price and self.price_in is None:
                 raise WrongValue(key, why=f"{key!r} needs 'price_in' and 'price_out'")
             if price and self.price_in and price.currency != self.price_in.currency:
@@ -126,11 +148,20 @@ class RouteConfig:
         """Return `base_url`, or the usual address of the provider."""
         return self.base_url or Url.parse(PROVIDERS[self.provider].base_url or "")
 
+    @property
+    def price(self) -> Price | None:
+        """Return the prices, or None if the route is free."""
+        if self.price_in is None or self.price_out is None:
+            return None
+        if not any(one.price_in.micro or one.price_out.micro for one in (self, *self.price_tiers)):
+            return None
+        tiers = {tier.above_tokens: Price(*tier.prices) for tier in self.price_tiers}
+        cache = (self.price_cached, self.price_cache_write)
+        return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
+
     def spec(self, timeout_s: float) -> RouteSpec:
         """Return the route; `timeout_s` is its time limit if it sets none itself."""
-        price, known = None, PROVIDERS[self.provider]
-        if self.price_in and self.price_out and (self.price_in.micro or self.price_out.micro):
-            price = Price(self.price_in, self.price_out, self.price_cached, self.price_cache_write)
+        known = PROVIDERS[self.provider]
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
         return RouteSpec(
             name=self.name,
@@ -139,7 +170,7 @@ class RouteConfig:
             model=self.model,
             max_tokens=self.max_tokens,
             timeout_s=self.timeout_secs or timeout_s,
-            price=price,
+            price=self.price,
             needs_key=self.api_key is not None,
             dialect=self.dialect or dialect,
             is_guessed=is_guessed and self.dialect is None,
@@ -147,6 +178,7 @@ class RouteConfig:
             local=self.local,
             reasoning_effort=self.reasoning_effort,
             num_ctx=self.num_ctx,
+            omit_fields=frozenset(self.omit_fields),
             extra_body=self.extra_body,
             concurrency=self.concurrency or known.concurrency,
         )

@@ -162,7 +162,7 @@ class Exchange:
     ) -> AsyncIterator[HttpResponse]:
         """Send a request, and yield its answer if that has the status 200."""
         inquiry, timeout_s = self._inquiry, self._spec.timeout_s
-        body = bodies.mended(body, self.mends)
+        body = bodies.mended(body, self.mends | self._spec.omit_fields)
         self._url, self._fields = url, body.keys()
         if not inquiry.prompt.embed:
             body = bodies.merged(body, json.loads(self._spec.extra_body))

@@ -53,6 +53,7 @@ class RouteInfo:
     Attributes:
         mends: what the running node has changed in its requests, since the provider refused them.
         problem: the reason why its last prompt has failed, in the provider's words.
+        tiers_above: the lengths of a prompt, in tokens, above which it has other prices.
     """
 
     name: str
@@ -67,6 +68,7 @@ class RouteInfo:
     max_tokens: int
     mends: tuple[str, ...]
     problem: str
+    tiers_above: tuple[int, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +128,21 @@ def written_price(typed: str) -> str:
     """
     typed = typed.strip()
     return typed if typed[-1:].isalpha() else f"{typed.lstrip('$')}USD"
+
+
+def with_prices(route: dict[str, Any], *, price_in: str, price_out: str) -> dict[str, Any]:
+    """Return a proposed route with the prices that a person has typed.
+
+    Prices of their own hold for prompts of any length. In another currency, they also replace
+    those of the cache.
+    """
+    typed = {"price_in": written_price(price_in), "price_out": written_price(price_out)}
+    if typed.items() <= route.items():
+        return route
+    stale = {"price_tiers"}
+    if not typed["price_in"].endswith("USD"):
+        stale |= {"price_cached", "price_cache_write"}
+    return {key: value for key, value in route.items() if key not in stale} | typed
 
 
 operations = Operations("inference")

@@ -4,13 +4,15 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
+import trio
+
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.inference import ollama
 from akshi_mesh.features.inference.operations import ProposedRoute
-from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, provider_at
+from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, plain_name, provider_at
 from akshi_mesh.features.inference.routes import is_loopback
 from sandbox.rules.endpoint import Url
 
-OLLAMA_PORT: Final = 11_434
 THINKING_TOKENS: Final = 16_384  # `max_tokens` of a model that thinks before it answers
 PATIENT_S: Final = 600  # thinking takes minutes, and so does a long prompt without a graphics card
 _ALIASES: Final[Mapping[str, ProviderName]] = {
@@ -29,7 +31,7 @@ _THINKS: Final = re.compile(
 NO_PRICES: Final = {"price_in": "0.00USD", "price_out": "0.00USD"}
 
 
-def propose(
+async def propose(
     given: str,
     *,
     given_url: str | None,
@@ -38,7 +40,7 @@ def propose(
     settings: Mapping[str, Any],
     names: Collection[str],
 ) -> ProposedRoute:
-    """Return the route for what a person has given; `names` are taken. Takes up to 0.3 s.
+    """Return the route for what a person has given; `names` are taken.
 
     Raises:
         UsageError, MalformedInput: there is no such provider, or its address is not valid.
@@ -46,14 +48,19 @@ def propose(
     provider, url, is_service = _place(given, given_url)
     name = name or ("" if "/" in given or ":" in given else provider) or provider_at(url)
     name = name or ("local" if is_loopback(url) else url.host[:58].replace(":", "-"))
-    route = {"name": name, "provider": provider, "model": model or "", "base_url": str(url)}
+    model = plain_name(provider, model or "")
+    route = {"name": name, "provider": provider, "model": model, "base_url": str(url)}
     found: dict[str, Any] = {}
     has_price = False
     if model:
         like = str(settings.get("like", model))
-        found, has_price = _settings(provider, like, url, is_service=is_service)
+        is_passed_on = not is_service and bool(await ollama.remote_host(provider, url, model))
+        found, has_price = _settings(
+            provider, like, url, is_service=is_service, is_passed_on=is_passed_on
+        )
         if has_price and not settings.keys() & NO_PRICES.keys():
-            found = _prices(like, PROVIDERS[provider].prices if is_service else None, url) | found
+            seller = PROVIDERS[provider].prices if is_service else None
+            found = await trio.to_thread.run_sync(_prices, like, seller, url) | found
     return ProposedRoute(
         route | found | dict(settings),
         needs_key=is_service,
@@ -78,7 +85,7 @@ def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
     if "://" not in typed:
         typed = f"{'http' if re.match(r'localhost|127[.]', typed) else 'https'}://{typed}"
     url = Url.parse(typed)
-    provider = named or provider_at(url) or ("ollama" if url.port == OLLAMA_PORT else "openai")
+    provider = named or provider_at(url) or ("ollama" if url.port == ollama.PORT else "openai")
     if named is None and url.path.rstrip("/").endswith("/messages"):
         provider = "anthropic"
     path = _ENDPOINT.sub("", url.path).rstrip("/")
@@ -93,11 +100,12 @@ def _place(given: str, given_url: str | None) -> tuple[ProviderName, Url, bool]:
 
 
 def _settings(
-    provider: ProviderName, model: str, url: Url, *, is_service: bool
+    provider: ProviderName, model: str, url: Url, *, is_service: bool, is_passed_on: bool
 ) -> tuple[dict[str, Any], bool]:
     """Return the settings that follow from the provider and the model, and True if it costs."""
     known = PROVIDERS[provider]
-    is_own = (is_loopback(url) or not known.prices) and not (is_service or _CLOSED.search(model))
+    is_elsewhere = is_service or is_passed_on or _CLOSED.search(model)
+    is_own = (is_loopback(url) or not known.prices) and not is_elsewhere
     if is_own and is_loopback(url):
         return {"timeout_secs": PATIENT_S}, False
     found: dict[str, Any] = {**NO_PRICES, "timeout_secs": PATIENT_S} if is_own else {}
@@ -113,6 +121,7 @@ def _settings(
 def _prices(model: str, provider: str | None, url: Url) -> dict[str, Any]:
     from akshi_mesh.features.inference.prices import proposed_prices  # takes 0.3 s
 
+    model = plain_name("gemini", model)  # a gateway may keep Gemini's names
     found = proposed_prices(model, provider=provider, url=str(url))
     if not found and _CLOSED.search(model):  # at a gateway, most likely its maker's prices
         found = proposed_prices(model, provider=None, url=None)

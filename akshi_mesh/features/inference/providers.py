@@ -70,6 +70,15 @@ def provider_at(url: Url) -> ProviderName | None:
     return "azure" if url.host.endswith(_AZURE) else None
 
 
+def plain_name(provider: str, model: str) -> str:
+    """Return the name of a model as people and lists of prices know it.
+
+    >>> plain_name("gemini", "models/gemini-2.5-flash"), plain_name("llama.cpp", "models/a.gguf")
+    ('gemini-2.5-flash', 'models/a.gguf')
+    """
+    return model.removeprefix("models/") if provider == "gemini" else model
+
+
 def is_for_vectors(model: str) -> bool:
     """Return True if the name of a model says that it only embeds texts."""
     return "embed" in model.lower()

@@ -56,7 +56,7 @@ def add(session: Session, new: NewRoute) -> None:
         proposed = propose(_chosen_model(session, proposed.route, key))
     route = dict(proposed.route)
     if proposed.has_price and not new.settings.keys() & PRICES.keys():
-        route |= _prices(route, yes=new.yes)
+        route = _priced(route, yes=new.yes)
     if new.key_env:
         route["api_key"] = f"${{{new.key_env}}}"
     how = {"default": new.default, "replace": new.replace, "test": not new.no_test}
@@ -112,23 +112,24 @@ def _chosen_model(session: Session, table: dict[str, Any], key: str | None) -> s
     return str(click.prompt("model", err=True)).strip()
 
 
-def _prices(route: Mapping[str, Any], *, yes: bool) -> dict[str, str]:
-    """Return the prices that a person types in place of the proposed ones."""
+def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
+    """Return the route with the proposed prices, or with those that a person types."""
     is_known = "price_in" in route
     if sys.stdin.isatty() and not (yes and is_known):
         question = "price of a million tokens of {}".format
-        return {
-            key: operations.written_price(
-                click.prompt(question(what), default=route.get(key), err=True)
-            )
+        typed = {
+            key: click.prompt(question(what), default=route.get(key), err=True)
             for key, what in PRICES.items()
         }
+        return operations.with_prices(route, **typed)
     if not is_known:
+        why = f"the price of {route.get('like', route['model'])} is not known, and budgets need it"
+        is_passed_on = route["provider"] == "ollama" and route.get("local") is False
         raise UsageError(
-            f"the price of {route.get('like', route['model'])} is not known, and budgets need it",
+            f"Ollama sends these prompts to another machine; {why}" if is_passed_on else why,
             hint="add --price-in 3.00USD --price-out 15.00USD (of a million tokens; or 0.00USD)",
         )
-    return {}
+    return route
 
 
 def _tell(session: Session, added: AddedRoute) -> None:
@@ -136,6 +137,11 @@ def _tell(session: Session, added: AddedRoute) -> None:
     lines = [f"added {route['name']}: {route['model']} at {route['base_url']}"]
     if added.budget:
         lines.append(f"a million tokens cost {route['price_in']} in, {route['price_out']} out")
+        lines += (
+            f"for a prompt of over {tier['above_tokens']:,} tokens:"
+            f" {tier['price_in']} in, {tier['price_out']} out"
+            for tier in route.get("price_tiers", ())
+        )
     if test is not None:
         lines.append(
             f"it answers in {test.seconds:g} s: {' '.join(test.text.split()) or 'a vector'}"

@@ -53,6 +53,7 @@ class RouteSpec:
     num_ctx: int | None = None
     extra_body: str = "{}"
     concurrency: int = CONCURRENCY_DEFAULT
+    omit_fields: frozenset[str] = frozenset()
 
     @property
     def is_local(self) -> bool:

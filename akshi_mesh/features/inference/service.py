@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
-import trio
 
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.inference.clients import ModelClients
@@ -60,15 +59,8 @@ class InferenceService:
     ) -> ProposedRoute:
         """Return the route for what a person has given. Raises UsageError."""
         names = [route.name for route in self.trials.section.routes]
-        return await trio.to_thread.run_sync(
-            lambda: propose(
-                provider,
-                given_url=url,
-                name=name,
-                model=model,
-                settings=settings or {},
-                names=names,
-            )
+        return await propose(
+            provider, given_url=url, name=name, model=model, settings=settings or {}, names=names
         )
 
 

@@ -7,7 +7,6 @@ it, and no budget counts it.
 # ruff: noqa: ARG002 - `_OneKey` has the methods of its protocol
 import json
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -18,16 +17,15 @@ from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.section import ProblemReport, Section
 from akshi_mesh.features.inference.config import RouteConfig, RouterConfig
+from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import NO_PRICES
-from akshi_mesh.features.inference.providers import PROVIDERS, is_for_vectors
+from akshi_mesh.features.inference.providers import PROVIDERS, is_for_vectors, plain_name
 from akshi_mesh.features.inference.router import HTTP_LOADING, LOADING_PAUSE_S, Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess
-from akshi_mesh.http.client import HttpClient, RequestContext
 from sandbox.capabilities.inference import read_prompt
 from sandbox.errors import MalformedInput, ModelRefused, PortRefused, first_of
-from sandbox.formats import long_json
 from sandbox.pacing.rate import LoopShare
 from sandbox.ports import SecretsPort
 from sandbox.rules.budget import KILL_SWITCH
@@ -38,7 +36,6 @@ QUESTION: Final = "Answer with the one word: ready"
 TEXT_CHARS_MAX: Final = 200
 LIST_S: Final = 15.0
 LOADING_S: Final = 120.0  # for some gigabytes from a slow disk
-LIST_BYTES_MAX: Final = 4 << 20  # OpenRouter describes hundreds of models
 LIST_MAX: Final = 2_048
 OWNER: Final = "owner"
 
@@ -77,6 +74,7 @@ class Trials:
                 max_tokens=route.max_tokens,
                 mends=tuple(sorted(states[route.name].mends)) if route.name in states else (),
                 problem=states[route.name].problem if route.name in states else "",
+                tiers_above=tuple(above for above, _ in route.price.tiers) if route.price else (),
             )
             for written, route in zip(self.section.routes, spec.routes, strict=True)
         ]
@@ -108,7 +106,9 @@ class Trials:
                     one.get("id") or one["name"] for one in listing.get("data") or listing["models"]
                 ]
                 clean = secrets.redactor(spec.user, spec.url).text
-                return [clean(name[:1_000]) for name in names[:LIST_MAX]]
+                return [
+                    plain_name(table["provider"], clean(name[:1_000])) for name in names[:LIST_MAX]
+                ]
         except (PortRefused, MalformedInput, trio.TooSlowError):
             return []
         except (LookupError, TypeError, AttributeError):  # it has another form
@@ -193,23 +193,10 @@ async def _get_when_loaded(url: Url, headers: Mapping[str, str], spec: RouteSpec
     end_s = trio.current_time() + (LOADING_S if spec.is_local else 0)
     while True:
         with trio.fail_after(LIST_S):
-            status, listing = await _get(url, headers)
+            status, listing = await get_json(url, headers)
         if status != HTTP_LOADING or trio.current_time() >= end_s:
             return listing
         await trio.sleep(LOADING_PAUSE_S)
-
-
-async def _get(url: Url, headers: Mapping[str, str]) -> tuple[int, Any]:
-    with closing(HttpClient()) as client:
-        async with client.connection(url, is_private=True) as connection:
-            response = await connection.ask(
-                "GET",
-                url,
-                tuple(headers.items()),
-                context=RequestContext(),
-                bytes_max=LIST_BYTES_MAX,
-            )
-            return response.status, await long_json.read(await response.read())
 
 
 @dataclass(frozen=True, slots=True)

@@ -105,6 +105,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield _bad("configuration", str(failure), failure.hint or "akshi-node config check")
     else:
         yield _configured(config)
+        yield from home_hooks().model_findings(config)
     yield from _isolation(config)
     yield from _advisories(session.home)
     yield from _running(session, config)

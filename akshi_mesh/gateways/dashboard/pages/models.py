@@ -79,7 +79,7 @@ async def add(view: View) -> Response:
         seen = f"{model} at {route['base_url']}"
         if view.typed("seen") != seen:
             return await new(view, prices=[route.get(one, "") for one in PRICES], seen=seen)
-        route |= {one: operations.written_price(view.typed(one)) for one in PRICES}
+        route = operations.with_prices(route, **{one: view.typed(one) for one in PRICES})
     how = {"default": "default" in view.form, "test": "no_test" not in view.form}
     added = await view.call(operations.add, route, key, replace=replace, **how)
     view.session.keys.clear()

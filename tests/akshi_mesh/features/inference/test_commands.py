@@ -202,9 +202,34 @@ def test_running_node_uses_a_new_route_at_once_and_runs_the_side_process_only_fo
             assert "kill_switch" in node.type("models", "test", "gemini").out
 
 
-def test_proposed_price_is_that_of_the_highest_tier():
-    prices = proposed_prices("gemini-3.1-pro-preview", provider="google", url=None)
-    assert (prices["price_in"], prices["price_out"]) == ("4.00USD", "18.00USD")
+def test_short_prompts_are_booked_at_the_price_of_short_prompts(node, providers):
+    words = ("--url", providers.url("gemini"), "--model", "models/gemini-3.1-pro-preview")
+    assert "over 200,000 tokens: 4.00USD in, 18.00USD out" in add(node, "gemini", *words).out
+    assert routes_of(node)[0]["model"] == "gemini-3.1-pro-preview"
+    assert "2.00USD in, 12.00USD out up to 200,000 tokens" in node.must("models", "list").out
+    (tested,) = node.must("models", "test", "--json").objects
+    assert tested["cost"] == "0.004112USD"  # 40 tokens in, 960 from the cache at a tenth, 320 out
+
+
+def test_geminis_models_are_offered_by_their_plain_names(node, providers):
+    assert "it offers first-model," in add(node, "gemini", "--url", providers.url("gemini")).err
+
+
+def test_a_cloud_model_of_ollama_is_remote_under_any_name(node):
+    with strict.serving_providers() as providers:
+
+        def add_as(name, model, *more):
+            words = ("--url", providers.url("ollama"), "--name", name, "--model", model)
+            return add(node, "ollama", *words, "--no-test", "--no-key", *more)
+
+        assert "to another machine" in add_as("far", "Mine").err
+        assert add_as("far", "mine", *PRICES).code == add_as("near", "first-model").code == 0
+        assert [route.get("local") for route in routes_of(node)] == [False, None]
+        assert "counts as local" not in node.type("doctor").out
+        (node.home / "runtime.toml").write_text(config_of(node).replace("first-model", "mine"))
+        said = " ".join(node.type("doctor").out.split())
+        assert "model near it counts as local" in said
+        assert "https://cloud.example:443" in said
 
 
 @pytest.mark.parametrize("failing", ["ConfigEdit.write", "_store"])

@@ -47,6 +47,23 @@ async def test_every_provider_gives_the_same_vectors(
         assert server.lines[0] == f"POST {path} HTTP/1.1"
         sent = json.loads(server.requests[0].partition(b"\r\n\r\n")[2])
         assert (sent["model"], sent["input"]) == ("model-7b", ["one", "two"])
+        assert sent.get("truncate") is (False if provider == "ollama" else None)
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        [{"embedding": FIRST}, {"embedding": SECOND, "index": 1}],  # Gemini
+        [{"embedding": SECOND, "index": 1}, {"embedding": FIRST}],
+        [{"embedding": FIRST, "index": None}, {"embedding": SECOND, "index": None}],
+    ],
+)
+async def test_a_vector_needs_no_index_and_an_answer_no_counts(data):
+    async with serving(saying(answer(json.dumps({"data": data}).encode()))) as server:
+        router = router_of(server, price=PRICE)
+        got = await ask(router, TWO)
+        assert json.loads(got.json)["embeddings"] == [FIRST, SECOND]
+        assert got.cost == router.route("ann", TWO).ceiling
 
 
 @pytest.mark.parametrize(
@@ -60,7 +77,8 @@ async def test_every_provider_gives_the_same_vectors(
         openai(FIRST, [1.0, "x"]),
         openai(FIRST, [1e300]),
         openai(FIRST, None),
-        {"data": [{"embedding": FIRST}, {"embedding": SECOND}]},
+        {"data": [{"embedding": FIRST}, {"embedding": SECOND, "index": "1"}]},
+        {"data": [FIRST, SECOND]},
         {"embeddings": 7},
     ],
 )

@@ -270,6 +270,8 @@ def test_route_adds_fields_and_an_effort(models):
     models.ask(models.of("ollama", "qwen3", *more), SKY)
     assert models.body["options"] == {"num_predict": 4096, "num_ctx": 32768, "seed": 7}
     assert (models.body["truncate"], models.body["shift"]) == (False, True)
+    models.ask(models.of("ollama", "qwen3", 'omit_fields = ["shift"]'), SKY)
+    assert (models.body["truncate"], "shift" in models.body) == (False, False)
 
 
 @pytest.mark.parametrize("provider", ["openai", "gemini"])

@@ -1,0 +1,74 @@
+"""Prices with tiers: a prompt is reserved by the tier that it can reach, and booked by its own."""
+
+import pytest
+from genai_prices import Usage, calc_price
+from hypothesis import given, seed, settings
+from hypothesis import strategies as st
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.inference.operations import with_prices
+from akshi_mesh.features.inference.prices import proposed_prices
+from akshi_mesh.features.inference.trials import read_route
+from sandbox.capabilities.inference import Price
+from sandbox.rules.budget import MICRO, Money
+
+MODEL = "claude-sonnet-4-5"
+ROUTE = {"name": "big", "provider": "anthropic", "model": MODEL}
+PROPOSED = ROUTE | proposed_prices(MODEL, provider="anthropic", url=None)
+TIER = {"above_tokens": 10, "price_in": "2.00USD", "price_out": "2.00USD"}
+
+
+@pytest.mark.parametrize("tokens", [1_000, 200_000, 200_001])
+def test_a_prompt_costs_what_the_list_of_prices_says(tokens):
+    usage = Usage(input_tokens=tokens, output_tokens=500, cache_read_tokens=100)
+    listed = calc_price(usage, MODEL, provider_id="anthropic").total_price
+    price = read_route(PROPOSED, None).price
+    assert price.of(tokens_in=tokens, tokens_out=500, cached=100).micro == listed * MICRO
+
+
+def test_a_short_prompt_reserves_nothing_for_a_tier_beyond_it():
+    price = read_route(PROPOSED, None).price
+    assert price.ceiling(tokens_in=200_000, tokens_out=0) == Money.parse("0.75USD")
+    assert price.ceiling(tokens_in=400_000, tokens_out=0) == Money.parse("3.00USD")
+
+
+MONEY = st.integers(0, 9).map(lambda units: Money(units * MICRO, "USD"))
+FOUR = st.tuples(MONEY, MONEY, st.none() | MONEY, st.none() | MONEY)
+COUNT = st.integers(0, 20)
+
+
+@seed(1)
+@settings(max_examples=100, deadline=None)
+@given(FOUR, st.dictionaries(COUNT, FOUR, max_size=3), st.tuples(COUNT, COUNT, COUNT, COUNT))
+def test_no_shorter_prompt_costs_more_than_was_reserved(base, tiers, counts):
+    price = Price(*base, tiers=tuple((above, Price(*tiers[above])) for above in sorted(tiers)))
+    fresh, cached, written, spare = counts
+    tokens = fresh + cached + written
+    cost = price.of(tokens_in=tokens, tokens_out=5, cached=cached, written=written)
+    assert cost <= price.ceiling(tokens_in=tokens + spare, tokens_out=5)
+
+
+def test_typed_prices_hold_for_any_length():
+    assert with_prices(PROPOSED, price_in="$3.00", price_out="15.00USD") == PROPOSED
+    assert "price_tiers" not in with_prices(PROPOSED, price_in="0.00", price_out="0.00")
+    euros = with_prices(PROPOSED, price_in="1.00EUR", price_out="2.00EUR")
+    assert read_route(euros, None).price == Price(Money.parse("1.00EUR"), Money.parse("2.00EUR"))
+
+
+def test_a_route_that_is_free_only_for_short_prompts_has_a_price():
+    free = ROUTE | {"price_in": "0.00USD", "price_out": "0.00USD", "price_tiers": [TIER]}
+    assert read_route(free, None).price.of(tokens_in=11, tokens_out=0).micro == 22
+
+
+@pytest.mark.parametrize(
+    ("route", "said"),
+    [
+        (PROPOSED | {"price_tiers": [TIER | {"price_out": "2.00EUR"}]}, "wants USD"),
+        (PROPOSED | {"price_tiers": [TIER, TIER]}, "10"),
+        (ROUTE | {"price_tiers": [TIER]}, "needs 'price_in'"),
+        (PROPOSED | {"omit_fields": ["shift"]}, "only for the provider"),
+    ],
+)
+def test_a_wrong_route_is_refused(route, said):
+    with pytest.raises(BadRequest, match=said):
+        read_route(route, None)
