@@ -18,14 +18,13 @@ import hashlib
 import json
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
@@ -36,6 +35,7 @@ from packaging.utils import canonicalize_name
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents.authoring.confined_pip import RUNTIME, pip, run_python
 from akshi_mesh.features.agents.authoring.requirements import (
     BY_HAND,
     REQUIREMENTS,
@@ -54,15 +54,7 @@ LOCK: Final = "requirements.lock"
 ENVIRONMENT: Final = ".venv"
 _INSTALLED: Final = ".lock"  # in `LIBRARIES`: the lock that was unpacked there
 _OURS: Final = "# locks requirements.txt "
-_PIP: Final = (
-    "--disable-pip-version-check",
-    "--no-input",
-    "--no-cache-dir",
-    "--only-binary",
-    ":all:",
-)
-_RUNTIME: Final = "3.14.0"  # the Python of agents
-_PYTHON: Final = ("--python-version", _RUNTIME)
+_PYTHON: Final = ("--python-version", RUNTIME)
 _PURE: Final = (*_PYTHON, "--implementation", "py", "--abi", "none", "--platform", "any")
 # The same files on each machine: their native code is not used.
 _ANY: Final = (
@@ -70,6 +62,13 @@ _ANY: Final = (
     *("--platform", "manylinux2014_x86_64", "--platform", "manylinux_2_28_x86_64"),
 )
 _PIN: Final = re.compile(r"[A-Za-z0-9][\w.-]*==[\w.+!]+ --hash=sha256:[0-9a-f]{64}", re.ASCII)
+_IMPORT: Final = re.compile(rb"(import|from) .*")
+_LINE_BYTES_MAX: Final = 500
+# The standard library of RUNTIME, whichever Python the node has.
+_REMOVED: Final = """aifc asynchat asyncore audioop cgi cgitb chunk crypt distutils imghdr imp
+    lib2to3 mailcap msilib nis nntplib ossaudiodev pipes smtpd sndhdr spwd sunau
+    telnetlib uu xdrlib"""
+_STANDARD: Final = sys.stdlib_module_names - {*_REMOVED.split()} | {"annotationlib", "compression"}
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -148,12 +147,13 @@ def make_environment(folder: Path, requirements: Requirements) -> None:
         raise UsageError(f"{environment}: {failure.strerror}") from failure
     try:
         python = ProgramFolder(environment).program("python3")  # the folder is empty: the system's
-        done = _run(python, "-I", "-m", "venv", "--without-pip", str(environment))
+        done = run_python("venv", python, "-I", "-m", "venv", "--without-pip", str(environment))
         if done.returncode:
             raise UsageError(f"{python} makes no virtual environment: {done.stderr.strip()}")
         # Its Python runs only now, while it is empty: later, each start runs code of libraries.
         own = environment / "bin" / "python3"
-        version = _run(str(own), "-I", "-c", "import platform; print(platform.python_version())")
+        tell_version = "import platform; print(platform.python_version())"
+        version = run_python("python", str(own), "-I", "-c", tell_version)
         wanted = requirements.on_python(version.stdout.strip().rstrip("+"))
         pinned = f", as {wanted.lock.file} pins them," if wanted.lock.file else ""
         named = ", ".join(map(str, wanted.wanted)) or "nothing"
@@ -184,7 +184,7 @@ def resolve(requirements: Requirements) -> list[Library]:
     Raises:
         UsageError: there are none, or a wheel has another hash.
     """
-    wanted = requirements.on_python(_RUNTIME)
+    wanted = requirements.on_python(RUNTIME)
     try:
         found = _install(wanted, *_PURE)
     except UsageError:  # something has native code
@@ -230,25 +230,48 @@ def _install(
         for one in wanted.constraints
     ]
     limits += [WantedLibrary(pin.requirement()) for pin in wanted.lock.pins]
+    more: tuple[str, ...] = ()
     if into is None:  # older releases of pip want a target even where nothing is installed
-        options += ("--dry-run", "--target", "unused", "--ignore-installed")
+        more += ("--dry-run", "--target", "unused", "--ignore-installed")
     if wanted.allows_pre:
-        options += ("--pre",)
+        more += ("--pre",)
     with tempfile.TemporaryDirectory() as folder:
         for flag, listed in (("-r", wanted.wanted), ("-c", limits)):
             lines = (" --hash=".join([str(one), *one.hashes]) for one in listed)
             Path(folder, flag[1]).write_text("\n".join(lines))
-            options += (flag, str(Path(folder, flag[1])))
-        report = json.loads(_pip("--quiet", "--report", "-", *options, into=into, python=python))
+            more += (flag, str(Path(folder, flag[1])))
+        report = json.loads(
+            pip("install", "--report", "-", *options, *more, into=into, python=python)
+        )
     return sorted(
         Library(
             one["metadata"]["name"],
             one["metadata"]["version"],
-            one["download_info"]["archive_info"]["hashes"]["sha256"],
+            _digest(one["download_info"], options, python),
             is_native=not one["download_info"]["url"].endswith("-any.whl"),
         )
         for one in report["install"]
     )
+
+
+def _digest(download: Any, options: Sequence[str], python: Path | None) -> str:
+    """Return the SHA-256 of a wheel in pip's report; the index may name another hash, or none.
+
+    Raises:
+        UsageError: the wheel is not the one that pip has chosen.
+    """
+    hashes: dict[str, str] = download["archive_info"].get("hashes", {})
+    if "sha256" in hashes:
+        return hashes["sha256"]
+    # pip checks the hash in a URL. So this is the same file as before.
+    url = download["url"] + "".join(f"#{kind}={one}" for kind, one in list(hashes.items())[:1])
+    with tempfile.TemporaryDirectory() as folder:
+        into = Path(folder)
+        pip(
+            "download", "--no-deps", "--dest", folder, *options, "--", url, into=into, python=python
+        )
+        with next(into.iterdir()).open("rb") as wheel:
+            return hashlib.file_digest(wheel, "sha256").hexdigest()
 
 
 def unpack(locked: str, into: Path) -> None:
@@ -262,8 +285,17 @@ def unpack(locked: str, into: Path) -> None:
             raise UsageError(f"{LOCK} is damaged; delete it to make a new one: {line!r}")
     into.mkdir()
     (into / _INSTALLED).write_text(locked)
-    options = ("--require-hashes", "--no-deps", "--no-compile", "--quiet", "--target", str(into))
-    _pip(*options, *_ANY, "-r", str(into / _INSTALLED), into=into)
+    install = partial(pip, "install", "--no-deps", "--no-compile", "--target", str(into), *_ANY)
+    try:
+        install("--require-hashes", "-r", str(into / _INSTALLED), into=into)
+    except UsageError as failure:
+        if "HASHES" not in str(failure):
+            raise
+        # Where an index names no SHA-256, pip prefers a native wheel to the locked one.
+        with tempfile.TemporaryDirectory() as wheels:
+            for line in locked.splitlines()[1:]:
+                _download(line, Path(wheels))
+            install(*map(str, sorted(Path(wheels).glob("*.whl"))), into=into)
     for unused in (into / "bin", *into.glob("*.libs")):  # programs, and libraries in C
         shutil.rmtree(unused, ignore_errors=True)
     for path in into.rglob("*"):
@@ -271,82 +303,45 @@ def unpack(locked: str, into: Path) -> None:
             path.write_bytes(b"")  # keep the name, so that a failed import can explain itself
 
 
-def _pip(*arguments: str, into: Path | None = None, python: Path | None = None) -> str:
-    """Run `pip install`, which may write only below `into`, and return its output.
-
-    If `python` is given, pip installs into the environment of that.
-    """
-    pip = find_spec("pip")
-    assert pip is not None, "pip is a dependency"
-    assert pip.origin is not None
-    runner = Path(pip.origin).with_name("__pip-runner__.py")  # as for `pip --python`
-    confined = (str(python or sys.executable), "-IB", "-c", _CONFINED, str(into or "."))
-    done = _run(*confined, str(runner), "install", *_PIP, *arguments)
-    if done.returncode:
-        errors = re.findall(r"^ERROR: (.+)", done.stderr, re.M) or done.stderr.splitlines()[-1:]
-        why = "; ".join(errors) or "pip has failed"
-        if "No matching distribution" in why:
-            why += "; check its name and version; it needs a wheel, as a build would run its code"
-        raise UsageError(why)
-    return done.stdout
-
-
-def _run(*command: str) -> "subprocess.CompletedProcess[str]":
-    # In another folder, as there may be a pip.py beside the agent, or a file named like a library.
-    with tempfile.TemporaryDirectory() as empty:
-        return subprocess.run(command, cwd=empty, capture_output=True, text=True, check=False)
-
-
-# Runs pip with an audit hook (PEP 578). That is enough, as only code of pip runs: the hook refuses
-# the first step with which a wheel would get further.
-_CONFINED: Final = """\
-import os, runpy, sys, tempfile
-tempfile.tempdir = os.getcwd()
-places = tuple(os.path.join(os.path.realpath(one), "") for one in (sys.argv[1], "."))
-changes = {"os.chmod": 1, "os.link": 2, "os.mkdir": 1, "os.remove": 1, "os.rename": 2}
-
-def is_inside(path):
-    return os.path.join(os.path.realpath(os.fsdecode(path)), "").startswith(places)
-
-def hook(event, args):
-    if event == "subprocess.Popen":  # pip needs only these two, and goes on without others
-        if not os.path.basename(args[0]).startswith(("keyring", "ld-musl-")):
-            raise PermissionError("a library needs a build, which would run its code")
-    paths = args[: changes.get(event, 0)]
-    if event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR):
-        paths = args[:1]
-    for path in paths:
-        if event == "os.remove":  # removes a link, and not what it points to
-            path = os.path.dirname(path)
-        if not isinstance(path, int) and path != os.devnull and not is_inside(path):
-            raise PermissionError("a library would write outside of its folder")
-
-sys.path[:] = [one for one in sys.path if not is_inside(one)]  # pip imports no new library
-sys.addaudithook(hook)
-del sys.argv[:2]
-runpy.run_path(sys.argv[0], run_name="__main__")
-"""
+def _download(pin: str, into: Path) -> None:
+    """Fetch the wheel that a line of the lock means. Raises UsageError."""
+    (listed := into / "pin").write_text(pin)
+    options = ("--require-hashes", "--no-deps", "--dest", str(into), "-r", str(listed))
+    try:
+        pip("download", *options, *_PURE, into=into)
+    except UsageError:
+        pip("download", *options, *_ANY, into=into)
 
 
 # --- imports --------------------------------------------------------------------------------------
 
 
 def _imports(source: Path) -> list[tuple[str, str]]:
-    """Return the lines that import libraries, each with the name of its library.
-
-    A module that cannot be parsed has none: whoever runs it gets the error.
-    """
+    """Return the lines that import libraries, each with the name of its library."""
     below = (Path(place, name) for place, _, names in walk_folder(source) for name in names)
     files = [source] if source.is_file() else sorted(one for one in below if one.suffix == ".py")
     files = [file for file in files if LIBRARIES not in file.relative_to(source.parent).parts]
     own = {file.stem for file in files} | {file.parent.name for file in files}
-    known = own | set(sys.stdlib_module_names) | {path.stem for path in SDK.glob("akshi*.py")}
+    known = own | _STANDARD | {path.stem for path in SDK.glob("akshi*.py")}
     found = dict[str, str]()
     for file in files:
-        with suppress(SyntaxError, ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
-            lines = _lines(ast.parse(read_file(file, bytes_max=SOURCE_BYTES_MAX)))
+        with suppress(ValueError, RecursionError, MemoryError, InvalidAgent, OSError):
+            lines = _lines(_parsed(read_file(file, bytes_max=SOURCE_BYTES_MAX)))
             found.update((line, name) for line, name in lines if name not in known)
     return list(found.items())
+
+
+def _parsed(code: bytes) -> ast.Module:
+    """Return the module; only its imports if it has syntax that the node's Python lacks."""
+    with suppress(SyntaxError):
+        return ast.parse(code)
+    imports: list[ast.stmt] = []
+    for line in filter(_IMPORT.match, map(bytes.strip, code.splitlines())):
+        # Of a statement that goes on in the next line, the module is enough.
+        whole = re.sub(rb"^from (\S+) import .*[(\\].*", rb"import \1", line[:_LINE_BYTES_MAX])
+        with suppress(SyntaxError):
+            imports += ast.parse(whole).body
+    return ast.Module(imports, [])
 
 
 def _lines(tree: ast.Module) -> Iterator[tuple[str, str]]:

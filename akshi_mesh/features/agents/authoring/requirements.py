@@ -40,7 +40,6 @@ BY_HAND: Final = (
     "name a release of the index instead; or, if you trust the project, install its libraries"
     " yourself, into .venv for tier 2 or site-packages for tier 1"
 )
-_PYPI: Final = ("https://pypi.org/simple", "https://pypi.python.org/simple")
 _ELSEWHERE: Final = frozenset({"git", "path", "url", "file", "workspace"})
 _NODE: Final = "akshi-node"  # a project names it for the SDK, which each agent has
 Table = dict[str, Any]
@@ -201,6 +200,11 @@ def _read_inside(folder: Path, path: Path) -> str:
     return text
 
 
+def default_index() -> str:
+    """Return the URL of the index that pip uses unless it is told otherwise."""
+    return str(import_module("pip._internal.models.index").PyPI.simple_url)
+
+
 def _pip_parser() -> Any:
     """Return pip's reader of requirements files. The format has no other definition."""
     return import_module("pip._internal.req.req_file")
@@ -261,7 +265,9 @@ def _refuse_index(url: str, where: str) -> None:
     """Raise UsageError unless `url` is PyPI or an index that the user has chosen."""
     names = ("PIP_INDEX_URL", "PIP_EXTRA_INDEX_URL", "PIP_FIND_LINKS")
     chosen = [one.rstrip("/") for name in names for one in os.environ.get(name, "").split()]
-    if url.rstrip("/") not in (*_PYPI, *chosen):
+    default = default_index()
+    former = default.replace(".", ".python.", 1)  # old projects still name it
+    if url.rstrip("/") not in (default, former, *chosen):
         raise UsageError(
             f"{where}: a project cannot choose where libraries come from; if you trust"
             f" {url[:200]!r}, name it in PIP_EXTRA_INDEX_URL or PIP_FIND_LINKS"
@@ -395,7 +401,7 @@ def _refuse_elsewhere(name: str, terms: Table, file: str) -> None:
 
 
 def _of_poetry(poetry: Table) -> Iterator[str]:
-    indexes = {one["name"]: one.get("url", _PYPI[0]) for one in poetry.get("source", [])}
+    indexes = {one["name"]: one.get("url", default_index()) for one in poetry.get("source", [])}
     for one in poetry.get("source", []):
         if one.get("priority") != "explicit":
             _refuse_index(indexes[one["name"]], PYPROJECT)
@@ -403,7 +409,7 @@ def _of_poetry(poetry: Table) -> Iterator[str]:
         for choice in choices if isinstance(choices, list) else [choices]:
             terms = {"version": choice} if isinstance(choice, str) else {"version": "*", **choice}
             _refuse_elsewhere(name, terms, PYPROJECT)
-            _refuse_index(indexes.get(terms.pop("source", None), _PYPI[0]), PYPROJECT)
+            _refuse_index(indexes.get(terms.pop("source", None), default_index()), PYPROJECT)
             if name.lower() != "python" and not terms.get("optional"):
                 # A requirement cannot say "or". The last alternative has the newest versions.
                 terms["version"] = terms["version"].rpartition("|")[2].strip()

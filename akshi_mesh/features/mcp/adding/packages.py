@@ -8,7 +8,6 @@ import json
 import os
 import re
 import stat
-import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib.metadata import distributions
@@ -21,8 +20,8 @@ from packaging.utils import canonicalize_name
 from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.features.mcp.adding.recipe import Package
 from akshi_mesh.features.mcp.local import MODULES, find_program
+from akshi_mesh.process.installer import run_installer
 
-INSTALL_S_MAX: Final = 900.0
 SHOWN_LINES_MAX: Final = 8
 _NPM_NAME: Final = re.compile(r"(@\w[\w.-]*/)?\w[\w.-]*(@[\w.+^~<>=*| -]+)?", re.ASCII)
 _NOTHING: Final = "/bin/false"
@@ -163,21 +162,7 @@ def _json(path: Path) -> dict[str, Any]:
 def _run(words: Sequence[str], folder: Path, settings: Mapping[str, str]) -> str:
     """Run an installer, and return its output. Raises BadNews with its last words."""
     name = Path(words[0]).name
-    inherited = {key: one for key, one in os.environ.items() if key.lower() not in settings}
-    try:
-        done = subprocess.run(
-            words,
-            cwd=folder,
-            env=inherited | dict(settings),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=INSTALL_S_MAX,
-            check=False,
-        )
-    except (OSError, subprocess.TimeoutExpired) as failure:
-        raise BadNews(f"{name} has failed: {failure}") from failure
+    done = run_installer(name, words, folder=folder, settings=settings)
     if done.returncode:
         said = [line for line in done.stderr.splitlines() if line.strip()][:SHOWN_LINES_MAX]
         raise BadNews("\n".join((f"{name} could not install the package", *said)))

@@ -4,8 +4,10 @@ import hashlib
 import json
 import sys
 import tarfile
+import threading
 from collections.abc import Mapping
 from functools import partial
+from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 from zipfile import ZipFile
 
@@ -15,6 +17,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring.libraries import (
     _OURS,
     LOCK,
+    _imports,
     install_libraries,
     make_environment,
     resolve,
@@ -252,3 +255,58 @@ def test_the_hashes_of_an_export_are_checked(agent: Path) -> None:
         make_environment(folder, listed(folder, line.format("0" * 64)))
     digest = hashlib.sha256(wheel.read_bytes()).hexdigest()
     assert [one.digest for one in resolve(listed(folder, line.format(digest)))] == [digest]
+
+
+def test_dependencies_are_chosen_for_the_python_of_agents(agent):
+    needs = """Requires-Dist: plain; python_version >= "3.13" and python_full_version == "3.14.0"
+Requires-Dist: stone; python_version < "3.14"
+"""
+    write_wheel(agent.parents[1] / "wheels", "web", PURE, {"web.py": ""}, needs)
+    assert [one.name for one in resolve(listed(agent.parent, "web"))] == ["plain", "web"]
+
+
+@pytest.mark.parametrize(
+    ("code", "names"),
+    [
+        ("import cgi, json, annotationlib", {"cgi"}),
+        (
+            "import a.b\nfrom c import (\n  d,\n)\ntype Names = list[str]\nt'{a}'\nfrom . import e",
+            {"a", "c"},
+        ),
+    ],
+)
+def test_imports_are_read_as_by_the_python_of_agents(tmp_path, code, names):
+    (tmp_path / "clerk.py").write_text(code)
+    assert {name for _, name in _imports(tmp_path / "clerk.py")} == names
+
+
+@pytest.fixture
+def index_with_md5(agent, monkeypatch):
+    wheels = agent.parents[1] / "wheels"
+    write_wheel(wheels, "quick", PURE, {"quick.py": "two = 2\n"})
+    for wheel in list(wheels.iterdir()):
+        (page := wheels / wheel.name.partition("-")[0]).mkdir(exist_ok=True)
+        md5 = hashlib.md5(wheel.read_bytes()).hexdigest()
+        with (page / "index.html").open("a") as links:
+            links.write(f'<a href="../{wheel.name}#md5={md5}">{wheel.name}</a>')
+    with HTTPServer(
+        ("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=wheels)
+    ) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        monkeypatch.delenv("PIP_NO_INDEX")
+        monkeypatch.delenv("PIP_FIND_LINKS")
+        monkeypatch.delenv("PIP_EXTRA_INDEX_URL", raising=False)
+        monkeypatch.setenv("PIP_INDEX_URL", f"http://127.0.0.1:{server.server_port}")
+        yield wheels
+        server.shutdown()
+
+
+def test_an_index_needs_to_name_no_sha256(agent, index_with_md5):
+    agent.write_text("import quick\n")
+    wanted = listed(agent.parent, "quick\n")
+    install_libraries(agent)
+    pure = index_with_md5 / f"quick-1.0-{PURE}.whl"
+    assert hashlib.sha256(pure.read_bytes()).hexdigest() in agent.with_name(LOCK).read_text()
+    assert (agent.with_name(LIBRARIES) / "quick.py").read_text() == "two = 2\n"
+    make_environment(agent.parent, wanted)
+    assert list(agent.parent.glob(".venv/lib/*/site-packages/quick.py"))

@@ -8,10 +8,11 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.authoring.requirements import read_requirements
+from akshi_mesh.features.agents.authoring.requirements import default_index, read_requirements
 from tests.akshi_mesh.features.agents.test_project import write
 
 R, P = "requirements.txt", "pyproject.toml"
+INDEX = default_index()
 POETRY = "[tool.poetry.dependencies]\npython = '^3.9'\n"
 PYLOCK = """lock-version = '1.0'\ncreated-by = 'x'\n[[packages]]\nname = 'a'\nversion = '1'
 wheels = [{url = 'https://x.example/a-1-py3-none-any.whl', hashes.sha256 = 'ab'}]"""
@@ -32,7 +33,8 @@ def read(folder: Path):
             {R: "-r sub/a.txt\n-cb.txt", "sub/a.txt": "a\n-r ../requirements.txt", "b.txt": "b<2"},
             "a",
         ),
-        ({R: "-i https://pypi.org/simple/\n--prefer-binary\n--pre\na"}, "a"),
+        ({R: f"-i {INDEX}/\n--prefer-binary\n--pre\na"}, "a"),
+        ({R: f"-i {INDEX.replace('.org', '.python.org')}\na"}, "a"),
         ({R: "-e .[x]", P: "[project]\ndependencies=['a']\noptional-dependencies.x=['b']"}, "a b"),
         ({P: "project.dependencies = ['a (>=0.9.0,<0.10.0)']"}, "a<0.10.0,>=0.9.0"),
         (

@@ -1,0 +1,26 @@
+"""An installer gets our settings and no input, and cannot run for ever."""
+
+import sys
+
+import pytest
+
+from akshi_mesh.errors import BadNews
+from akshi_mesh.process.installer import run_installer
+
+
+def test_an_installer_that_hangs_is_ended(tmp_path):
+    words = (sys.executable, "-c", "import signal; signal.pause()")
+    with pytest.raises(BadNews, match=r"^pip was not done in 0\.1 s$"):
+        run_installer("pip", words, folder=tmp_path, timeout_s=0.1)
+
+
+def test_a_setting_replaces_its_variable_in_capitals(tmp_path, monkeypatch):
+    monkeypatch.setenv("NPM_CONFIG_GIT", "git")
+    words = ("/bin/sh", "-c", 'cat; echo "$NPM_CONFIG_GIT/$npm_config_git"; exit 3')
+    done = run_installer("npm", words, folder=tmp_path, settings={"npm_config_git": "none"})
+    assert (done.returncode, done.stdout) == (3, "/none\n")
+
+
+def test_a_missing_installer_is_named(tmp_path):
+    with pytest.raises(BadNews, match="uv does not start"):
+        run_installer("uv", (str(tmp_path / "uv"),), folder=tmp_path)
