@@ -12,8 +12,8 @@ from sandbox.runtimes.python.source import MAIN_NAMES
 
 FILE_BYTES_MAX: Final = 1 << 20
 _DOCSTRING: Final = re.compile(
-    r"""[rRuU]?(\"\"\"|\'\'\'|"|')\s*+"""
-    r"((?:(?!\1|\n[ \t]{0,80}\n)(?:\\.|.)){0,2048}+)",  # the first paragraph; a longer one is cut
+    r"""[rRuU]?(\"\"\"|\'\'\'|"|')\s*"""
+    r"((?:(?!\1|\n[ \t]{0,80}\n)(?:\\.|.)){0,2048})",  # the first paragraph; a longer one is cut
     re.DOTALL,
 )
 _ANSWER: Final = re.compile(r"^(?:async )?def answer\(", re.MULTILINE)

@@ -78,10 +78,12 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
 def _health(facts: object) -> AgentHealth | None:
     """Return the health of an entry; None if it has none, or one of another form."""
     match facts:
-        case [str(state), str(version), int(running), int(waiting), *_]:
+        case [str(state), str(version), int(running), int(waiting), *more]:
             is_version = not version or VERSION_PATTERN.fullmatch(version)
             if _STATE.fullmatch(state) and is_version and min(running, waiting) >= 0:
-                return AgentHealth(state, version, int(running), int(waiting))
+                parked = more[0] if more and type(more[0]) is int else 0  # 0.2 does not tell
+                parked = parked if 0 <= parked <= running else 0
+                return AgentHealth(state, version, int(running), int(waiting), parked)
     return None
 
 

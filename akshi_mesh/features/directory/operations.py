@@ -21,12 +21,14 @@ class AgentHealth:
             tasks of pools.
         version: empty if it has none.
         running, waiting: its unfinished tasks, of all senders.
+        parked: those of `running` that wait without a process.
     """
 
     state: str
     version: str
     running: int
     waiting: int
+    parked: int = 0
 
     @property
     def is_wrong(self) -> bool:

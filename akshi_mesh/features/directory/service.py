@@ -214,6 +214,7 @@ def build(node: NodeContext) -> DirectoryService:
                 one["version"],
                 one["tasks_running"] + one["tasks_parked"],
                 one["tasks_waiting"],
+                one["tasks_parked"],
             )
             for one in node.hooks.agent_infos()
         }

@@ -115,7 +115,7 @@ def _list_of_peer(session: Session, peer: str) -> None:
     def row(agent: directory.ListedAgent) -> tuple[str, ...]:
         if (health := agent.health) is None:
             return agent.address, "unknown", "-", "-", agent.description[:DESCRIPTION_CHARS]
-        queue = output.task_counts(health.running, health.waiting, 0)
+        queue = output.task_counts(health.running - health.parked, health.waiting, health.parked)
         about = agent.description[:DESCRIPTION_CHARS]
         return agent.address, health.state, health.version or "-", queue, about
 
