@@ -22,13 +22,13 @@ from dataclasses import replace
 from functools import cache
 from ipaddress import ip_address
 from itertools import chain, zip_longest
-from pathlib import Path
 from typing import Final, Self
 
 import h11
 import trio
 
 from akshi_mesh.http.proxy import Proxy, proxy_for
+from akshi_mesh.transport.tls import client_tls
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused, RequestFailed
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.rules.endpoint import Address, Url, why_not_public
@@ -661,19 +661,8 @@ async def _connected(address: Address, port: int) -> trio.socket.SocketType:
 
 @cache
 def node_tls() -> ssl.SSLContext:
-    """Return the TLS settings: system certificates, checked host names, HTTP/1.1.
-
-    If the machine has no certificate store, as in small containers, `certifi` provides one.
-    """
-    paths = ssl.get_default_verify_paths()
-    context = ssl.create_default_context()
-    if not any(path and Path(path).exists() for path in (paths.cafile, paths.capath)):
-        import certifi
-
-        context.load_verify_locations(certifi.where())
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.set_alpn_protocols(["http/1.1"])
-    return context
+    """Return the TLS settings of all requests. The first call reads the certificates."""
+    return client_tls()
 
 
 @contextmanager

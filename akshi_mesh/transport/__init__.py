@@ -13,6 +13,7 @@
     letter.py      envelopes for an absent peer, encrypted; `features/mail` posts and reads them
     base.py        the interface of a transport, which opens authenticated connections
       tcp.py       the transport for addresses such as 192.0.2.7:4820
+    tls.py         the settings with which we check a server's certificate
     authenticator.py        authenticates both ends of a stream, with handshake.py
 
 Spec: docs/spec/handshake.md.

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.tls import client_tls
 from sandbox.rules.endpoint import Url
 
 
@@ -20,7 +21,7 @@ class BrokerAccess:
     """
 
     url: BrokerUrl
-    tls: Callable[[], ssl.SSLContext] = ssl.create_default_context
+    tls: Callable[[], ssl.SSLContext] = client_tls
     login: str = field(default="", repr=False)
     proxy: Url | None = None
     proxy_login: str | None = field(default=None, repr=False)
