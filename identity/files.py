@@ -15,6 +15,7 @@ import os
 import secrets
 import shlex
 import stat
+import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -198,7 +199,7 @@ def replacing(
             yield file
             if is_durable:
                 file.flush()
-                os.fsync(file.fileno())
+                flush_to_disk(file.fileno())
         if must_be_new:
             path.hardlink_to(beside)  # unlike a rename, a link never replaces a file
         else:
@@ -213,6 +214,20 @@ def replacing(
     if is_durable:
         with suppress(PermissionError):  # a folder may allow writing, but not reading
             _fsync_directory(path.parent)
+
+
+def flush_to_disk(descriptor: int, *, only_data: bool = False) -> None:
+    """Return when what was written to a file survives a loss of power. Raises OSError."""
+    if sys.platform == "darwin":  # its fsync leaves the data in the drive's cache
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as failure:  # some file systems, such as those of a network, lack it
+            if failure.errno not in {errno.ENOTSUP, errno.EINVAL, errno.ENOTTY}:
+                raise
+    (getattr(os, "fdatasync", os.fsync) if only_data else os.fsync)(descriptor)
 
 
 def create_anew(path: Path, mode: int = 0o666) -> BinaryIO:
@@ -322,6 +337,6 @@ def _check_owner_and_mode(path: Path, found: os.stat_result, *, remedy: str) -> 
 def _fsync_directory(directory: Path) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        flush_to_disk(descriptor)
     finally:
         os.close(descriptor)

@@ -23,6 +23,7 @@ import apsw
 import apsw.sqlite_extra
 
 from identity.file_format import check_format
+from identity.files import flush_to_disk
 from sync.errors import (
     DatabaseDamaged,
     MakeStoreError,
@@ -71,6 +72,7 @@ _ON_DISK: tuple[tuple[str, str | int, str | int], ...] = (
     # A writer truncates the log to this size when it starts over, which takes 1 ms for each MiB.
     ("journal_size_limit", 2 * WAL_BYTES_MAX, 2 * WAL_BYTES_MAX),
     ("mmap_size", 0, 0),  # reads of mapped pages would skip the checksum
+    ("fullfsync", 1, 1),  # on macOS, as `flush_to_disk`; elsewhere it has no effect
 )
 _SYNCHRONOUS = {"normal": ("NORMAL", 1), "power": ("FULL", 2)}
 
@@ -512,7 +514,7 @@ class Database:
                 # SQLite's locks belong to the database and its "-shm", so closing this descriptor
                 # later releases none of them.
                 self._log = os.open(self._path + "-wal", os.O_RDWR | os.O_CLOEXEC)
-            getattr(os, "fdatasync", os.fsync)(self._log)  # macOS has no fdatasync
+            flush_to_disk(self._log, only_data=True)
         except OSError as error:
             raise store_error(self._path, error) from error
 

@@ -1,10 +1,12 @@
 """The security directory: private, whole after a power cut, and never a key over another."""
 
+import errno
 import os
 import shutil
 import stat
 import subprocess
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
@@ -19,7 +21,7 @@ from identity.errors import (
     MalformedKey,
     PassphraseNeeded,
 )
-from identity.files import replace_file, replacing
+from identity.files import flush_to_disk, replace_file, replacing
 from identity.trust import Right, TrustStore
 from tests.raising import raises_exactly, raises_malformed
 from tests.strategies import key_of
@@ -289,3 +291,21 @@ def test_replacing_follows_no_link_and_names_the_real_file_in_errors(tmp_path):
     with pytest.raises(FileNotFoundError) as caught:
         replace_file(tmp_path / "nowhere" / "notes", b"")
     assert caught.value.filename == str(tmp_path / "nowhere" / "notes")
+
+
+@pytest.mark.parametrize("refusal", [0, errno.ENOTSUP, errno.EIO])
+def test_on_macos_a_flush_empties_the_cache_of_the_drive(monkeypatch, refusal):
+    done = []
+
+    def control(descriptor, command):
+        done.append(command)
+        if refusal:
+            raise OSError(refusal, "no")
+
+    monkeypatch.setattr("sys.platform", "darwin")
+    monkeypatch.setattr("fcntl.F_FULLFSYNC", "full", raising=False)
+    monkeypatch.setattr("fcntl.fcntl", control)
+    monkeypatch.setattr("os.fsync", lambda _: done.append("plain"))
+    with pytest.raises(OSError, match="no") if refusal == errno.EIO else nullcontext():
+        flush_to_disk(7)
+    assert done == (["full", "plain"] if refusal == errno.ENOTSUP else ["full"])

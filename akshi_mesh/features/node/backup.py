@@ -35,7 +35,7 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import Home, did_of
-from identity.files import create_anew, make_private_directory, move_away
+from identity.files import create_anew, flush_to_disk, make_private_directory, move_away
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -93,7 +93,7 @@ def write_backup(session: Session, file: Path) -> int:
                 busy = _pack(archive, session.home, config)
             sealed.end()
             target.flush()
-            os.fsync(target.fileno())
+            flush_to_disk(target.fileno())
         beside.rename(file)
     finally:
         beside.unlink(missing_ok=True)
@@ -368,7 +368,7 @@ def _install(staged: Path, home: Path) -> None:
 def _sync(folder: Path) -> None:
     descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        os.fsync(descriptor)
+        flush_to_disk(descriptor)
     finally:
         os.close(descriptor)
 
