@@ -48,7 +48,7 @@ def register(app: click.Group) -> None:
 def _row(info: McpServerInfo) -> Sequence[str]:
     return (
         f"{info.agent}/{info.server}",
-        info.state,
+        "idle" if info.state == "down" else info.state,
         output.plural(info.approved, "tool"),
         f"{info.waiting} to approve" if info.waiting else "",
         info.trouble or info.where + (", starts at its next use" if info.state == "down" else ""),

@@ -22,7 +22,10 @@ INSTALL_S = 2_000.0  # two steps of an installer, and a trial
 
 @dataclass(frozen=True, slots=True)
 class McpServerInfo:
-    """One configured server. `trouble` is why its last start or request failed, or empty."""
+    """One configured server. `trouble` is why its last start or request failed, or empty.
+
+    A server that is `down` is idle: it starts at its next use.
+    """
 
     agent: str
     server: str

@@ -193,6 +193,14 @@ def test_health_fits_into_an_answer_and_a_wrong_one_is_ignored():
         assert (list(answer.agents), answer.health) == (["a"], {})
 
 
+@pytest.mark.parametrize(("more", "parked"), [([6], 6), ([], 0), ([8], 0), (["6"], 0)])
+def test_health_tells_which_of_the_begun_tasks_are_parked(more, parked):
+    entry = {"name": "a", "health": ["ready", "", 7, 1, *more]}
+    health = unpack_answer(ANSWER + cbor.dumps({"agents": [entry]})).health
+    assert health == {"a": AgentHealth("ready", "", 7, 1, parked)}
+    assert unpack_answer(pack_answer({"a": Profile()}, health)).health == health
+
+
 def test_a_changed_source_is_named_while_its_agent_runs(mesh):
     ada, _, _ = mesh
     assert "changed" not in ada.must("status").err

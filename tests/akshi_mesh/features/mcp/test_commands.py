@@ -123,4 +123,4 @@ def test_servers_are_listed(session: Session, capsys: pytest.CaptureFixture[str]
     out = capsys.readouterr().out
     assert WHOSE in out
     assert "1 to approve" in out
-    assert "down" in out
+    assert "idle" in out

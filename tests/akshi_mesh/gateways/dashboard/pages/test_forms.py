@@ -197,6 +197,20 @@ async def test_an_upload_ends_with_the_first_refusal_of_the_node():
     assert len(first["data"]) < 2 << 20
 
 
+async def test_one_button_marks_the_tools_that_say_they_read_and_keeps_other_marks():
+    says = json.dumps({"annotations": {"readOnlyHint": True}})
+    tools = [
+        McpToolInfo("clerk", "files", name, "approved", text, None, b"\1", 0, reads=name == "own")
+        for name, text in {"find": says, "list": says, "own": "{}", "write": "{}"}.items()
+    ]
+    server = McpServerInfo("clerk", "files", "x", "up", "", 4, 0)
+    async with serving(node({mcp.list_: [server], mcp.tools: tools})) as browser:
+        await browser.log_in()
+        text = (await browser.ask("/tools/clerk/files")).text
+    assert "only read: find, list." in text
+    assert re.findall(r'"hidden" name="reads" value="01 (\w+)"', text) == ["find", "list", "own"]
+
+
 async def test_a_changed_tool_is_shown_as_text_and_approved_as_it_was_shown():
     pin, new = bytes(range(32)), json.dumps({"description": EVIL})
     tool = McpToolInfo("clerk", "files", "read", "changed", "{}", new, pin, 0)
