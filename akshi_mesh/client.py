@@ -33,7 +33,7 @@ from dataclasses import replace
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final, Generic, ParamSpec, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, cast
 
 from akshi_mesh.aliases import BARE_EVENTS
 from akshi_mesh.api.connection import (
@@ -53,9 +53,11 @@ from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
 from akshi_mesh.errors import BadNews, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.http.messages import write_head
-from akshi_mesh.process.home import Home
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
 from sync.tasks.states import TaskState
+
+if TYPE_CHECKING:
+    from akshi_mesh.process.home import Home  # it cannot be imported on Windows
 
 __all__ = (
     "AsyncClient",
@@ -135,6 +137,11 @@ def connect(
         UsageError: `url` is malformed, or would show the token to others; or there is no token.
     """
     if url is None:
+        if sys.platform == "win32":
+            why = "no node runs on Windows itself; give the URL of one elsewhere, or in WSL"
+            raise UsageError(why)
+        from akshi_mesh.process.home import Home
+
         found = Home.find(None if home is None else Path(home), os.environ)
         return Connecting(LocalNode(found.socket_path), _token_of(found), patience_s)
     token = token or os.environ.get(TOKEN_VARIABLE)
@@ -157,7 +164,7 @@ class Client:
         self._requests = _Requests(found, token, Blocking(), patience_s)
 
     @classmethod
-    def at(cls, home: Home) -> Self:
+    def at(cls, home: "Home") -> Self:
         """Return a client of the node of `home`.
 
         Raises:
@@ -717,7 +724,7 @@ def _items(events: EventStream[EventT]) -> Iterator[EventT]:
         events.close()
 
 
-def _token_of(home: Home) -> str:
+def _token_of(home: "Home") -> str:
     try:
         return home.token_path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError) as failure:

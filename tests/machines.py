@@ -1,4 +1,4 @@
-"""Let a process see another machine: one that refuses some system calls, or macOS.
+"""Let a process see another machine: one that refuses some system calls, macOS, or Windows.
 
 Each function returns Python statements, which `command` runs before `akshi-node`.
 """
@@ -28,10 +28,11 @@ if os.geteuid() == 0:
     os.geteuid = lambda: 23_456
 """
 MACOS = """
-import ctypes, os, platform, socket, sys, time
+import ctypes, fcntl, os, platform, socket, sys, time
 import trio, apsw, nacl.signing, cryptography.x509  # their builds for Linux cannot pretend
 sys.platform = "darwin"
 platform.system = lambda: "Darwin"
+fcntl.F_FULLFSYNC = 51  # Linux refuses it, as some file systems of macOS do
 for module, names in {
     os: "fdatasync posix_fallocate posix_fadvise O_PATH O_TMPFILE memfd_create pidfd_open pipe2"
         " eventfd sched_getaffinity sched_setscheduler SCHED_BATCH getxattr",
@@ -50,6 +51,22 @@ def without_proc(event, arguments):
     if event == "open" and str(arguments[0]).startswith(("/proc/", "/sys/")):
         raise FileNotFoundError(2, "No such file or directory", arguments[0])
 sys.addaudithook(without_proc)
+"""
+WINDOWS = """
+import asyncio, multiprocessing, os, select, shutil, signal, socket, ssl, subprocess, sys, uuid
+import anyio._backends._asyncio, cffi, nacl.signing  # their builds for Linux cannot pretend
+sys.platform = "win32"
+sys.modules.update(dict.fromkeys("fcntl grp pty pwd resource syslog termios tty".split()))
+for module, names in {
+    os: "fork register_at_fork geteuid getuid getegid fchown killpg sysconf uname fdatasync"
+        " O_CLOEXEC O_NOFOLLOW O_NONBLOCK O_DIRECTORY O_PATH",
+    select: "poll POLLIN POLLOUT",
+    signal: "SIGUSR1 SIGUSR2 SIGKILL SIGHUP SIGALRM SIGCHLD SIGPIPE",
+    socket: "SO_PEERCRED MSG_DONTWAIT",
+}.items():
+    for name in names.split():
+        vars(module).pop(name, None)
+ssl.enum_certificates = lambda store: []
 """
 
 

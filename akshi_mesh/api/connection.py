@@ -62,7 +62,7 @@ class NodeConnection:
     @property
     def is_readable(self) -> bool:
         """Return True if something has arrived, such as the end of the connection."""
-        return _is_ready(self._socket, select.POLLIN, 0.0)
+        return _is_ready(self._socket, to_write=False, timeout_s=0.0)
 
     async def ask(self, request: bytes) -> int:
         """Send a request, and return the status of its answer. Raises OSError, MalformedHttp."""
@@ -210,10 +210,9 @@ class RemoteNode:
 
                 check_listener(connected)
                 return connected
-            import ssl
+            from akshi_mesh.transport.tls import client_tls
 
-            context = ssl.create_default_context()
-            return context.wrap_socket(connected, server_hostname=self._address[0])
+            return client_tls().wrap_socket(connected, server_hostname=self._address[0])
         except BaseException:
             connected.close()
             raise
@@ -265,7 +264,7 @@ class Blocking:
         return nullcontext()
 
     async def ready(self, connected: socket.socket, *, to_write: bool, timeout_s: float) -> None:
-        if not _is_ready(connected, select.POLLOUT if to_write else select.POLLIN, timeout_s):
+        if not _is_ready(connected, to_write=to_write, timeout_s=timeout_s):
             raise TimeoutError
 
     async def run(self, function: Callable[[], ResultT]) -> ResultT:
@@ -304,7 +303,10 @@ class Suspending:
         return await self._anyio.to_thread.run_sync(function, abandon_on_cancel=True)
 
 
-def _is_ready(connected: socket.socket, event: int, timeout_s: float) -> bool:
+def _is_ready(connected: socket.socket, *, to_write: bool, timeout_s: float) -> bool:
+    if not hasattr(select, "poll"):  # Windows, whose `select` takes any socket
+        readers, writers = ([], [connected]) if to_write else ([connected], [])
+        return any(select.select(readers, writers, [connected], timeout_s))
     poll = select.poll()  # `select` takes no descriptor above 1,023
-    poll.register(connected, event)
+    poll.register(connected, select.POLLOUT if to_write else select.POLLIN)
     return bool(poll.poll(timeout_s * 1_000))

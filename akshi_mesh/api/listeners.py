@@ -5,7 +5,6 @@ user its token. Linux lists each socket with its user (proc_net(5)), so a progra
 """
 
 import os
-import pwd
 import socket
 import sys
 from collections.abc import Iterable, Iterator
@@ -82,6 +81,8 @@ def _plain(address: IPv4Address | IPv6Address) -> IPv4Address | IPv6Address:
 
 
 def _name(user: int) -> str:
+    import pwd  # not on Windows
+
     try:
         return pwd.getpwuid(user).pw_name
     except KeyError:

@@ -14,7 +14,14 @@ from typing import Any
 
 from identity.errors import AkshiError
 
+BUG = 1
+USAGE = 2
 INTERRUPTED = 130
+
+if sys.platform == "win32":  # before the imports that would fail
+    why = "it does not run on Windows itself, so install it in WSL (wsl --install)"
+    print(f"akshi-node: error: {why}", file=sys.stderr)
+    sys.exit(USAGE)
 
 try:
     import click
@@ -25,9 +32,6 @@ try:
     from akshi_mesh.program.commands import COMPLETION_VARIABLE, app
 except KeyboardInterrupt:  # Ctrl-C while the program loads shows no traceback
     sys.exit(INTERRUPTED)
-
-BUG = 1
-USAGE = 2
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

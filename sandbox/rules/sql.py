@@ -142,7 +142,8 @@ def json_table(columns: Sequence[str], rows: Sequence[str]) -> str:
     return f'"columns":{guest_json.write(list(columns))},"rows":[{",".join(rows)}]'
 
 
-STOP: Final = signal.SIGUSR1  # from the node: cancel the current statement
+# From the node: cancel the current statement. Windows lacks it, and imports this only for a client.
+STOP: Final = getattr(signal, "SIGUSR1", signal.SIGTERM)
 LENGTH: Final = struct.Struct("<I")
 # The process itself limits rows to ANSWER_BYTES_MAX; names, state and code need more space.
 REPLY_BYTES_MAX: Final = ANSWER_BYTES_MAX + 4_096

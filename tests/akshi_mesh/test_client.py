@@ -6,6 +6,8 @@ The token is shown to our own processes only, and a node in trouble is not press
 import json
 import os
 import socket
+import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -29,6 +31,7 @@ from akshi_mesh.features.journal import operations as journal
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as tasks
 from identity.keys import SigningKey
+from tests import machines
 from tests.akshi_mesh.http.test_client import server_tls
 from tests.promises import world
 from tests.promises.world import Node
@@ -399,3 +402,27 @@ def test_a_token_is_removed_while_the_node_is_stopped() -> None:
             assert [one.name for one in owner.call(clients.list_)] == ["editor"]
             states = [owner.call(tasks.get, task_id)["state"] for task_id in sent.values()]
             assert states == ["TASK_STATE_CANCELED", "TASK_STATE_SUBMITTED"]
+
+
+ON_WINDOWS = """
+import importlib, pathlib
+import akshi_mesh.api.listeners, akshi_mesh.client
+for path in pathlib.Path(akshi_mesh.__file__).parent.glob("features/*/operations.py"):
+    importlib.import_module(f"akshi_mesh.features.{path.parent.name}.operations")
+with akshi_mesh.client.connect(sys.argv[1], token=sys.argv[2]) as node:
+    print(node.ask("self/echo", "one"), node.ask("self/echo", "two"))
+akshi_mesh.client.connect()
+"""
+
+
+def test_on_windows_a_program_asks_a_node_elsewhere(served):
+    words = (sys.executable, "-c", machines.WINDOWS + ON_WINDOWS, served.url, served.all)
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert done.stdout == "one two\n", done.stderr
+    assert "UsageError: no node runs on Windows itself" in done.stderr
+
+
+def test_on_windows_the_command_names_wsl():
+    words = (*machines.command(machines.WINDOWS), "--help")
+    done = subprocess.run(words, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr.count("\n"), "WSL" in done.stderr) == (2, 1, True)
