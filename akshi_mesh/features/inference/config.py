@@ -153,7 +153,8 @@ class RouteConfig:
         """Return the prices, or None if the route is free."""
         if self.price_in is None or self.price_out is None:
             return None
-        if not any(one.price_in.micro or one.price_out.micro for one in (self, *self.price_tiers)):
+        of_tiers = (one for tier in self.price_tiers for one in (tier.price_in, tier.price_out))
+        if not any(one.micro for one in (self.price_in, self.price_out, *of_tiers)):
             return None
         tiers = {tier.above_tokens: Price(*tier.prices) for tier in self.price_tiers}
         cache = (self.price_cached, self.price_cache_write)
