@@ -24,7 +24,7 @@ NODES_MAX = 32  # each node is two processes and some 60 MB
 DEFAULT_CORPUS = Path(__file__).parent.parent / "docs"
 DEFAULT_QUESTION = "What happens when an agent calls a capability it does not have?"
 
-app = group("A mesh of several nodes on this machine.")
+app = group("Run a mesh of several nodes on this machine.")
 
 NodesOption = Annotated[int, Option("--nodes", min=1, max=NODES_MAX, help="How many nodes.")]
 
@@ -77,7 +77,9 @@ def up(
         bool, Option("--fleet", help="Make them a fleet: node-1 is its registrar, the others join.")
     ] = False,
 ) -> None:
-    """Run N nodes that trust each other, with example agents or those of -c, until Ctrl-C.
+    """Run N nodes that trust each other, until Ctrl-C.
+
+    They have example agents, or those of -c.
 
     Example: akshi-node testnet up 3
     """

@@ -13,10 +13,10 @@ import click
 from click.shell_completion import get_completion_class
 
 from akshi_mesh.cli import init
+from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.output import PROGRAM
 from akshi_mesh.cli.parameters import Argument, Option, parameters_of
 from akshi_mesh.cli.session import (
-    CommandGroup,
     ConfigOption,
     DebugOption,
     HomeOption,
@@ -41,6 +41,31 @@ GROUPS = {
 }
 # Commands without a group, and the feature whose `register_root` has them.
 ROOT_COMMANDS = {"chat": "chat", "join": "invite", "why": "task"}
+HEADINGS = {
+    "Begin": "init run status stop restart chat dashboard",
+    "Agents": "agents task why models mcp schedule client",
+    "Rules": "approvals secrets spend audit",
+    "Other nodes": "whoami invite join peers trust grant journal fleet deploy mail",
+    "Keep it up": "doctor logs reload config service backup restore fsck advisories",
+}
+# Words that people try, and the commands that do what they want.
+TRIED = {
+    word: command
+    for command, words in {
+        "--help": "help",
+        "--version": "version",
+        "run --detach": "start up serve daemon",
+        "stop": "down kill halt shutdown quit",
+        "approvals approve": "approve",
+        "agents list": "ps ls list",
+        "task send": "ask send",
+        "mcp list": "tools tool",
+        "peers": "machines nodes",
+        "dashboard": "ui web open",
+        "models": "inference",
+    }.items()
+    for word in words.split()
+}
 
 
 class RootGroup(CommandGroup):
@@ -55,6 +80,17 @@ class RootGroup(CommandGroup):
         if cmd_name in GROUPS and has(GROUPS[cmd_name], "commands"):
             return _commands_of(GROUPS[cmd_name])
         return next((one.load() for one in _joined() if one.name == cmd_name), None)
+
+    def meant(self, context: click.Context, word: str) -> list[str]:
+        if word in TRIED:
+            return [TRIED[word]]
+        names = self.list_commands(context)
+        below = [
+            f"{name} {word}"
+            for name in names
+            if word in getattr(self.get_command(context, name), "commands", ())
+        ]
+        return [f"{word}s"] if f"{word}s" in names else below or super().meant(context, word)
 
     def list_commands(self, ctx: Any) -> list[str]:
         features = [name for name, feature in GROUPS.items() if has(feature, "commands")]
@@ -125,6 +161,7 @@ app = RootGroup(
     invoke_without_command=True,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
+app.headings = HEADINGS
 
 
 def _join(name: str, help_text: str, module: Any) -> None:
@@ -162,7 +199,7 @@ app.add_command(
 
 
 def onboard() -> None:
-    """Print how to write, test and run an agent, in one page for a coding agent.
+    """Print a page that teaches a coding agent to write agents.
 
     Example: akshi-node onboard >> AGENTS.md
     """

@@ -1,4 +1,4 @@
-"""The agents of this node.
+"""Add, change and control the agents of this node.
 
 commands/       the commands: they ask and print, and leave each change to an operation
 changes/        adds, updates and removes agents of runtime.toml, and changes their rights

@@ -265,7 +265,7 @@ async def list_(agents: "AgentService") -> list[AgentInfo]:
 
 @operations.reads()
 async def show(agents: "AgentService", agent: str) -> AgentInfo:
-    """Show what an agent has used since the node started, and its limits.
+    """Show an agent's limits, and its use since the node started.
 
     Example: akshi-node agents show reader
     """
@@ -274,7 +274,9 @@ async def show(agents: "AgentService", agent: str) -> AgentInfo:
 
 @operations.reads()
 async def caps(agents: "AgentService", agent: str) -> AgentCaps:
-    """Show what an agent may do: capabilities, allowlists, approvals, rates and budget.
+    """Show what an agent may do.
+
+    That is its capabilities, allowlists, approvals, rates and budget.
 
     Example: akshi-node agents caps reader
     """
@@ -534,7 +536,9 @@ async def rollback(agents: "StoppedAgents", agent: str) -> InstalledAgent:
 async def allow(
     agents: "StoppedAgents", agent: str, rights: Sequence[str] = (), *, budget: str | None = None
 ) -> RightsGiven:
-    """Give an agent further capabilities or a budget, in runtime.toml and in the running node.
+    """Give an agent further capabilities or a budget.
+
+    They count in runtime.toml and in the running node.
 
     A right is such as ``journal``, ``http_fetch:HOST`` or ``filesystem:/DIRECTORY``.
     """
@@ -552,7 +556,9 @@ async def deny(
     budget: bool = False,
     cwd: str = "",
 ) -> RightsTaken:
-    """Take capabilities or the budget from an agent, at once, also from its running tasks.
+    """Take capabilities or the budget from an agent, at once.
+
+    Its running tasks lose them, too.
 
     A relative directory is looked for in `cwd`, and beside runtime.toml.
     """

@@ -54,7 +54,7 @@ def list_approvals(
         bool, Option("--all", help="Show answered and expired questions, too.")
     ] = False,
 ) -> None:
-    """List questions that wait for an answer, of this node and of nodes that ask it.
+    """List waiting questions, of this node and of nodes that ask it.
 
     Example: akshi-node approvals list
     """
@@ -113,7 +113,9 @@ def always(
     *,
     yes: YesOption = False,
 ) -> None:
-    """Approve a question, and write a rule so that the agent no longer asks for such acts.
+    """Approve a question, and write a rule that allows such acts.
+
+    The agent then does not ask for them again.
 
     The rule is the narrowest: this tool of this server, this method at this host, this payee.
 
@@ -152,7 +154,7 @@ def deny(
 
 
 def watch(session: Session) -> None:
-    """Print waiting questions, then each new or changed one, until Ctrl-C.
+    """Print waiting questions and each change, until Ctrl-C.
 
     Example: akshi-node approvals watch
     """

@@ -1,4 +1,4 @@
-"""The log of all actions, refusals, approvals and payments.
+"""Read the log of acts, refusals, approvals and payments.
 
 reader.py         reads and checks the log and its signed checkpoints
 receipts.py       the signatures of both nodes about a task; reconcile.py compares them with a peer

@@ -126,7 +126,9 @@ def export(
     ] = None,
     until: Annotated[str | None, Option(metavar="TIME", help="json: only older records.")] = None,
 ) -> None:
-    """Export the log: as a tiled log for other tools, or as JSON to standard output.
+    """Export the log, as tiles for other tools or as JSON.
+
+    JSON goes to standard output.
 
     Example: akshi-node audit export audit-copy
     """
@@ -167,7 +169,7 @@ def bundle(
         str | None, Option("--task", metavar="ID", help="Only the records of this task.")
     ] = None,
 ) -> None:
-    """Pack the log, its proofs and a program that checks them into one file.
+    """Pack the log, its proofs and their checker into one file.
 
     Example: akshi-node audit bundle --output november.tar.gz
     """
@@ -197,7 +199,7 @@ def verify_bundle(
     checkpoint: CheckpointFile = None,
     program: Program = "",
 ) -> None:
-    """Check a bundle or an export without using any data of this node.
+    """Check a bundle or an export, with no data of this node.
 
     Example: akshi-node audit verify-bundle november.tar.gz
     """
@@ -227,7 +229,9 @@ def prove(
         Option("--from", min=1, metavar="SIZE", help="Size of the log at an earlier time."),
     ] = None,
 ) -> None:
-    """Prove that one record is in the log, or that the log only grew since a checkpoint.
+    """Prove that a record is in the log, or that it only grew.
+
+    Growth is proven since a checkpoint.
 
     Example: akshi-node audit prove 17
     """

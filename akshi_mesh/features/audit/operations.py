@@ -164,7 +164,7 @@ async def reconcile(
     audit: "AuditService",
     who: Annotated[str, Option("--with", metavar="WHO", help="DID of the node, or its name here.")],
 ) -> ReconcileReport:
-    """Compare with another node what both signed about their tasks.
+    """Compare with a peer what both signed about their tasks.
 
     Example: akshi-node audit reconcile --with bob
     """

@@ -1,4 +1,4 @@
-"""Let other programs ask agents: A2A clients, assistants, scripts.
+"""Let A2A clients, assistants and scripts ask agents.
 
 Their protocols are in `gateways/`, which is loaded when the first client is added.
 """

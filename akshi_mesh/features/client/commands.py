@@ -43,7 +43,9 @@ def add(
         str | None, Option(metavar="TIME", help="End of the token: 7d or 2027-01-31.")
     ] = None,
 ) -> None:
-    """Let a program ask agents or models: an A2A client, an assistant, a script.
+    """Let a program ask agents or models.
+
+    It may be an A2A client, an assistant or a script.
 
     It gets a token, which is shown once. For its tasks, agents may use only what you allow with
     --cap.

@@ -1,4 +1,4 @@
-"""Send agents to other nodes, and let others send theirs here.
+"""Follow deployments, and let others deploy agents here.
 
     agents deploy ─▶ sender.py ── order ──▶ receiver.py ─▶ review.py ─▶ a person, if needed
                      rollout.py ◀─ report ──     └─▶ the operations `add`, `update`, `remove`

@@ -3,10 +3,9 @@
 import time
 from typing import Annotated, Final
 
-import click
-
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import BadNews
@@ -28,7 +27,8 @@ _MEANINGS: Final = {
 }
 
 
-def register(app: click.Group) -> None:
+def register(app: CommandGroup) -> None:
+    app.instead = "agents deploy FILE --to NODE"
     command(app, "status")(status)
     operation_command(app, operations.forget, _print_forgotten)
     operation_command(app, operations.allow, _print_allowed)
@@ -38,7 +38,7 @@ def register(app: click.Group) -> None:
 
 
 def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = None) -> None:
-    """Ask the nodes to which agents were deployed, and show the state of each.
+    """Ask the nodes to which agents were deployed for their state.
 
     Example: akshi-node deploy status clerk
     """

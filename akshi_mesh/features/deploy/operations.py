@@ -159,7 +159,9 @@ async def allow(
     ] = (),
     schedule: Annotated[bool, "They may run on a schedule."] = False,
 ) -> DeployRight:
-    """Let a peer or a tag deploy agents here unasked, up to a ceiling; or raise that ceiling.
+    """Let a peer or a tag deploy agents here, up to a ceiling.
+
+    Nobody is asked below the ceiling. Use it again to raise the ceiling.
 
     A package that wants more waits for your approval.
 

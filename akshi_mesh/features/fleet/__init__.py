@@ -1,4 +1,4 @@
-"""Run a fleet: many nodes that join with one line, and get rights by their tags.
+"""Run a fleet: many nodes that get rights by their tags.
 
     fleet key ──appoints──▶ registrar ──signs──▶ memberships, logins at the broker, revocations
                                ▲

@@ -93,7 +93,9 @@ def init(
         Path | None, Option(metavar="FILE", help="The key of a fleet that needs a new registrar.")
     ] = None,
 ) -> None:
-    """Make a fleet with this node as its registrar, and the configuration of its broker.
+    """Make a fleet with this node as its registrar.
+
+    It also writes the configuration of the fleet's broker.
 
     Example: akshi-node fleet init --name acme --broker nats://broker.example.com:4222
     """

@@ -128,7 +128,10 @@ async def init(
     data: str = "",
     key_file: str = "",
 ) -> NewFleet:
-    """Make a fleet with this node as its registrar, and the configuration of its broker."""
+    """Make a fleet with this node as its registrar.
+
+    It also writes the configuration of the fleet's broker.
+    """
     from akshi_mesh.features.fleet.founding import FleetPlan
     from akshi_mesh.features.fleet.server_config import Certificates
 
@@ -216,7 +219,7 @@ async def lines(fleet: "FleetService") -> list[LineInfo]:
 async def end(
     fleet: "FleetService", line: Annotated[str, "The line, its id, or the first digits of that."]
 ) -> Done:
-    """End a line: nobody joins with it any more, and those who did stay.
+    """End a line: nobody else joins with it, and its members stay.
 
     Example: akshi-node fleet end d229
     """
@@ -232,7 +235,7 @@ async def revoke(
         str | None, Option(metavar="LINE", help="All nodes that used this line, and the line.")
     ] = None,
 ) -> RevokedMembers:
-    """Remove a node from the fleet for good: at all members, and at the broker.
+    """Remove a node for good, at all members and at the broker.
 
     Example: akshi-node fleet revoke gpu-7
     """

@@ -1,1 +1,1 @@
-"""Signed permissions for other nodes, valid for at most a day."""
+"""Give other nodes signed permissions for at most a day."""

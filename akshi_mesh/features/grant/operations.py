@@ -65,7 +65,9 @@ async def use(grants: "GrantService", chain: bytes) -> GrantInfo:
 
 @operations.reads(offline=True)
 async def list_(grants: "StoredGrants") -> list[GrantInfo]:
-    """List the grants that this node gave, holds, or was shown, by the time of their end.
+    """List the grants that this node gave, holds, or was shown.
+
+    They are sorted by the time of their end.
 
     Example: akshi-node grant list
     """
@@ -83,7 +85,7 @@ async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
 
 @operations.changes(offline=True)
 async def drop(grants: "StoredGrants", grant_id: GrantId) -> Done:
-    """Withdraw a grant that this node gave or was shown, or delete one that it holds.
+    """Withdraw a grant that was given or shown, or delete a held one.
 
     Example: akshi-node grant drop 4c1e
     """

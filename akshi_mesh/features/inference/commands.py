@@ -62,7 +62,9 @@ def add(
     no_test: Annotated[bool, Option(help="Send no test prompt.")] = False,
     yes: Annotated[bool, Option("-y", "--yes", help="Take the proposed prices.")] = False,
 ) -> None:
-    """Add a model: ask for its API key, propose prices, send a test prompt, and write the route.
+    """Add a model, with its API key and its prices.
+
+    It asks for the key, proposes prices, sends a test prompt, and writes the route.
 
     The key is typed without echo, or read from standard input.
 

@@ -174,7 +174,7 @@ async def models(inference: "InferenceService", caller: Caller) -> list[str]:
 
 @operations.reads(offline=True)
 async def routes(inference: "InferenceService") -> list[RouteInfo]:
-    """List the models, their prices, and why the last prompt to one has failed.
+    """List the models, their prices, and their last failures.
 
     Example: akshi-node models list
     """
@@ -185,7 +185,7 @@ async def routes(inference: "InferenceService") -> list[RouteInfo]:
 async def check(
     inference: "InferenceService", name: Annotated[str | None, "By default all."] = None
 ) -> list[RouteTest]:
-    """Send a short prompt to a model, and show its answer or its provider's reason for none.
+    """Send a short prompt to a model, and show its answer or refusal.
 
     Example: akshi-node models test anthropic
     """

@@ -118,7 +118,9 @@ def join(
     ] = None,
     direct: Annotated[bool, Option(help="Do not use the brokers that the line names.")] = False,
 ) -> None:
-    """Join the node that printed an invitation: both trust each other. Or join a fleet.
+    """Join the node that printed an invitation.
+
+    Afterwards, both nodes trust each other. Or join a fleet.
 
     The command asks for the line of `invite` or `fleet invite`, or reads it from standard input.
 

@@ -113,7 +113,7 @@ async def list_(invite: "InviteService") -> list[InvitationInfo]:
 async def undo(
     invite: "InviteService", invitation_id: Annotated[str, "Id, or its first digits."]
 ) -> Done:
-    """Withdraw an invitation; if it was used, stop trusting the other node.
+    """Withdraw an invitation, and the trust that it has given.
 
     Example: akshi-node invite undo d229
     """

@@ -1,1 +1,1 @@
-"""Signed entries, which nodes can share."""
+"""Write, read and share signed entries."""

@@ -98,7 +98,7 @@ def proof(
     *,
     out: Annotated[Path, Option("--output", metavar="FILE", help="A new .tar.gz.")],
 ) -> None:
-    """Export the proof that an author signed two histories of a journal.
+    """Export the proof that an author signed two histories.
 
     Example: akshi-node journal proof notes --output fork.tar.gz
     """

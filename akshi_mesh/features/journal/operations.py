@@ -107,7 +107,7 @@ operations = Operations("journal")
 
 @operations.reads(offline=True)
 async def list_(journals: "JournalService") -> list[JournalInfo]:
-    """List the journals that this node has, or that connected peers offer.
+    """List the journals of this node, or those that peers offer.
 
     Example: akshi-node journal list
     """
@@ -116,7 +116,9 @@ async def list_(journals: "JournalService") -> list[JournalInfo]:
 
 @operations.changes()
 async def share(journals: "JournalService", journal: str, peer: With) -> SharedJournal:
-    """Share a journal with a trusted node, which accepts it with one command.
+    """Share a journal with a trusted node.
+
+    That node accepts it with one command.
 
     With `--with @TAG`, the members of a fleet with that tag keep the journal for this node.
 

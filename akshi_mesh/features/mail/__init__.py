@@ -1,4 +1,4 @@
-"""Tasks and answers that wait at a broker for a node that is away.
+"""Show what waits at a broker for a node that is away.
 
     outbox ─▶ poster.py ─▶ the broker ─▶ mailbox.py ─▶ service.py ─▶ engine
 

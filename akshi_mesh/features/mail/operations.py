@@ -37,7 +37,9 @@ operations = Operations("mail")
 
 @operations.reads()
 async def status(mail: "MailService") -> MailStatus:
-    """Show the mailboxes of this node, and whether all is posted, so that it may sleep.
+    """Show this node's mailboxes, and whether all is posted.
+
+    If all is posted, the node may sleep.
 
     Example: akshi-node mail status
     """

@@ -1,4 +1,4 @@
-"""MCP servers of agents, and approval of their tools.
+"""Give agents MCP servers, and approve their tools.
 
 session.py      one session with a server, in both revisions of the protocol
 transports.py   pipes of a jailed program; http.py and endpoint.py: a server on the web

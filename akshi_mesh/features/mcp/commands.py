@@ -92,7 +92,7 @@ def add(
         bool, Option(help="Ask nothing: it may read the paths that it names; believe its hints.")
     ] = False,
 ) -> None:
-    """Install a server, try it in its jail, and give its tools to an agent.
+    """Install a server, try it in its jail, and give it to an agent.
 
     Variables that look like secrets, and headers, go into the vault.
 
@@ -113,7 +113,9 @@ def give(
     server: ServerName,
     agent: Annotated[str, Argument("AGENT", help="The agent that gets it, too.")],
 ) -> None:
-    """Give a server to another agent, too, with the same rights and approved tools.
+    """Give a server to another agent, too.
+
+    It has the same rights and approved tools there.
 
     Example: akshi-node mcp give coder/git reviewer
     """
@@ -123,7 +125,7 @@ def give(
 
 
 def remove(session: Session, server: ServerName) -> None:
-    """Take a server from its agent, and delete its package and its secrets.
+    """Take a server from its agent; delete its package and secrets.
 
     Example: akshi-node mcp remove coder/git
     """
@@ -140,7 +142,9 @@ def reads(
     none: Annotated[bool, Option(help="Take all confirmations back.")] = False,
     yes: Annotated[bool, Option(help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Confirm which tools of a server only read; with ask = "writes", all others ask.
+    """Confirm which tools of a server only read.
+
+    With ask = "writes", all others ask.
 
     Example: akshi-node mcp reads coder/git git_status git_log
     """
@@ -224,7 +228,9 @@ def install(
     ] = None,
     cap: CapOption = None,
 ) -> None:
-    """Let an assistant or editor ask agents: write this node into its list of MCP servers.
+    """Let an assistant or editor ask agents.
+
+    This writes the node into that program's list of MCP servers.
 
     It becomes a client with a token of its own; `client remove` takes that back.
 
@@ -257,7 +263,7 @@ def serve(
     session: Session,  # noqa: ARG001 - as every command
     url: Annotated[str, Argument("URL", help="Where the node answers MCP.")],
 ) -> None:
-    """Pass MCP messages from standard input to a node, and its answers back.
+    """Pass MCP messages between standard streams and a node.
 
     For programs that start their MCP servers; `mcp install` writes this command for them.
 

@@ -158,7 +158,7 @@ operations = Operations("mcp")
 
 @operations.reads()
 async def list_(mcp: "McpService") -> list[McpServerInfo]:
-    """List the MCP servers of all agents, their state, and tools that need your approval.
+    """List all MCP servers, their state, and tools to approve.
 
     Example: akshi-node mcp list
     """
@@ -222,7 +222,10 @@ async def add(
 
 @operations.changes(timeout_s=PATIENT_S)
 async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
-    """Give a server to another agent, too, with the same rights and approved tools."""
+    """Give a server to another agent, too.
+
+    It has the same rights and approved tools there.
+    """
     from akshi_mesh.features.mcp.adding import steps
 
     await mcp.changing(lambda setup: steps.give(setup, agent, server, other))
@@ -231,7 +234,7 @@ async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def remove(mcp: "McpService", agent: str, server: str) -> Done:
-    """Take a server from its agent, and delete its package and its secrets."""
+    """Take a server from its agent; delete its package and secrets."""
     from akshi_mesh.features.mcp.adding import steps
 
     data = await mcp.changing(lambda setup: steps.remove(setup, agent, server))

@@ -404,7 +404,9 @@ def fsck(
 def backup(
     session: Session, file: Annotated[Path, Argument("FILE", help="Name for the new file.")]
 ) -> None:
-    """Copy the node into an encrypted file: keys, secrets, trust, journals, tasks and agents.
+    """Copy the node into an encrypted file.
+
+    It holds keys, secrets, trust, journals, tasks and agents.
 
     The node may run meanwhile. You choose a passphrase, and need it to restore the copy.
 

@@ -39,7 +39,7 @@ CLOCK_MS_MIN = 1_790_000_000_000
 
 
 def doctor(session: Session) -> None:
-    """Find problems of this machine and the node, and show how to fix them.
+    """Find problems of the machine and the node, with remedies.
 
     Example: akshi-node doctor
     """
@@ -55,7 +55,7 @@ def microvm(
         Argument("PACKAGE", help="Debian's kernel and busybox-static; else apt fetches them."),
     ] = None,
 ) -> None:
-    """Build the image for agents of tier 3, and test whether this machine can boot it.
+    """Build the image for agents of tier 3, and try to boot it.
 
     Example: akshi-node microvm
     """
@@ -77,7 +77,7 @@ def microvm(
 
 
 def apparmor(session: Session) -> None:
-    """Print the AppArmor profile with which Ubuntu lets this installation jail programs.
+    """Print the AppArmor profile that jails need on Ubuntu.
 
     Example: akshi-node apparmor > /etc/apparmor.d/akshi-node
     """

@@ -108,7 +108,7 @@ async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
 
 @operations.changes(timeout_s=RELOAD_S)
 async def reload(node: "NodeService") -> Reloaded:
-    """Apply the changed runtime.toml to the running node, whole or not at all.
+    """Apply all changes of runtime.toml, or none, to the node.
 
     Running tasks finish under the old configuration, but lose the rights that were taken away.
 

@@ -1,1 +1,1 @@
-"""List peers, and accept or ignore unknown nodes that want to connect."""
+"""List peers, and accept or ignore unknown nodes."""

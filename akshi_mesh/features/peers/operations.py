@@ -61,7 +61,9 @@ async def brokers(peers: "PeersService") -> list[BrokerInfo]:
 
 @operations.reads()
 async def pending(peers: "PeersService") -> list[PendingPeer]:
-    """List the unknown nodes that want to connect, the last one first, then the ignored ones.
+    """List the unknown nodes that want to connect.
+
+    The last one comes first, and the ignored ones follow.
 
     Example: akshi-node peers pending
     """

@@ -37,7 +37,9 @@ async def drain(
         bool, Option("--wait/--no-wait", help="Wait up to an hour until its tasks have ended.")
     ] = True,
 ) -> DrainState:
-    """Take no new tasks of pools, also after a restart, and finish the others.
+    """Take no new tasks of pools, and finish the others.
+
+    This holds after a restart, too.
 
     Example: akshi-node fleet drain
     """

@@ -38,7 +38,7 @@ operations = Operations("schedule")
 
 @operations.reads()
 async def list_(schedule: "ScheduleService") -> list[ScheduleInfo]:
-    """List the agents with a schedule: the rule, the next task, and the end of the last one.
+    """List each schedule, its next task, and how its last one ended.
 
     Example: akshi-node schedule list
     """

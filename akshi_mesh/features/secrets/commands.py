@@ -66,7 +66,7 @@ def set_secret(
         ),
     ] = None,
 ) -> None:
-    """Store a secret, which is typed on the terminal or read from standard input.
+    """Store a secret, from the terminal or from standard input.
 
     Without --endpoint it may be sent to the URLs in [[secrets]] of the configuration, or to those
     that it had before.

@@ -115,7 +115,9 @@ async def revoke(
 async def restore(
     secrets: "SecretsService", name: str, *, agent: Agent = None, endpoint: Endpoint = None
 ) -> list[SecretInfo]:
-    """Undo `revoke` with the same options; without options, undo all for this secret.
+    """Undo `revoke` with the same options.
+
+    Without options, undo all for this secret.
 
     Example: akshi-node secrets restore weather --agent reader
     """

@@ -392,7 +392,7 @@ async def cancel(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskI
 
 @operations.changes()
 async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
-    """Run a task again that was interrupted when the node stopped or crashed.
+    """Run a task again that a stop or a crash has interrupted.
 
     Example: akshi-node task resume 9b1c02de
     """
@@ -401,7 +401,9 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 @operations.changes(timeout_s=PATIENT_S)
 async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
-    """Repeat a finished task with its recorded answers, and compare the results.
+    """Repeat a finished task with its recorded answers.
+
+    It compares the two results.
 
     Example: akshi-node task replay 9b1c02de
     """

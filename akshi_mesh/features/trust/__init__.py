@@ -1,4 +1,4 @@
-"""Nodes that this node trusts, and their rights.
+"""Choose the nodes that this node trusts, and their rights.
 
 service.py       the nodes that are trusted
 permissions.py   the rights of peers, and of the tasks that they send

@@ -121,7 +121,7 @@ def show(
     session: Session,
     who: Annotated[str, Argument("WHO", help="A DID, or the name given with --name.")],
 ) -> None:
-    """Show one trusted node, and what this node may do there, as far as it knows.
+    """Show a trusted node, and this node's known rights there.
 
     Example: akshi-node trust show bob
     """
@@ -191,7 +191,9 @@ def revoked(
     session: Session,
     file: Annotated[Path, Argument("FILE", help="A node's revocation.cbor.")],
 ) -> None:
-    """Import a node's revocation of its own key, and never trust that key again.
+    """Import a node's revocation of its own key.
+
+    That key is never trusted again.
 
     Example: akshi-node trust revoked revocation.cbor
     """

@@ -125,7 +125,9 @@ async def remove(
         str | None, Option(metavar="CAP", help="Remove only this capability, such as journal.")
     ] = None,
 ) -> Done:
-    """Stop trusting a node or a fleet: close its connection and cancel its tasks.
+    """Stop trusting a node or a fleet.
+
+    This closes its connection and cancels its tasks.
 
     Example: akshi-node trust remove bob
     """
@@ -142,7 +144,10 @@ async def remove(
 
 @operations.changes(offline=True)
 async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
-    """Import a node's revocation of its own key, and never trust that key again."""
+    """Import a node's revocation of its own key.
+
+    That key is never trusted again.
+    """
     return trust.info(trust.take_revocation(revocation))
 
 
@@ -150,7 +155,7 @@ async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
 async def accept_fork(
     trust: "TrustService", who: Annotated[str, "A DID, or the name given with --name."]
 ) -> Done:
-    """Show new journal entries of a node again, although it wrote two histories.
+    """Show new entries of a node that wrote two histories.
 
     Example: akshi-node trust accept-fork bob
     """

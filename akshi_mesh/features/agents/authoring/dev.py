@@ -80,7 +80,7 @@ def dev(
         ),
     ] = False,
 ) -> None:
-    """Run an agent at each save of its file, and show all that it does. Ctrl-C ends it.
+    """Run an agent at each save of its file, and show what it does. Ctrl-C ends it.
 
     An agent that is in runtime.toml runs with its rights there, and answers others meanwhile, too.
     Any other one exists until the command ends, with the rights that --allow gives.

@@ -3,10 +3,9 @@
 from contextlib import suppress
 from typing import Annotated
 
-import click
-
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.agents import operations
@@ -39,7 +38,13 @@ NONE_TO_USE = "no agent that this node may use"
 FOLLOW_S = 60.0  # before the node is asked again
 
 
-def register(app: click.Group) -> None:
+def register(app: CommandGroup) -> None:
+    app.headings = {
+        "Add and change": "add allow deny remove",
+        "Look and control": "list show caps logs start stop restart reload",
+        "Packages": "pack update rollback deploy",
+        "Write one": "new dev test build inspect",
+    }
     command(app, "list")(list_agents)
     operation_command(app, operations.show, print_usage)
     operation_command(app, operations.caps, print_caps)
@@ -52,6 +57,7 @@ def register(app: click.Group) -> None:
     for function in (deny, pack, update, deploy, rollback, remove):
         command(app, function.__name__)(function)
     operation_command(app, operations.accept_runtime, print_accepted)
+    app.commands["accept-runtime"].hidden = True
     command(app, "dev")(dev)
     command(app, "logs")(logs)
     command(app, "test")(run_pytest)
@@ -66,7 +72,9 @@ def list_agents(
         str | None, Argument("PEER", help="Name or DID of another node, or @TAG.")
     ] = None,
 ) -> None:
-    """List the agents of the running node, or those of other nodes that this node may use.
+    """List the agents of this node, or those of others.
+
+    Of other nodes, it lists the agents that this node may use.
 
     Example: akshi-node agents list
     """

@@ -216,7 +216,9 @@ def pack(
         Option(metavar="PATTERN", help="Files of its folder that are not code; repeatable."),
     ] = None,
 ) -> None:
-    """Write an agent into one signed file: its code, its libraries and the rights that it wants.
+    """Write an agent into one signed file.
+
+    The file has its code, its libraries and the rights that it wants.
 
     Example: akshi-node agents pack clerk --version 1.0 --out clerk.akshi
     """
@@ -238,7 +240,7 @@ def update(
     dry_run: Annotated[bool, Option("--dry-run", help="Only show what would change.")] = False,
     yes: YesOption = False,
 ) -> None:
-    """Give an agent the code of another package, and show what changes. It gets no right unasked.
+    """Show what another package changes, and give it to an agent. It gets no right unasked.
 
     Running tasks end with their old code. Another signer than before must be named with --signer.
 
@@ -316,7 +318,9 @@ def remove(
     wait: WaitOption = DEPLOY_WAIT_S,
     yes: YesOption = False,
 ) -> None:
-    """Remove an agent from runtime.toml and the running node, and name all that refers to it.
+    """Remove an agent, and name all that refers to it.
+
+    It leaves runtime.toml and the running node.
 
     With --to or --everywhere, remove it from nodes that it was deployed to instead.
 
@@ -343,7 +347,9 @@ def allow_more(
     *,
     budget: BudgetOption = None,
 ) -> None:
-    """Give an agent further capabilities or a budget, in runtime.toml and in the running node.
+    """Give an agent further capabilities or a budget.
+
+    They count in runtime.toml and in the running node.
 
     Example: akshi-node agents allow clerk inference --budget 2.00USD
     """
@@ -361,7 +367,9 @@ def deny(
     *,
     budget: Annotated[bool, Option("--budget", help="Take its budget away.")] = False,
 ) -> None:
-    """Take capabilities or the budget from an agent, at once, also from its running tasks.
+    """Take capabilities or the budget from an agent, at once.
+
+    Its running tasks lose them, too.
 
     Example: akshi-node agents deny clerk http_fetch:example.org
     """

@@ -26,7 +26,9 @@ def run_pytest(
         str | None, Option("--only", metavar="NAME", help="Only tests whose name has this.")
     ] = None,
 ) -> None:
-    """Run the tests of a Python agent with pytest, and the agent in its real runtime.
+    """Run the tests of a Python agent with pytest.
+
+    The agent runs in its real runtime.
 
     Example: akshi-node agents test --only notes
     """
@@ -45,7 +47,9 @@ def new(
         Option("--dir", metavar="DIR", help="Directory of the project; by default ./NAME."),
     ] = None,
 ) -> None:
-    """Create a project for a new agent, with a test and a runtime.toml.
+    """Create a project for a new agent, with a test.
+
+    It has a runtime.toml, too.
 
     Example: akshi-node agents new counter --lang python
     """
@@ -106,7 +110,9 @@ def inspect(
         bool, Option("--quick", help="Read only its imports, without compiling.")
     ] = False,
 ) -> None:
-    """Show what a component needs, whether a node would run it, and what -c allows it.
+    """Show what a component needs, and whether a node would run it.
+
+    With -c, it also shows what that configuration allows it.
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """

@@ -1,0 +1,68 @@
+"""List the commands of a group under headings, and help a person who types another word."""
+
+from collections.abc import Mapping
+from difflib import get_close_matches
+from types import MappingProxyType
+from typing import Final
+
+import click
+
+from akshi_mesh.errors import UsageError
+
+SUMMARY_LENGTH_MAX: Final = 200  # no summary is cut: on a narrow terminal it takes two lines
+MEANT_MAX: Final = 4
+_SAME_JOB: Final = (
+    {"remove", "rm", "delete", "del", "uninstall"},
+    {"list", "ls"},
+    {"add", "set", "create", "install"},
+    {"show", "get", "info"},
+)
+
+
+class CommandGroup(click.Group):
+    """A group that lists its commands in the order in which they were registered.
+
+    Attributes:
+        headings: the names of the commands under each heading; the rest stands last.
+        instead: the command that a person wants who types no command of this group, if any.
+    """
+
+    headings: Mapping[str, str] = MappingProxyType({})
+    instead = ""
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        del ctx
+        return list(self.commands)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        found = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
+        rest = {name: one for name, one in found.items() if one is not None and not one.hidden}
+        width = max(map(len, rest), default=0)
+        last = "More" if self.headings else "Commands"
+        for heading, names in (*self.headings.items(), (last, " ".join(rest))):
+            rows = [
+                (name.ljust(width), rest.pop(name).get_short_help_str(SUMMARY_LENGTH_MAX))
+                for name in names.split()
+                if name in rest
+            ]
+            if rows:
+                with formatter.section(heading):
+                    formatter.write_dl(rows)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        word = args[0]
+        if ctx.resilient_parsing or word.startswith("-") or self.get_command(ctx, word):
+            return super().resolve_command(ctx, args)
+        meant = [f"{ctx.command_path} {one}" for one in self.meant(ctx, word.lower())]
+        if not meant and self.instead:
+            meant = [f"{ctx.find_root().command_path} {self.instead}"]
+        hint = ", or ".join(meant[:MEANT_MAX]) or f"{ctx.command_path} --help"
+        raise UsageError(f"no such command {word!r}", hint=hint)
+
+    def meant(self, context: click.Context, word: str) -> list[str]:
+        """Return the commands that a person may mean by `word`, as they follow this group."""
+        names = self.list_commands(context)
+        same = [name for job in _SAME_JOB if word in job for name in names if name in job]
+        return same or get_close_matches(word, names, cutoff=0.7)

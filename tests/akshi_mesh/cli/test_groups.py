@@ -1,0 +1,61 @@
+"""A person finds each command: in short lists of whole sentences, or by another word for it."""
+
+import re
+
+import click
+import pytest
+
+from akshi_mesh.program.commands import HEADINGS, TRIED, app
+from akshi_mesh.program.main import main
+
+
+def groups(group, path=()):
+    yield path
+    for name in group.list_commands(None):
+        if isinstance(command := group.get_command(None, name), click.Group):
+            yield from groups(command, (*path, name))
+
+
+def test_each_heading_has_few_commands_and_each_summary_is_one_whole_line(capsys, monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    wrong = []
+    for path in groups(app):
+        assert main([*path, "--help"]) == 0
+        sections = re.findall(r"^(\w[\w ]*):\n((?:  .*\n)+)", capsys.readouterr().out, re.M)
+        lists = [text.splitlines() for name, text in sections if name != "Options"]
+        assert lists, path
+        assert max(map(len, lists)) <= 12, path
+        rows = [row for rows in lists for row in rows]
+        wrong += [row for row in rows if not re.fullmatch(r"  [a-z-]+ +[A-Z].*[^.]\.", row)]
+    assert wrong == []
+
+
+def test_headings_and_tried_words_name_commands_that_exist():
+    named = {name for names in HEADINGS.values() for name in names.split()}
+    named |= {command.split()[0] for command in TRIED.values()} - {"--help", "--version"}
+    assert named <= set(app.list_commands(None))
+    assert not TRIED.keys() & set(app.list_commands(None))
+
+
+@pytest.mark.parametrize(
+    ("typed", "hint"),
+    [
+        ("approve apr-1", "approvals approve"),
+        ("model", "models"),
+        ("agent add", "agents"),
+        ("start", "run --detach"),
+        ("help", "--help"),
+        ("version", "--version"),
+        ("ps", "agents list"),
+        ("ask", "task send"),
+        ("reply", "task reply"),
+        ("Staus", "status"),
+        ("agents rm clerk", "agents remove"),
+        ("secrets add key", "secrets set"),
+        ("deploy x.akshi --to bob", "agents deploy FILE --to NODE"),
+        ("frobnicate", "--help"),
+    ],
+)
+def test_a_word_that_people_try_names_the_command_that_does_it(typed, hint, capsys):
+    assert main(typed.split()) == 2
+    assert capsys.readouterr().err.endswith(f"hint: akshi-node {hint}\n")
