@@ -7,10 +7,14 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final, NoReturn
 
+import structlog
+
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.listeners import strangers_at
 from akshi_mesh.config.listener import ListenerConfig
+from akshi_mesh.process.late_address import bind_or_await, is_missing
 
+log = structlog.get_logger()
 BACKLOG: Final = 64
 PORTS_TRIED: Final = 20
 LOOPBACK: Final = ("127.0.0.1", "::1")
@@ -31,11 +35,11 @@ def listening(
         ports: how many ports may be tried.
 
     Raises:
-        Unavailable: no port is free, or this machine has no such address.
+        Unavailable: no port is free, or this machine has no such address and none may come late.
     """
     hosts = [config.bind]
     if config.is_local:
-        hosts += [host for host in LOOPBACK if host != config.bind and _is_here(host)]
+        hosts += [host for host in LOOPBACK if host != config.bind and not is_missing(host)]
     with ExitStack() as opened:
         for port in range(config.port, min(config.port + ports, 65_536)):
             try:
@@ -80,21 +84,13 @@ def tls_of(config: ListenerConfig, section: str) -> ssl.SSLContext | None:
     return tls
 
 
-def _is_here(host: str) -> bool:
-    """Return False if this machine has no such address, such as ::1 without IPv6."""
-    try:
-        _bound(host, 0).close()
-    except OSError:
-        return False
-    return True
-
-
 def _bound(host: str, port: int) -> socket.socket:
     """Return a socket that listens. Raises OSError."""
     listener = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind((host, port))
+        if not bind_or_await(listener, host, port):
+            log.warning("address.awaited", address=f"{host}:{port}", why="this machine lacks it")
         listener.listen(BACKLOG)
         listener.setblocking(False)
     except OSError:

@@ -149,9 +149,7 @@ def root(
     if not (peer or listen or config or home):
         click.echo(ctx.get_help())
         ctx.exit(2)
-    run.run_node_here(
-        open_session(ctx, home, config, as_json=json), peers=tuple(peer or ()), listen=listen
-    )
+    run.run(open_session(ctx, home, config, as_json=json), peer=peer, listen=listen)
 
 
 app = RootGroup(

@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING, Annotated
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.keep import StartOptions, note_other_config
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.ready import print_ready
 from akshi_mesh.cli.session import LOCK_PATIENCE_S, START_S, Session, command
-from akshi_mesh.errors import OperatorError
+from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.process.background import fork_until_ready, logging_to
 from akshi_mesh.process.home import HomeBusy
+from akshi_mesh.process.late_address import MAY_COME_LATE
 from akshi_mesh.process.restart import Restart, was_restarted
 
 if TYPE_CHECKING:
@@ -76,35 +78,37 @@ def run(
         ),
     ] = False,
     init: Annotated[
-        bool, Option("--init", help="First create the node as `init` does, if there is none.")
+        bool,
+        Option("--init", help="Create the node if there is none, and keep its first --listen."),
+    ] = False,
+    keep: Annotated[
+        bool, Option("--keep", help="Write --listen and --peer into runtime.toml for later starts.")
+    ] = False,
+    await_address: Annotated[
+        bool, Option("--await-address", help="Start even if this machine lacks an address so far.")
     ] = False,
 ) -> None:
     """Start the node, and run it until it is stopped.
 
     Example: akshi-node run --detach
     """
+    if keep and listen is None and not peer:
+        raise UsageError("--keep needs --listen or --peer")
     if init:
         from akshi_mesh.cli import init as creation
 
         if not creation.has_node(session.home):
             creation.init(session)
-    run_node_here(session, peers=tuple(peer or ()), listen=listen, hold=hold, detach=detach)
+    MAY_COME_LATE.set(await_address or "NOTIFY_SOCKET" in os.environ)
+    options = StartOptions.of(session, listen=listen, peers=tuple(peer or ()), keep=keep, init=init)
+    run_node_here(session, options, hold=hold, detach=detach)
 
 
 def run_node_here(
-    session: Session,
-    *,
-    peers: tuple[str, ...],
-    listen: str | None,
-    hold: bool = False,
-    detach: bool = False,
+    session: Session, options: StartOptions, *, hold: bool = False, detach: bool = False
 ) -> None:
-    """Run the node of this home; if it runs already, tell it to connect to `peers`."""
-
-    def read_config() -> "Config":
-        return session.config().with_command_line(listen=listen, peers=peers)
-
-    config = read_config()
+    """Run the node of this home; if it runs already, tell it to connect to the peers."""
+    config, peers = options.config(), options.peers
     for known in config.notes:
         output.note(str(known))
     session.require_home()
@@ -113,9 +117,9 @@ def run_node_here(
         leave = fork_until_ready(session.home.log_path, partial(_try_to_link, session, peers))
     try:
         with session.home.lock("node", patience_s=START_S if is_again else LOCK_PATIENCE_S):
-            _run_locked(session, config, read_config, hold=hold, detach=detach, leave=leave)
+            _run_locked(session, config, options, hold=hold, detach=detach, leave=leave)
     except HomeBusy:
-        if not peers or listen is not None or hold:
+        if not peers or options.listen is not None or options.keeps_peers or hold:
             raise
         _try_to_link(session, peers[:-1])
         _link(session, peers[-1])
@@ -124,7 +128,7 @@ def run_node_here(
 def _run_locked(
     session: Session,
     config: "Config",
-    read_config: "Callable[[], Config]",
+    options: StartOptions,
     *,
     hold: bool,
     detach: bool,
@@ -139,6 +143,7 @@ def _run_locked(
         from akshi_mesh.process.logs import configure_logs
 
     def ready(status: "NodeStatus") -> None:
+        options.keep(is_watched=detach or sys.stderr.isatty())
         print_ready(session, status)
         _print_missing_setup(config, status)
         if leave is not None:
@@ -151,6 +156,7 @@ def _run_locked(
         is_stuck = has_prompted() and not sys.stdin.isatty()
         return "it has no terminal to ask for its passphrase" if is_stuck else None
 
+    note_other_config(session)
     output.detach()
     session.home.remember_config(config.source)
     with logging_to(session.home.log_path) if detach else nullcontext() as log:
@@ -158,7 +164,7 @@ def _run_locked(
         run_node(
             config,
             session.home,
-            read_config=read_config,
+            read_config=options.config,
             token=session.home.api_token(),
             passphrase=ask,
             ready=ready,

@@ -23,6 +23,10 @@ BUG: Final = "internal error; see `link.bug` in the log"
 ELSEWHERE: Final = "from another network: docs/howto/anywhere.md"
 
 
+class AddressMissing(AkshiError):
+    """The node cannot listen: this machine lacks the address, or its name is unknown so far."""
+
+
 class MalformedAddress(AkshiError, ValueError):
     """The text is not an address of a node.
 

@@ -48,6 +48,7 @@ from akshi_mesh.transport.errors import (
     key_shared,
 )
 from akshi_mesh.transport.handshake import Initiation, Refusal
+from akshi_mesh.transport.late_listener import listen_when_there
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
 from akshi_mesh.transport.reconnect_policy import (
@@ -219,19 +220,21 @@ class Links:
         self,
         *,
         listen: Address | None,
+        may_come_late: bool = False,
         task_status: trio.TaskStatus[Address | None] = trio.TASK_STATUS_IGNORED,
     ) -> NoReturn:
         """Keep links until cancelled; `task_status.started` gets the address that it listens on.
 
         Raises:
-            AkshiError: the address is in use, or does not belong to this machine.
+            AkshiError: the address is in use; or this machine lacks it, without `may_come_late`.
         """
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             bound: Address | None = None
             if listen is not None:
-                serve = self._transports[listen.scheme].listen
-                bound = await nursery.start(serve, listen, self._accept)
+                serve = partial(self._transports[listen.scheme].listen, listen, self._accept)
+                late = partial(listen_when_there, serve, listen)
+                bound = await nursery.start(late if may_come_late else serve)
             self.use_brokers(self._first_brokers)
             nursery.start_soon(self._wake_policy)
             nursery.start_soon(self._tick)

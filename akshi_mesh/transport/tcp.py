@@ -18,18 +18,14 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import ELSEWHERE, NoAddressAnswers
+from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, NoAddressAnswers
 from identity.errors import AkshiError
 from sandbox.pacing.socket_stream import FastSocketStream
 
 CONNECT_S: Final = 5.0
 LOOKUPS_MAX: Final = 16  # of names at the same time; each may block a thread for half a minute
 _LOOK: Final = f"see that the address is right, and that the other machine is on; {ELSEWHERE}"
-_HINTS: Final = {
-    # A machine that refuses is on, and its node is not.
-    os.strerror(errno.ECONNREFUSED).lower(): "on the other machine: akshi-node run",
-    os.strerror(errno.ENETUNREACH).lower(): f"connect this machine to its network; {ELSEWHERE}",
-}
+_MISSING: Final = (errno.EADDRNOTAVAIL, errno.ENODEV)
 # Addresses for documentation (RFC 5737, RFC 3849): the default route leads there.
 _IPV4: Final = (socket.AF_INET, "192.0.2.1")
 _IPV6: Final = (socket.AF_INET6, "2001:db8::1")
@@ -79,7 +75,8 @@ class TcpTransport:
         """Accept connections at `address`; if its port is 0, the system chooses one.
 
         Raises:
-            AkshiError: the address cannot be used.
+            AddressMissing: this machine has no such address.
+            AkshiError: the address cannot be used for another reason.
         """
 
         async def serve(stream: trio.SocketStream) -> None:
@@ -96,8 +93,10 @@ class TcpTransport:
         try:
             listeners = await trio.open_tcp_listeners(address.port, host=address.host)
         except OSError as failure:
-            hint = "choose another address: akshi-node run --listen HOST:PORT"
-            raise AkshiError(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
+            hint = "choose another address: akshi-node run --listen HOST:PORT --keep"
+            is_missing = isinstance(failure, socket.gaierror) or failure.errno in _MISSING
+            kind = AddressMissing if is_missing else AkshiError
+            raise kind(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
         task_status.started(Address(*listeners[0].socket.getsockname()[:2]))
         await trio.serve_listeners(serve, listeners)
 
@@ -156,10 +155,22 @@ async def _connect(address: Address) -> TcpStream:
         ) from failure
     except OSError as failure:
         why = _why(failure)
-        raise NoAddressAnswers(f"{address}: {why}", hint=_HINTS.get(why, _LOOK)) from failure
+        raise NoAddressAnswers(f"{address}: {why}", hint=_remedy(why, address)) from failure
     except UnicodeError as failure:  # the resolver refuses an empty or a long label in this way
         raise NoAddressAnswers(f"{address}: not a host", hint=_LOOK) from failure
     return TcpStream(stream)
+
+
+def _remedy(why: str, address: Address) -> str:
+    if why == os.strerror(errno.ECONNREFUSED).lower():
+        # A machine that refuses is on. Its node is not, or listens elsewhere, such as on loopback.
+        wildcard = "::" if ":" in address.host else "0.0.0.0"  # noqa: S104 - only advice
+        listen = address if address.is_local else Address(wildcard, address.port)
+        again = f"if it runs, start it again with --listen {listen} --keep"
+        return f"on the other machine: akshi-node run; {again}"
+    if why == os.strerror(errno.ENETUNREACH).lower():
+        return f"connect this machine to its network; {ELSEWHERE}"
+    return _LOOK
 
 
 def _why(failure: OSError) -> str:

@@ -139,7 +139,8 @@ def _print_next_steps(session: Session, made: NewFleet) -> None:
 
 
 def _print_start(*, has_broker: bool) -> None:
-    output.hint("akshi-node run --detach" if has_broker else "akshi-node run --listen 0.0.0.0:4820")
+    listening = "akshi-node run --listen 0.0.0.0:4820 --keep"
+    output.hint("akshi-node run --detach" if has_broker else listening)
 
 
 def join(session: Session, line: str, name: str | None) -> None:

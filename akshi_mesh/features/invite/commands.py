@@ -96,7 +96,8 @@ def _print_ways(made: operations.NewInvitation) -> None:
         )
     elif made.is_local:
         output.note(
-            "only this machine reaches this node; for others, start it with --listen 0.0.0.0:4820"
+            "only this machine reaches this node;"
+            " for others, start it with --listen 0.0.0.0:4820 --keep"
         )
     if made.through:
         output.note(f"the other node finds this one through {', '.join(made.through)}")

@@ -286,7 +286,7 @@ class InviteService:
             return (), tuple(map(Did, neighbours))
         raise Denied(
             "no other node can reach this one; stop it, and start it with an address",
-            hint="akshi-node run --listen 0.0.0.0:4820",
+            hint="akshi-node run --listen 0.0.0.0:4820 --keep",
         )
 
     async def join(self, line: str, *, name: str | None, direct: bool = False) -> Joined:

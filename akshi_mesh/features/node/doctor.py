@@ -6,7 +6,6 @@
 import os
 import re
 import shutil
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -20,7 +19,7 @@ from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.peer_rows import older_release
 from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.errors import OperatorError, Refused
-from akshi_mesh.features.node import operations
+from akshi_mesh.features.node import network_checks, operations
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import shared_cache
 from identity.errors import AkshiError
@@ -311,17 +310,18 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     except NoNode:
         yield _passed("node", "does not run")
         if config is not None and config.mesh.listen is not None:
-            yield port_finding(config.mesh.listen.host, config.mesh.listen.port)
+            yield network_checks.port_finding(config.mesh.listen.host, config.mesh.listen.port)
         return
     except OperatorError as failure:
         yield _bad("node", str(failure), failure.hint)
         return
-    listens = f"listens on {status['listen']}" if status["listen"] else "does not listen"
-    yield _passed("node", f"runs as process {status['pid']}, {listens}")
+    yield _passed("node", f"runs as process {status['pid']}, {network_checks.listens(status)}")
+    yield from network_checks.address_findings(status, config)
     yield from _inside_node(session)
     if config is not None and config.mesh.brokers:
         yield from _brokers(session)
         yield from _mail(session)
+    locked_out = network_checks.locked_out(status, config)
     for peer in status["peers"]:
         name = peer["name"] or peer["did"]
         if peer["state"] == "linked" or not peer["why"]:
@@ -329,11 +329,10 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
             state = f"{peer['state']} through {peer['via']}" if peer["via"] else peer["state"]
             yield _passed(f"peer {name}", state + (older and f"; {older}: {peer['upgrade']}"))
         else:
-            yield _bad(
-                f"peer {name}",
-                f"{peer['state']}: {peer['why']}",
-                peer["hint"] or "akshi-node peers",
-            )
+            remedy = peer["hint"] or "akshi-node peers"
+            if peer["did"] in locked_out:
+                remedy = f"first mend `listen` above; if that is not enough, {remedy}"
+            yield _bad(f"peer {name}", f"{peer['state']}: {peer['why']}", remedy)
     for agent in status["agents"]:
         if agent["why"]:
             why = f"{agent['state']}: {agent['why']}"
@@ -387,20 +386,6 @@ def _inside_node(session: Session) -> "Iterator[Finding]":
     for found in (*files, *_tier_findings(report["isolation"])):
         if not found["ok"]:
             yield {**found, "what": f"{found['what']} in the node"}
-
-
-def port_finding(host: str, port: int) -> "Finding":
-    """Return whether a node could listen at this address."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as trial:
-        # As the node does: an old connection in its last minutes is not in the way.
-        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
-            trial.bind((host, port))
-        except OSError as failure:
-            why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
-            return _bad("port", why, "akshi-node run --listen HOST:PORT")
-    return _passed("port", f"{host}:{port} is free")
 
 
 def _try(what: str, check: Callable[[], str]) -> "Finding":

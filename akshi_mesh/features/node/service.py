@@ -349,7 +349,7 @@ class NodeService:
         Raises:
             BadRequest, Denied: the start would fail; the node goes on.
         """
-        from akshi_mesh.features.node.doctor import port_finding  # loads much of the command line
+        from akshi_mesh.features.node.network_checks import port_finding
 
         listen = (await self.reload.checked()).mesh.listen
         if listen is not None and listen.port != (self.bound and self.bound.port):

@@ -9,17 +9,22 @@ import re
 import shutil
 import subprocess
 import sys
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final
 
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.keep import keep, note_other_config
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import Refused
+from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.installation import installed_command
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
 
 # Nothing here creates a namespace: the jail of the agents needs to create its own.
 # RestrictSUIDSGID would deny openat2, with which the node opens the files of agents.
@@ -39,6 +44,8 @@ RestartSec=2
 # A wrong configuration or a refused start does not mend itself.
 RestartPreventExitStatus=2 3
 KillMode=mixed
+# If the kernel kills an agent for lack of memory, the node goes on.
+OOMPolicy=continue
 TimeoutStartSec=300
 TimeoutStopSec=15
 PassEnvironment=AKSHI_SPEND_KILL_SWITCH AKSHI_PASSPHRASE_FILE
@@ -53,6 +60,8 @@ SystemCallArchitectures=native
 WantedBy={target}
 """
 
+# Variables with paths that a start needs. None of them is a secret.
+_KEPT_PATHS: Final = ("AKSHI_PASSPHRASE_FILE", "SSL_CERT_FILE", "SSL_CERT_DIR")
 _ESCAPES: Final = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "%": "%%", "$": "$$"}
 
 
@@ -67,20 +76,31 @@ def install(
     only_print: Annotated[
         bool, Option("--print", help="Print the unit, and install nothing.")
     ] = False,
+    listen: Annotated[
+        str | None,
+        Option(
+            "--listen", metavar="HOST:PORT", help="Write this address, or `off`, into the file."
+        ),
+    ] = None,
 ) -> None:
     """Start the node now and whenever the machine starts.
 
     Example: akshi-node service install
     """
     session.require_home()
-    config = session.config()  # a mistake is better found here than in the journal of systemd
-    text = unit(session.home, config.source if session.config_path else None)
+    if only_print and listen is not None:
+        raise UsageError("--print changes nothing, so it takes no --listen")
+    # A mistake is better found here than in the journal of systemd.
+    config = session.config().with_command_line(listen=listen, peers=())
+    text = unit(session.home, config.source if session.config_path else None, _variables(config))
+    _note_differences(session, config)
     if only_print:
         output.print_lines(*text.splitlines())
         return
     _require_systemd()
     if session.home.is_held() and not unit_path(session.home).exists():
         raise Refused("the node runs already, outside systemd", hint="akshi-node stop")
+    keep(session, listen=listen)
     path = unit_path(session.home)
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(text, encoding="utf-8")
@@ -91,7 +111,7 @@ def install(
     options = " ".join(_scope())
     output.note(f"its log: journalctl {options} -u {path.name} -f".replace("  ", " "))
     if _scope():
-        output.note("to keep it running while you are not logged in: loginctl enable-linger")
+        output.note("to run it before you log in, and after you log out: loginctl enable-linger")
 
 
 def remove(session: Session) -> None:
@@ -109,18 +129,47 @@ def remove(session: Session) -> None:
     session.answer({"unit": str(path)}, text=f"{path.name} is removed")
 
 
-def unit(home: Home, config: str | None) -> str:
-    """Return the text of the unit that runs the node of `home`."""
+def unit(home: Home, config: str | None, variables: Mapping[str, str] | None = None) -> str:
+    """Return the text of the unit that runs the node of `home`, with these `variables`."""
     from sandbox.runtimes.obstacles import has_apparmor_restriction
 
     # The AppArmor profile belongs to the program akshi-node, not to Python.
     program = installed_command() if has_apparmor_restriction() else None
     words = [str(program)] if program else [sys.executable, "-I", "-m", "akshi_mesh"]
-    words += ["run", "--home", str(home.path)]
+    words += ["run", "--await-address", "--home", str(home.path)]
     if config is not None:
         words += ["-c", config]
     target = "default.target" if _scope() else "multi-user.target"
-    return UNIT.format(command=" ".join(map(_quoted, words)), target=target)
+    environment = "".join(  # systemd expands no $ in these lines
+        f"Environment={_quoted(f'{name}={value}').replace('$$', '$')}\n"
+        for name, value in (variables or {}).items()
+    )
+    command = " ".join(map(_quoted, words))
+    return UNIT.format(command=command, target=target).replace("\nUMask=", f"\n{environment}UMask=")
+
+
+def _variables(config: "Config") -> dict[str, str]:
+    """Return the variables of this shell without which the node would not start as it does here."""
+    found = {
+        name: str(Path(os.environ[name]).absolute()) for name in _KEPT_PATHS if os.getenv(name)
+    }
+    servers = [server for agent in config.agents for server in agent.mcp_servers]
+    if "PATH" in os.environ and any(one.argv and "/" not in one.argv[0] for one in servers):
+        found["PATH"] = os.environ["PATH"]
+    return found
+
+
+def _note_differences(session: Session, config: "Config") -> None:
+    """Say what a node has in this shell, or may have had, and lacks as a service."""
+    note_other_config(session)
+    listen = config.mesh.listen
+    if listen is not None and listen.is_local and not config.mesh.brokers:
+        output.note(f"only this machine reaches {listen}; for others, add --listen 0.0.0.0:4820")
+    needed = {source.variable for source in config.secrets if source.variable}
+    needed |= {name for agent in config.agents for one in agent.mcp_servers for name in one.env}
+    if names := ", ".join(sorted(needed - _variables(config).keys())):
+        output.note(f"the service does not get {names} from this shell")
+        output.hint("keep each value in the vault (docs/howto/secrets.md), or in a drop-in unit")
 
 
 def unit_path(home: Home) -> Path:

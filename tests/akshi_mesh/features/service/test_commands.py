@@ -23,6 +23,8 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
     home.create()
     monkeypatch.setattr(commands, "_scope", lambda: ["--user"])
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    for name in commands._KEPT_PATHS:
+        monkeypatch.delenv(name, raising=False)
     return home
 
 
@@ -100,3 +102,23 @@ def test_node_tells_systemd_when_it_is_ready(tmp_path: Path) -> None:
                 assert manager.recv(100) == b"READY=1"
             finally:
                 node.terminate()
+
+
+def test_service_keeps_the_address_and_the_paths_of_the_shell(
+    home, systemctl, monkeypatch, capsys, tmp_path
+):
+    home.config_path.write_text(
+        '[[router.routes]]\nname = "a"\nprovider = "openai"\nmodel = "m"\n'
+        'base_url = "http://127.0.0.1:9/v1"\napi_key = "${MODEL_KEY}"\n'
+    )
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("AKSHI_PASSPHRASE_FILE", "100% $ecret")
+    monkeypatch.setenv("MODEL_KEY", "not for the unit")
+    assert main(["service", "install", "--listen", "0.0.0.0:4820", "--home", str(home.path)]) == 0
+    assert 'listen = "0.0.0.0:4820"' in home.config_path.read_text()
+    unit = commands.unit_path(home).read_text()
+    assert f'\nEnvironment="AKSHI_PASSPHRASE_FILE={tmp_path}/100%% $ecret"\n' in unit
+    assert "\nOOMPolicy=continue\n" in unit
+    assert '"--await-address"' in unit
+    assert "not for the unit" not in unit
+    assert "does not get MODEL_KEY" in capsys.readouterr().err

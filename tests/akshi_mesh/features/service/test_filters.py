@@ -29,7 +29,16 @@ SETTINGS = {
     "UMask=0077": "import os; os.umask(0o077)",
     "LimitCORE=0": "import resource; resource.setrlimit(resource.RLIMIT_CORE, (0, 0))",
 }
-OF_THE_MANAGER = ("Type=", "Exec", "Restart", "KillMode=", "Timeout", "PassEnvironment=", "#")
+OF_THE_MANAGER = (
+    "Type=",
+    "Exec",
+    "Restart",
+    "KillMode=",
+    "OOM",
+    "Timeout",
+    "PassEnvironment=",
+    "#",
+)
 READER = """
 [[agents]]
 name = "reader"

@@ -1,0 +1,75 @@
+"""The checks of `doctor` for the addresses at which a node listens."""
+
+import socket
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from akshi_mesh.process.late_address import is_missing
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding, NodeStatus
+    from akshi_mesh.config.model import Config
+
+_ONLY_HERE: Final = ", which only this machine reaches"
+_ANOTHER: Final = "akshi-node run --listen HOST:PORT --keep"
+
+
+def port_finding(host: str, port: int) -> "Finding":
+    """Return whether a node could listen at this address."""
+    from akshi_mesh.transport.address import Address
+
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with socket.socket(family, socket.SOCK_STREAM) as trial:
+        # As the node does: an old connection in its last minutes is not in the way.
+        trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            trial.bind((host, port))
+        except OSError as failure:
+            why = f"{host}:{port}: {(failure.strerror or 'unusable').lower()}"
+            return {"what": "port", "ok": False, "why": why, "remedy": _ANOTHER}
+    why = f"{host}:{port} is free" + "; only this machine reaches it" * Address(host, port).is_local
+    return {"what": "port", "ok": True, "why": why, "remedy": ""}
+
+
+def listens(status: "NodeStatus") -> str:
+    """Return where a running node listens, in words."""
+    if not status["listen"]:
+        return "does not listen"
+    return f"listens on {status['listen']}" + _ONLY_HERE * _is_only_here(status)
+
+
+def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
+    """Return the DIDs of the peers that must dial this node, if no other machine can do that."""
+    if not _is_only_here(status) or (config is not None and config.mesh.brokers):
+        return []
+    away = [peer for peer in status["peers"] if peer["state"] != "linked" and peer["why"]]
+    return [peer["did"] for peer in away if not peer["address"]]
+
+
+def opening(status: "NodeStatus") -> str:
+    """Return the commands that let other machines reach a node."""
+    port = status["listen"].rpartition(":")[2] if status["listen"] else "4820"
+    return f"akshi-node stop, then: akshi-node run --detach --listen 0.0.0.0:{port} --keep"
+
+
+def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator[Finding]":
+    """Yield the reasons why others cannot reach a running node."""
+    from akshi_mesh.config.listener import ListenerConfig
+    from akshi_mesh.transport.address import Address
+
+    if locked_out(status, config):
+        why = f"peers must connect to this node, and it {listens(status)}"
+        yield {"what": "listen", "ok": False, "why": why, "remedy": opening(status)}
+    hosts = [Address.parse(status["listen"]).host] if status["listen"] else []
+    sections = config.sections.values() if config else ()
+    hosts += [one.bind for one in sections if isinstance(one, ListenerConfig) and one.enabled]
+    for host in filter(is_missing, dict.fromkeys(hosts)):
+        why = f"this machine has no address {host}, so nobody reaches the node there"
+        remedy = "start the network that has this address, or write another one in runtime.toml"
+        yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
+
+
+def _is_only_here(status: "NodeStatus") -> bool:
+    from akshi_mesh.transport.address import Address
+
+    return not status["listen"] or Address.parse(status["listen"]).is_local

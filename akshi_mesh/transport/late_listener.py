@@ -1,0 +1,47 @@
+"""Listen at an address that may come later than the node, while all its other work goes on."""
+
+from collections.abc import Awaitable, Callable
+from typing import Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.errors import AddressMissing
+from identity.errors import AkshiError
+
+log = structlog.get_logger()
+POLL_S: Final = 1.0  # a try asks only the kernel, or the resolver for a name
+
+
+async def listen_when_there(
+    listen: Callable[..., Awaitable[NoReturn]],
+    address: Address,
+    *,
+    task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Run `listen` until cancelled. While the machine lacks `address`, count as started and retry.
+
+    Raises:
+        AkshiError: the address is there at the first try, and cannot be used.
+    """
+    async with trio.open_nursery() as nursery:
+        try:
+            task_status.started(await nursery.start(listen))
+        except AddressMissing as missing:
+            why = str(missing)
+        else:
+            return
+        log.warning("address.awaited", address=str(address), why=why)
+        task_status.started(address)
+        while True:
+            await trio.sleep(POLL_S)
+            try:
+                bound = await nursery.start(listen)
+            except AkshiError as failure:
+                if str(failure) != why:
+                    why = str(failure)
+                    log.warning("address.awaited", address=str(address), why=why)
+            else:
+                log.info("address.found", address=str(bound))
+                return
