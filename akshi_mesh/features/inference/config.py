@@ -1,6 +1,7 @@
 """[router] of runtime.toml: the models and their prices."""
 
 import json
+import math
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -28,7 +29,6 @@ from sandbox.rules.secrets import SecretBinding, SecretSource
 ROUTES_MAX: Final = 64
 TIERS_MAX: Final = 8
 MODEL_CHARS_MAX: Final = 128
-TIMEOUT_S_DEFAULT: Final = 120.0
 TIMEOUT_S_MAX: Final = 3_600
 MAX_TOKENS_DEFAULT: Final = 4_096  # with room to think; some older models refuse more
 CONCURRENCY_MAX: Final = 65_536
@@ -96,6 +96,7 @@ class RouteConfig:
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
     omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
+    silence_secs: Timeout | None = None
 
     def __post_init__(self) -> None:
         known = PROVIDERS[self.provider]
@@ -134,7 +135,7 @@ class RouteConfig:
                 raise WrongValue(key, why=f"{key!r} needs 'price_in' and 'price_out'")
             if price and self.price_in and price.currency != self.price_in.currency:
                 raise WrongValue(key, why=f"{key!r} wants {self.price_in.currency}, as 'price_in'")
-        if self.price_in is None and not self.spec(TIMEOUT_S_DEFAULT).is_local:
+        if self.price_in is None and not self.spec().is_local:
             # Without a price, no spending limit could apply to a remote model.
             why = (
                 f"route {self.name!r} is not on this machine, so it needs 'price_in' and"
@@ -160,9 +161,10 @@ class RouteConfig:
         cache = (self.price_cached, self.price_cache_write)
         return Price(self.price_in, self.price_out, *cache, tiers=tuple(sorted(tiers.items())))
 
-    def spec(self, timeout_s: float) -> RouteSpec:
+    def spec(self, timeout_s: float | None = None) -> RouteSpec:
         """Return the route; `timeout_s` is its time limit if it sets none itself."""
         known = PROVIDERS[self.provider]
+        timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
         return RouteSpec(
             name=self.name,
@@ -170,7 +172,8 @@ class RouteConfig:
             base_url=self.url,
             model=self.model,
             max_tokens=self.max_tokens,
-            timeout_s=self.timeout_secs or timeout_s,
+            timeout_s=timeout_s or math.inf,
+            silence_s=self.silence_secs,
             price=self.price,
             needs_key=self.api_key is not None,
             dialect=self.dialect or dialect,
@@ -188,7 +191,7 @@ class RouteConfig:
         """Return the environment variable that has the API key, or None."""
         if self.api_key is None:
             return None
-        spec = self.spec(TIMEOUT_S_DEFAULT)
+        spec = self.spec()
         variable = _VARIABLE.fullmatch(self.api_key)
         header = PROVIDERS[self.provider].key_header
         if variable is None:
@@ -223,7 +226,7 @@ class RouterConfig:
     }
 
     default_route: str | None = None
-    timeout_secs: Timeout = TIMEOUT_S_DEFAULT
+    timeout_secs: Timeout | None = None
     client_rate: Rate | None = None  # of the prompts of each program with a token
     routes: Annotated[tuple[RouteConfig, ...], Length(0, ROUTES_MAX), Distinct("name")] = ()
 

@@ -14,10 +14,11 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Ma
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Self, TypeVar
 
 import trio
 
+from akshi_mesh.features.inference.patience import SILENCE_S, Patience
 from akshi_mesh.features.inference.routes import RESPONSES, RouteSpec
 from akshi_mesh.features.inference.side.frames import SideFrame
 from akshi_mesh.features.inference.side_process import START_S, Line, SideProcess, SideProcessLost
@@ -105,12 +106,12 @@ class Exchange:
         self._inquiry, self._spec, self._side = inquiry, inquiry.spec, side
         self._fields: Set[str] = frozenset()  # of the body that was sent
         self._url = inquiry.spec.url
-        self._timer = trio.CancelScope(deadline=trio.current_time() + START_S)
+        self.patience = Patience(inquiry.spec, inquiry.prompt, start_s=START_S)
 
     @property
     def is_late(self) -> bool:
-        """Return True if the time of the route, which begins with the request, has run out."""
-        return self._timer.cancelled_caught
+        """Return True if a time limit of the route, which begins with the request, has passed."""
+        return self.patience.scope.cancelled_caught
 
     async def run(self) -> None:
         """Ask, and return when the answer has ended or `is_late`. It may be incomplete.
@@ -121,7 +122,7 @@ class Exchange:
             RequestFailed: `Inquiry.sent` tells whether the provider may charge.
         """
         try:
-            with self._timer:
+            with self.patience.scope:
                 if self._dialect == PLAIN:
                     await self._ask_plainly()
                 else:
@@ -159,18 +160,19 @@ class Exchange:
     @asynccontextmanager
     async def _response(
         self, url: Url, body: Table, headers: Mapping[str, str]
-    ) -> AsyncIterator[HttpResponse]:
+    ) -> AsyncIterator["_Body"]:
         """Send a request, and yield its answer if that has the status 200."""
-        inquiry, timeout_s = self._inquiry, self._spec.timeout_s
+        inquiry = self._inquiry
         body = bodies.mended(body, self.mends | self._spec.omit_fields)
         self._url, self._fields = url, body.keys()
         if not inquiry.prompt.embed:
             body = bodies.merged(body, json.loads(self._spec.extra_body))
         is_long = inquiry.prompt.is_long
         data = await self._work(partial(bodies.written, body, inquiry.images, is_long=is_long))
-        self._timer.deadline = trio.current_time() + timeout_s
+        self.patience.begin(len(data))
+        connect_s = min(self._spec.timeout_s, SILENCE_S)
         with closing(HttpClient()) as client:
-            async with client.connection(url, is_private=True, timeout_s=timeout_s) as connection:
+            async with client.connection(url, is_private=True, timeout_s=connect_s) as connection:
                 response = await connection.ask(
                     "POST",
                     url,
@@ -178,11 +180,10 @@ class Exchange:
                     data,
                     context=inquiry.sent,
                     bytes_max=max(STREAM_BYTES_MAX, TOKEN_BYTES * inquiry.route.max_tokens),
-                    timeout_s=timeout_s,
                 )
                 if response.status != HTTP_OK:
                     raise ProviderRefused(await refusal_in(response))
-                yield response
+                yield _Body(response, self.patience)
 
     async def _work(self, work: Callable[[], ResultT]) -> ResultT:
         """Return the result of work on the whole prompt."""
@@ -285,6 +286,22 @@ class Exchange:
         return None
 
 
+@dataclass(frozen=True, slots=True)
+class _Body:
+    """The pieces of an answer; each is a sign of life."""
+
+    response: HttpResponse
+    patience: Patience
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        piece = await anext(self.response)
+        self.patience.heard(piece)
+        return piece
+
+
 async def refusal_in(response: HttpResponse) -> ErrorBody:
     """Return the reason in an answer with an error. A long or broken body has none."""
     data, body = b"", None
@@ -320,7 +337,7 @@ def _not_asked(name: str, answer: object) -> Exception:
 
 
 async def _pass_on(
-    response: HttpResponse,
+    response: _Body,
     line: Line,
     keep: trio.MemorySendChannel[bytes],
     counts: TokenCounts,
@@ -352,7 +369,7 @@ async def _pass_on(
     line.send(SideFrame.END)
 
 
-async def _next_piece(response: HttpResponse) -> bytes:
+async def _next_piece(response: _Body) -> bytes:
     """Return nothing if the body ends or breaks off: a decoder knows whether it is complete."""
     try:
         return await anext(response, b"")

@@ -9,12 +9,18 @@ import trio
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.inference import ollama
 from akshi_mesh.features.inference.operations import ProposedRoute
-from akshi_mesh.features.inference.providers import PROVIDERS, ProviderName, plain_name, provider_at
+from akshi_mesh.features.inference.providers import (
+    PROVIDERS,
+    ProviderName,
+    plain_name,
+    provider_at,
+    thinks,
+)
 from akshi_mesh.features.inference.routes import is_loopback
 from sandbox.rules.endpoint import Url
 
 THINKING_TOKENS: Final = 16_384  # `max_tokens` of a model that thinks before it answers
-PATIENT_S: Final = 600  # thinking takes minutes, and so does a long prompt without a graphics card
+PATIENT_S: Final = 600  # thinking takes minutes, and so does loading a model from a slow disk
 _ALIASES: Final[Mapping[str, ProviderName]] = {
     "claude": "anthropic",
     "google": "gemini",
@@ -25,9 +31,6 @@ _ALIASES: Final[Mapping[str, ProviderName]] = {
 _ENDPOINT: Final = re.compile(r"/(chat/completions|responses|messages|api/chat)/?$")
 # Nobody runs these models at home, so a server on this machine passes their prompts on.
 _CLOSED: Final = re.compile(r"(^|/)(gpt-[3-9]|o[1-9](-|$)|claude-|gemini-|grok-)|[-:]cloud$")
-_THINKS: Final = re.compile(
-    r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
-)
 NO_PRICES: Final = {"price_in": "0.00USD", "price_out": "0.00USD"}
 
 
@@ -107,10 +110,10 @@ def _settings(
     is_elsewhere = is_service or is_passed_on or _CLOSED.search(model)
     is_own = (is_loopback(url) or not known.prices) and not is_elsewhere
     if is_own and is_loopback(url):
-        return {"timeout_secs": PATIENT_S}, False
-    found: dict[str, Any] = {**NO_PRICES, "timeout_secs": PATIENT_S} if is_own else {}
-    if _THINKS.search(model):
-        found |= {"max_tokens": THINKING_TOKENS, "timeout_secs": PATIENT_S}
+        return {"silence_secs": PATIENT_S}, False
+    found: dict[str, Any] = {**NO_PRICES, "silence_secs": PATIENT_S} if is_own else {}
+    if thinks(model):
+        found |= {"max_tokens": THINKING_TOKENS, "silence_secs": PATIENT_S}
     if is_loopback(url):
         found["local"] = False
     if is_service and provider_at(url) is None and provider in {"openai", "anthropic"}:

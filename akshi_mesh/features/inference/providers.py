@@ -60,6 +60,9 @@ _MODELS: Final[Mapping[str, tuple[re.Pattern[str], Dialect]]] = {
     "openai": (re.compile(r"gpt-([5-9]|[12][0-9])|o[1-9](-|$)"), "openai"),
     "anthropic": (re.compile("claude-"), "anthropic"),
 }
+_THINKS: Final = re.compile(
+    r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
+)
 
 
 def provider_at(url: Url) -> ProviderName | None:
@@ -82,6 +85,11 @@ def plain_name(provider: str, model: str) -> str:
 def is_for_vectors(model: str) -> bool:
     """Return True if the name of a model says that it only embeds texts."""
     return "embed" in model.lower()
+
+
+def thinks(model: str) -> bool:
+    """Return True if the name of a model says that it thinks before it answers."""
+    return _THINKS.search(model) is not None
 
 
 def usual_dialect(provider: ProviderName, url: Url, model: str) -> tuple[Dialect, bool]:

@@ -11,6 +11,7 @@ Agents get the words only of models on this machine: others might repeat an API 
 one, which no search finds. The owner gets the words of all.
 """
 
+import math
 import secrets as randomness
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
@@ -24,6 +25,7 @@ import trio
 
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.exchange import PLAIN, Exchange, Inquiry
+from akshi_mesh.features.inference.patience import SILENCE_S
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
@@ -98,6 +100,15 @@ class Breaker:
             return True
         self._open_until = now_s + PAUSE_S  # other requests wait for the result of the trial
         return False
+
+    @property
+    def wants_trial(self) -> bool:
+        """True if a request that `is_open` lets pass is the trial."""
+        return self._failures >= FAILURES_MAX
+
+    def end_trial(self) -> None:
+        """Let the next request pass, because the trial has not failed."""
+        self._open_until = 0.0
 
     def succeeded(self) -> None:
         self._failures = 0
@@ -244,15 +255,20 @@ class Router:
         if breaker.is_open(trio.current_time()):
             self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             raise _paused(route.name, breaker.last_failure)
-        began_s = trio.current_time()
+        began_s, is_trial = trio.current_time(), breaker.wants_trial
         try:
             answer = await self.ask(agent, state, route, prompt, still_allowed)
         except ActFailed as failure:
-            if failure.code is FaultCode.UNAVAILABLE:
-                self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
-            if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID}:
+            # A prompt that this side cuts off, or that is wrong, says nothing about the model.
+            if failure.code not in {FaultCode.CANCELLED, FaultCode.INVALID} and not still_allowed():
+                if failure.code is FaultCode.UNAVAILABLE:
+                    self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
                 breaker.failed(trio.current_time(), failure)
+                is_trial = False
             raise
+        finally:
+            if is_trial:
+                breaker.end_trial()
         breaker.succeeded()
         now_s = trio.current_time()
         self._latencies[route.name] = (now_s - began_s, now_s)
@@ -315,7 +331,9 @@ class _Attempts:
         self._inquiry, self._state, self._side, self._clean = inquiry, state, side, clean
         self._spec = inquiry.spec
         self._pauses: Iterator[float] = iter(PAUSES_S)
-        self._patient_until = trio.current_time() + inquiry.spec.timeout_s
+        is_limited = math.isfinite(self._spec.timeout_s)
+        patience_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
+        self._patient_until = trio.current_time() + patience_s
 
     async def run(self) -> PartialAnswer:
         """Return the complete answer. Raises ActFailed."""
@@ -355,7 +373,7 @@ class _Attempts:
             return exchange.received
         if not exchange.is_late:
             raise _lost(spec.name, sent, sent.still_allowed())
-        why = f"model {spec.name} did not answer in {spec.timeout_s:g} s (timeout_secs)"
+        why = f"model {spec.name} {exchange.patience.why}"
         raise ActFailed(FaultCode.UNKNOWN if sent.has_left else FaultCode.UNAVAILABLE, why)
 
     def _pause_after(self, refusal: ErrorBody) -> float | None:

@@ -31,6 +31,8 @@ class RouteSpec:
 
     Attributes:
         provider: the protocol of its server.
+        timeout_s: the limit for a whole answer; infinite if the owner has set none.
+        silence_s: the limit for silence within an answer, if the owner has set one.
         is_guessed: `dialect` follows only from the name of the model, so the node may correct it.
         like: a model whose rules hold for this one; or empty.
         local: what the owner says about the place of the model, if anything.
@@ -54,6 +56,7 @@ class RouteSpec:
     extra_body: str = "{}"
     concurrency: int = CONCURRENCY_DEFAULT
     omit_fields: frozenset[str] = frozenset()
+    silence_s: float | None = None
 
     @property
     def is_local(self) -> bool:
