@@ -53,6 +53,7 @@ PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
     ("uv", "tool", "run"): "pypi",
     ("pipx", "run"): "pypi",
 }
+_NOT_HASHED: Final = {"hashed": False}  # so that open questions outlast an upgrade
 Ask = Literal["risk", "writes", "always"]
 
 
@@ -83,6 +84,7 @@ class McpServerSpec:
         write: absolute paths it may change, too.
         network: whether it may make TCP and UDP connections.
         timeout_s: the time limit of one call.
+        renews_timeout: the limit is the default, and begins anew with each report of progress.
         memory_mb: private memory of each of its processes.
         processes: number of processes and threads at the same time.
         oauth_issuer: the issuer for `mcp login`, which may have a private address.
@@ -112,6 +114,7 @@ class McpServerSpec:
     env_values: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     env_secrets: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     ask: Ask = field(default="risk", metadata=HASHED_IF_SET)
+    renews_timeout: bool = field(default=True, metadata=_NOT_HASHED)
 
     def __post_init__(self) -> None:
         if not SERVER_NAME.fullmatch(self.name):
@@ -237,7 +240,6 @@ _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.
 SERVICES: Final = frozenset({"notify", "telemetry"})
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
-_NOT_HASHED: Final = {"hashed": False}  # so that open questions outlast an upgrade
 # The source of agents with a `url`.
 A2A_SERVER = str(PurePosixPath(__file__).parent / "runtimes/python/guest/a2a_server.py")
 
@@ -300,6 +302,9 @@ class AgentSpec:
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a text is a name
     version: str = field(default="", metadata=_NOT_HASHED)  # for people; the CID decides what runs
     has_workers: bool = field(default=False, metadata=_NOT_HASHED)  # its owner has written them
+    # These limits are the defaults, so they begin anew whenever a task makes headway.
+    renews_fuel: bool = field(default=False, metadata=_NOT_HASHED)
+    renews_clock: bool = field(default=False, metadata=_NOT_HASHED)
 
     def __post_init__(self) -> None:
         self._check_name()

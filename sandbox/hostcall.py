@@ -18,7 +18,7 @@ to.
 
 import struct
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
 from typing import Final, Self
 
@@ -35,7 +35,7 @@ LONG_FRAME_BYTES_MAX: Final = FRAME_BYTES_MAX + PROMPT_BYTES_MAX + IMAGES_BYTES_
 WHY_BYTES_MAX: Final = 2_000  # a reason must fit a log line
 
 _LENGTH = struct.Struct("<I")
-_RUN = struct.Struct("<QIHHHI")
+_RUN = struct.Struct("<QIHHHIB")
 _CALL = struct.Struct("<IB")
 _ANSWER = struct.Struct("<IB")
 _DONE = struct.Struct("<BQ")
@@ -144,6 +144,7 @@ class AttemptLimits:
     instances: int = 64
     tables: int = 64
     table_elements: int = 20_000
+    renews_fuel: bool = False  # whenever the task makes headway
 
 
 @dataclass(frozen=True, slots=True)
@@ -257,6 +258,7 @@ def encode(frame: Frame) -> bytes:
                 limits.instances,
                 limits.tables,
                 limits.table_elements,
+                limits.renews_fuel,
             )
             kind, body = FrameKind.RUN, fixed + task.encode()
         case Call():
@@ -317,7 +319,8 @@ def decode(payload: bytes | memoryview) -> Frame:
             case FrameKind.READY:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
-                limits = AttemptLimits(*_RUN.unpack_from(body))
+                numbers = _RUN.unpack_from(body)[:-1]
+                limits = replace(AttemptLimits(*numbers), renews_fuel=_flag(body[_RUN.size - 1 :]))
                 frame = Run(limits, _text(body[_RUN.size :]))
             case FrameKind.CALL:
                 frame = _decode_call(body)

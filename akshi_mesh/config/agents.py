@@ -197,6 +197,8 @@ def _read_agent(
             "source": _read_source(section, name),
             "capabilities": granted,
             "has_workers": "workers" in section.table("limits"),
+            "renews_fuel": "fuel" not in section.table("limits"),
+            "renews_clock": "wall_clock_s" not in section.table("limits"),
             "filesystem_allowed": _read_paths(section.table("filesystem"), "allowed"),
             "endpoints": endpoints,
             "approval": _read_approval(section, granted, voters=voters),
@@ -565,6 +567,7 @@ def _read_mcp_servers(section: Section) -> tuple[McpServerSpec, ...]:
             keys={"timeout_s": ("timeout_secs",)},
             given={
                 "argv": argv,
+                "renews_timeout": "timeout_secs" not in table,
                 **_read_env(table),
                 "read": _read_paths(table, "read", may_be_files=True),
                 "write": _read_paths(table, "write", may_be_files=True),

@@ -248,6 +248,7 @@ class Agent:
             self._admit(await self._prepare())
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._end_of_service, nursery.cancel_scope, self.spec)
+                nursery.start_soon(self._pool.rest_when_idle)
                 await self._pool.keep_one_ready()
         except* AgentUnavailable:
             pass  # `why` is in the status, and every task gets it
@@ -499,7 +500,8 @@ class Agent:
             return Condition.STOPPED
         if self._pool.is_pausing:
             return Condition.BACKING_OFF
-        return Condition.READY if self._pool.idle or self.sessions else Condition.STARTING
+        is_ready = self._pool.idle or self._pool.is_resting or self.sessions
+        return Condition.READY if is_ready else Condition.STARTING
 
     @property
     def status(self) -> AgentStatus:
@@ -895,7 +897,7 @@ class Supervisor:
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
     def is_ready(self, agent: str) -> bool:
-        """Return True if the agent has a worker, idle or at work."""
+        """Return True if the agent has a worker, idle or at work, or rests."""
         runner = self._runners.get(agent)
         return runner is not None and runner.condition is Condition.READY
 

@@ -235,6 +235,7 @@ class Attempt:
             except ActFailed as cancelled:
                 return cancelled.fault
         answer = await self._play_in_span(request)
+        self.context.note_answer(call, answer)
         self._trace(request, answer)
         if request.function.capability is not None and not opened.is_replayed:
             self._ports.log.guest_called(
@@ -798,4 +799,4 @@ def task_json(task: TaskRun) -> str:
 
 def limits_of(spec: AgentSpec) -> AttemptLimits:
     """Return the limits for one attempt of the agent."""
-    return AttemptLimits(fuel=spec.fuel, memory_bytes=spec.memory_mb << 20)
+    return AttemptLimits(spec.fuel, memory_bytes=spec.memory_mb << 20, renews_fuel=spec.renews_fuel)

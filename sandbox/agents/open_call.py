@@ -65,7 +65,8 @@ class OpenHostCall:
         """
         request, self.spent = self.request, None
         await self._refuse_leak()
-        answer = await request.call.perform(self, target)
+        with self._shared.performing(self):
+            answer = await request.call.perform(self, target)
         # Escaping makes an answer longer than the limit that it was checked with before. An answer
         # that no frame can hold must not reach the worker's channel.
         bytes_max = answer_bytes_max(request.function.name)

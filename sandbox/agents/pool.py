@@ -2,6 +2,7 @@
 
 The next task of the same originator gets the warm worker, and a fresh worker is ready for other
 originators. When the component changes, old workers finish their tasks and get no new ones.
+An agent without tasks *rests* after a while: it has no process until its next task.
 """
 
 from collections import deque
@@ -13,10 +14,12 @@ import trio
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import AgentUnavailable, InvalidAgent, JailMissing
-from sandbox.runtimes.base import Image, Runtime, StartFailed, Worker
+from sandbox.pacing.signal import Signal
+from sandbox.runtimes.base import Image, ImageWithProcess, Runtime, StartFailed, Worker
 
 RESTART_WINDOW_S = 600.0  # failures within this time are counted together
 BACKOFF_S_MAX = 300.0
+IDLE_S = 120.0  # then the agent rests; to wake, a Python agent repeats its imports
 IDLE_EXTRA = 2  # warm workers for other originators, besides `workers`
 # Then a worker is replaced: wasmtime-py never frees 48 bytes of each `result` that a guest returns.
 WORKER_TASKS_MAX = 20_000
@@ -64,6 +67,9 @@ class WorkerPool:
         self.limits = limits_of(spec)
         self.restarts = 0
         self.trouble = ""
+        self.is_resting = False
+        self._used_s = 0.0
+        self._used = Signal()
         self._spec = spec
         self._runtime = runtime
         self._stop = stop
@@ -102,6 +108,7 @@ class WorkerPool:
         """Start workers from `image` from now on; old workers get no new tasks."""
         before, self._image = self._image, image
         self.dismiss_all()
+        self._note_use()
         if before is not None and before is not image:
             before.close()
         self._want_fresh.set()
@@ -126,9 +133,33 @@ class WorkerPool:
         while True:
             self._want_fresh = trio.Event()
             async with self._spawning:
-                if not self._fresh:
+                if not (self._fresh or self.is_resting):
                     self._fresh.append(await self._spawn())
             await self._want_fresh.wait()
+
+    async def rest_when_idle(self) -> None:
+        """End all processes whenever the agent has had no task for a while, until cancelled.
+
+        A native program ends by itself, later, since it keeps its state between tasks.
+        """
+        while not self._spec.command:
+            await trio.sleep_until(self._used_s + IDLE_S)
+            async with self._spawning:
+                if not self._leased and trio.current_time() >= self._used_s + IDLE_S:
+                    self._rest()
+            if self.is_resting or self._leased:
+                await self._used.wait()
+
+    def _rest(self) -> None:
+        self.is_resting = True
+        self.dismiss_all()
+        image: object = self._image
+        if isinstance(image, ImageWithProcess):
+            image.end_process()
+
+    def _note_use(self) -> None:
+        self.is_resting, self._used_s = False, trio.current_time()
+        self._used.notify()
 
     async def lease(self, whose: str) -> Lease:
         """Return a worker that has served only `whose`, a warm one if possible.
@@ -159,11 +190,13 @@ class WorkerPool:
 
     def _leased_out(self, worker: Worker, whose: str, served: int = 0) -> Lease:
         assert self._image is not None, "workers are started from an image"
+        self._note_use()
         self._leased.append(worker)
         return Lease(worker, whose, self._image, served)
 
     def give_back(self, lease: Lease, *, is_whole: bool) -> None:
         """Take back the worker of an ended task; end it if it is damaged, old or worn out."""
+        self._note_use()
         self._leased.remove(lease.worker)
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
         if not is_whole or lease.image is not self._image or served >= WORKER_TASKS_MAX:
@@ -177,6 +210,7 @@ class WorkerPool:
     def close(self) -> None:
         """End all idle workers and free the image. Sessions end the workers with a task."""
         self.dismiss_all()
+        self.is_resting = False
         self.end_pause()
         self._want_fresh.set()
         if self._image is not None:

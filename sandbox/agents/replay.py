@@ -49,7 +49,8 @@ class Rerun:
             principal=trace.principal,
         )
         self.is_cancelled = False
-        self.deadline_s = math.inf  # `rerun` enforces the time limit
+        self.deadline_s = math.inf  # `timer` enforces the time limit
+        self.timer = trio.move_on_after(agent_context.spec.wall_clock_s)
         self.answered = 0
         self._trace = trace
 
@@ -69,6 +70,8 @@ class Rerun:
         if request.hash != then.request_hash:
             raise AgentFault(f"call {call.number} of {call.function} has other arguments")
         self.answered += 1
+        if (spec := self.agent_context.spec).renews_clock:  # the trace bounds the calls
+            self.timer.deadline = trio.current_time() + spec.wall_clock_s
         return then.answer
 
     def accept(self, call: Call) -> None:
@@ -89,7 +92,7 @@ async def rerun(
     session = WorkerSession(worker, again)
     outcome: Outcome | WorkerBroken | None = None
     differs = ""
-    with trio.move_on_after(agent_context.spec.wall_clock_s), contextlib.ExitStack() as stack:
+    with again.timer, contextlib.ExitStack() as stack:
         stack.callback(worker.kill)
         try:
             outcome = await session.outcome(limits)

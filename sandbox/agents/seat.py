@@ -11,6 +11,9 @@
        ▼
     parked     is a row, and its next attempt is a replay
 
+A task with many calls behind it stays at `waits` for longer, the more it has computed: each new
+process repeats all of that, so its steps would cost the square of their number.
+
 Three things hold a task back. With `workers` in its configuration, it keeps its slot. Without, the
 first use of the agent's database or journal takes the agent's *turn*, which one task has at a time.
 A task gives up both only for an open-ended wait. A task with staged SQL keeps its turn and process.
@@ -41,6 +44,9 @@ LINGER_S = LONG_WAIT_MS / 1_000
 PROCESSES_MAX = 192
 FRAMES_BYTES_MAX: Final = 4 << 20  # of one task; with more, it keeps its process until it is parked
 _FRAME_BYTES: Final = 128  # of the objects around an answer
+REPLAYED_CALLS_MAX: Final = 32  # with more, a task keeps its process for longer
+KEEP_FACTOR: Final = 500  # then a replay takes at most 0.2 % of the wait before it
+KEEP_S_MAX: Final = 3_600.0
 # A task that finds the turn taken keeps its slot for this long: the other is mostly just ending.
 TURN_PATIENCE_S: Final = 0.05
 
@@ -136,7 +142,7 @@ class Seat:
         self._pool, self._slots, self._turn = pool, slots, turn
         self._lease_again, self._on_overlap = lease_again, on_overlap
         self._frames: list[Frame | int] | None = None if self._spec.command else []
-        self._frames_bytes = 0
+        self._frames_bytes = self._calls = 0
         self._is_killed = False
         self._is_behind = False  # it gave up its process, and no new one has got all frames
         self._since_s = trio.current_time()
@@ -222,23 +228,32 @@ class Seat:
         self._stirred.set()
 
     async def _linger(self, scope: trio.CancelScope) -> None:
-        late_s = trio.current_time() + LINGER_S
+        now_s = trio.current_time()
+        late_s, kept_s = now_s + LINGER_S, now_s + self._keep_s
         # If the disk refuses, the task waits in memory.
         with scope, suppress(PortRefused):
             while not scope.cancel_called:
                 self._stirred = trio.Event()
-                is_late = trio.current_time() >= late_s
-                if await self._give_up(scope, is_late=is_late):
+                now_s = trio.current_time()
+                is_kept = now_s < kept_s and not self._is_crowded
+                if await self._give_up(scope, is_late=now_s >= late_s, is_kept=is_kept):
                     return
-                with trio.move_on_at(math.inf if is_late else late_s):
+                next_s = min((at for at in (late_s, kept_s) if at > now_s), default=math.inf)
+                with trio.move_on_at(next_s):
                     await self._stirred.wait()
 
-    async def _give_up(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
+    @property
+    def _keep_s(self) -> float:
+        """The time for which keeping the process costs less than a replay."""
+        is_costly = self._calls > REPLAYED_CALLS_MAX
+        return min(KEEP_FACTOR * self.computed_s, KEEP_S_MAX) if is_costly else 0.0
+
+    async def _give_up(self, scope: trio.CancelScope, *, is_late: bool, is_kept: bool) -> bool:
         """Give up what the wait is long enough for; return True if the task is parked."""
         attempt = self._attempt
         waiting = attempt.waiting()
         is_long = is_late or (waiting is not None and waiting.is_long)
-        if self._may_doze and (is_long or self._is_crowded):
+        if self._may_doze and not is_kept and (is_long or self._is_crowded):
             self._is_behind = True
             self._give_back(is_whole=False)
         if waiting is None or not is_long:
@@ -250,7 +265,7 @@ class Seat:
             or attempt.context.is_abandoned
         ):
             return False
-        may_leave = waiting.is_open_ended or (is_late and not self.blocks_others)
+        may_leave = waiting.is_open_ended or (is_late and not (is_kept or self.blocks_others))
         if may_leave and not attempt.has_staged_sql and attempt.park(waiting):
             self.session.park()
             return True
@@ -336,6 +351,7 @@ class Seat:
 
     async def receive(self) -> Frame:
         frame = await self.process.receive()
+        self._calls += 1
         if self._frames is not None:
             self._frames.append(_digest(frame))
         return frame

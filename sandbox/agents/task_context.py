@@ -6,6 +6,7 @@
 
 A call counts against its rate limit when it is first checked. The time of a call counts against the
 guest's wall clock, except while it waits for a model, a person, another agent or a slot.
+The default clock measures silence: it also stands still for servers, and begins anew with headway.
 
 A thread enforces the deadlines of guests, so that they hold even if the loop is busy:
 
@@ -42,14 +43,16 @@ from sandbox.capabilities.base import (
     Resolve,
     Rules,
 )
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.gate import Request
+from sandbox.hostcall import Call
 from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
 from sandbox.ports import Grants, Ports, TaskRun
 from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
 from sandbox.rules.budget import Account, Cost
+from sandbox.rules.headway import Headway
 from sandbox.rules.permissions import Permissions
 
 # The share of the loop's time that the calls of one agent may use. An agent that floods the node
@@ -67,6 +70,9 @@ AnswerT = TypeVar("AnswerT")
 SUMMARY_CHARS_MAX: Final = 200
 FORMER_RULES_MAX: Final = 64  # of one agent, for its parked tasks
 _NOTHING_SPENT: Final = Account()
+EXPIRY_GRACE_S: Final = 5.0  # a wait that ends with the expiry of its task first says so itself
+# Their calls wait for somebody outside of the node, and have time limits of their own.
+_OF_SERVERS: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
 
 
 class Watched(Protocol):
@@ -347,6 +353,8 @@ class TaskContext:
         self._paused_left_s = 0.0
         self._clock_s = math.inf
         self._end_by_s = math.inf
+        self._headway = Headway()
+        self._in_vain_s = 0.0  # in failed calls to servers, since the last headway
         self.extend_deadline()
 
     def open(self, request: Request, *, is_started: bool = False) -> OpenHostCall:
@@ -492,6 +500,32 @@ class TaskContext:
         else:
             self._clock_s = trio.current_time() + wall_clock_s
 
+    def note_answer(self, call: Call, answer: str | Fault) -> None:
+        """Begin the default wall clock anew if the task has made headway with this call."""
+        if self.agent.renews_clock and self._headway.is_made(call.function, call.arguments, answer):
+            self._in_vain_s = 0.0
+            self.extend_deadline()
+
+    @contextmanager
+    def performing(self, call: OpenHostCall) -> Iterator[None]:
+        """Stop the default wall clock while the guest waits for a server.
+
+        After failed calls have taken as long as that clock, it runs again: so a task ends that
+        keeps asking a silent server.
+        """
+        agent, began_s = self.agent, trio.current_time()
+        is_waiting = agent.command or not call.is_started
+        is_patient = agent.renews_clock and self._in_vain_s < agent.wall_clock_s
+        if not (is_waiting and is_patient and call.request.function.capability in _OF_SERVERS):
+            yield
+            return
+        try:
+            with self.clock_paused():
+                yield
+        except PortRefused:
+            self._in_vain_s += trio.current_time() - began_s
+            raise
+
     def end_in(self, grace_s: float) -> None:
         """Kill the guest after `grace_s`, even if it waits for something."""
         self._end_by_s = min(self._end_by_s, trio.current_time() + grace_s)
@@ -499,10 +533,10 @@ class TaskContext:
 
     @contextmanager
     def clock_paused(self) -> Iterator[None]:
-        """Do not use up the guest's wall clock within the block."""
+        """Do not use up the guest's wall clock within the block; the task still expires."""
         if not self._pauses:
             self._paused_left_s = self._clock_s - trio.current_time()
-            self._clock_s = math.inf
+            self._clock_s = trio.current_time() + max(0.0, self.left_s()) + EXPIRY_GRACE_S
         self._pauses += 1
         try:
             yield

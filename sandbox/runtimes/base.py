@@ -31,6 +31,14 @@ class Image(Protocol):
         """Free the image: no more workers can be started. Running workers continue."""
 
 
+@runtime_checkable
+class ImageWithProcess(Protocol):
+    """An `Image` that keeps a process, from which its workers start faster."""
+
+    def end_process(self) -> None:
+        """End that process while no worker runs; the next worker starts it again."""
+
+
 @dataclass(frozen=True, slots=True)
 class Exit:
     """The end of a worker: an exit code or a signal; neither if its zygote ended first."""

@@ -16,6 +16,7 @@ from wasmtime.component import _enter
 from sandbox.errors import Fault, FaultCode
 from sandbox.formats.component import CORE_MAGIC
 from sandbox.hostcall import TEXT_BYTES_MAX, AttemptLimits, Faulted, FaultKind, GuestReturned, Run
+from sandbox.rules.headway import Headway
 from sandbox.worker import contract, settings
 from sandbox.worker.calls import Argument, GuestCalls
 from sandbox.worker.channel import Channel
@@ -110,6 +111,8 @@ class _GuestRun:
     def __init__(self, engine: WasmEngine, calls: GuestCalls, limits: AttemptLimits) -> None:
         self.store = wasmtime.Store(engine.engine)
         self._fuel = limits.fuel
+        self._fuel_before = 0  # used before the last renewal
+        self._headway = Headway() if limits.renews_fuel else None
         self.store.set_fuel(limits.fuel)
         self.store.set_limits(
             memory_size=limits.memory_bytes,
@@ -139,6 +142,10 @@ class _GuestRun:
                 # Rust adds a note to each panic.
                 self.warned = self.warned if text.startswith("note: ") else text
             result = self._calls.answer(name, arguments)
+            is_alive = self.failure is None
+            if is_alive and self._headway and self._headway.is_made(name, arguments, result):
+                self._fuel_before = self.fuel_used
+                self.store.set_fuel(self._fuel)
             return result if isinstance(result, str) else _record(result)
         except BaseException as failure:  # raised by Guest.run
             self.failure = failure
@@ -147,7 +154,7 @@ class _GuestRun:
 
     @property
     def fuel_used(self) -> int:
-        return self._fuel - self.store.get_fuel()
+        return self._fuel_before + self._fuel - self.store.get_fuel()
 
 
 class Guest:

@@ -317,12 +317,14 @@ class McpService:
         if why_not is not None:
             raise ActFailed(FaultCode.NOT_ALLOWED, why_not)
         arguments = json.loads(request.arguments_json)  # ours, and longer than what the guest wrote
-        return await self._watched(
-            server,
-            lambda: session.call_tool(request.tool, arguments),
-            still_allowed,
-            FaultCode.UNKNOWN,
-        )
+        timer = trio.CancelScope()
+
+        def on_progress() -> None:
+            if server.spec.renews_timeout:
+                timer.deadline = trio.current_time() + server.spec.timeout_s
+
+        call = partial(session.call_tool, request.tool, arguments, on_progress)
+        return await self._watched(server, call, still_allowed, FaultCode.UNKNOWN, timer)
 
     async def _refresh(
         self, server: Server, still_allowed: StillAllowed, *, lists: bool
@@ -355,6 +357,7 @@ class McpService:
         call: Callable[[], Awaitable[AnswerT]],
         still_allowed: StillAllowed,
         lost: FaultCode,
+        timer: trio.CancelScope | None = None,
     ) -> AnswerT:
         """Wait for `call` while it is allowed and in time; `lost` is the fault if it is neither."""
         why = still_allowed()
@@ -362,7 +365,7 @@ class McpService:
             raise ActFailed(FaultCode.CANCELLED, why)
         if not self._background.is_running:
             raise ActFailed(FaultCode.CANCELLED, "the node stops")
-        watch = _Watch(trio.CancelScope(), still_allowed)
+        watch = _Watch(timer or trio.CancelScope(), still_allowed)
         watch.scope.deadline = trio.current_time() + server.spec.timeout_s
         self._background.start_soon(watch.run)
         is_answered = False

@@ -10,7 +10,7 @@ Its answers are not run through its own schemas: a pattern in one could hold the
 import itertools
 import json
 import math
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
@@ -83,6 +83,7 @@ class McpSession:
         self._error_of_all: object = None  # the opening, and the error that its listing has got
         self._numbers = itertools.count(1)
         self._waiting: dict[str, _Question] = {}
+        self._on_progress: dict[str, Callable[[], None]] = {}  # of open calls, by their token
         self._unasked = TokenBucket(
             burst=UNASKED_AT_ONCE, per_s=UNASKED_PER_S, now_s=trio.current_time()
         )
@@ -103,6 +104,11 @@ class McpSession:
         self.pass_over()
         if message.get("method") == "notifications/tools/list_changed":
             self._listing_is_old = True
+        elif message.get("method") == "notifications/progress":
+            params = message.get("params")
+            token = params.get("progressToken") if isinstance(params, dict) else None
+            if isinstance(token, int | str) and (tell := self._on_progress.get(str(token))):
+                tell()
         elif "method" in message and type(number) in (int, str):
             # A model, a person, directories: the node offers none of them.
             reply: Message = {"error": {"code": NO_METHOD, "message": "not offered"}}
@@ -296,8 +302,12 @@ class McpSession:
             fresh_s = math.inf
         self._fresh_until_s = trio.current_time() + max(0.0, fresh_s)
 
-    async def call_tool(self, tool: str, arguments: Message) -> Message:
+    async def call_tool(
+        self, tool: str, arguments: Message, on_progress: Callable[[], None] = lambda: None
+    ) -> Message:
         """The answer: content, structuredContent where there is one, isError.
+
+        `on_progress` is called whenever the server reports the progress of this call.
 
         Raises:
             ToolRefused: the server says that it did not do it.
@@ -305,18 +315,22 @@ class McpSession:
             AkshiError: the connection ended, or what came is no answer.
         """
         # Many servers send nothing during a long call without this token, and proxies hang up.
-        meta: Message = {"progressToken": next(self._numbers)}
+        token = next(self._numbers)
+        meta: Message = {"progressToken": token}
         if traceparent := current_traceparent():
             meta["traceparent"] = traceparent
         params: Message = {"name": tool, "arguments": arguments, "_meta": meta}
         headers = argument_headers(self._mirrored.get(tool, {}), arguments)
         opening = self._openings
+        self._on_progress[str(token)] = on_progress
         try:
             reply = await self._ask("tools/call", params, headers)
         except ToolRefused as refusal:
             if self._is_remote and await self._was_not_known(opening, refusal):
                 raise self._expired(opening, refusal) from refusal
             raise
+        finally:
+            del self._on_progress[str(token)]
         if reply.get("resultType") == "input_required":
             raise ToolRefused("it asked for a model or a person, which the node does not offer")
         content = reply.get("content", [])

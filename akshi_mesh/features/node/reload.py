@@ -141,15 +141,25 @@ def changes(before: Config, after: Config) -> list[ConfigChange]:
     return found
 
 
+# These fields are no keys of the file. Each tells by its value that another setting is written.
+_WRITTEN_IF: Mapping[str, tuple[str, str]] = {
+    "has_workers": ("workers", "true"),
+    "renews_fuel": ("fuel", "false"),
+    "renews_clock": ("wall_clock_s", "false"),
+    "renews_timeout": ("timeout_s", "false"),
+}
+
+
 def _changed(
     subject: str, old: Mapping[str, Texts], new: Mapping[str, Texts]
 ) -> Iterator[ConfigChange]:
     for setting in dict.fromkeys((*old, *new)):
         was, is_now = old.get(setting, ()), new.get(setting, ())
-        if setting == "has_workers":  # not a key of the file: `workers` was written or deleted
-            if was != is_now and old["workers"] == new["workers"]:
-                lost, gained = ((), new["workers"]) if is_now == ("true",) else (old["workers"], ())
-                yield ConfigChange(subject, "changed", "workers", lost, gained)
+        if setting in _WRITTEN_IF:
+            key, written = _WRITTEN_IF[setting]
+            if was != is_now and old[key] == new[key]:
+                lost, gained = ((), new[key]) if is_now == (written,) else (old[key], ())
+                yield ConfigChange(subject, "changed", key, lost, gained)
         elif was != is_now:
             lost = tuple(text for text in was if text not in is_now)
             gained = tuple(text for text in is_now if text not in was)

@@ -121,6 +121,9 @@ class PythonImage:
     def contents(self) -> str:
         return f"python {self.sha256.hex()}"
 
+    def end_process(self) -> None:
+        self.template.end_process()
+
     def close(self) -> None:
         self.template.release()
 

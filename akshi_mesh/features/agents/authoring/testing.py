@@ -13,6 +13,7 @@ import threading
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Self
@@ -114,7 +115,7 @@ class JailedAgents:
         return trio.from_thread.run(self._run, path, task, trio_token=self._token)
 
     async def _run(self, path: str, task: str) -> str:
-        spec = spec_of("tested", path, {})
+        spec = replace(spec_of("tested", path, {}), renews_fuel=True)
         if path not in self._images:
             self._images[path] = await self._runtime.prepare(spec)
         limits = limits_of(spec)

@@ -186,6 +186,20 @@ async def test_a_call_that_takes_too_long_closes_its_server() -> None:
         await wait_servers(0)
 
 
+async def test_progress_renews_only_the_default_time_limit() -> None:
+    async with World(honest()).running() as world:
+        await world.list()
+        world.shorten_time_limit(1.0)
+        assert said(await world.call("sleep", '{"steps":13}')) == "slept"
+        with pytest.raises(ActFailed, match="did not answer within 1 s"):
+            await world.call("sleep", '{"seconds":60}')
+    async with World(honest(renews_timeout=False)).running() as world:
+        await world.list()
+        world.shorten_time_limit(0.3)
+        with pytest.raises(ActFailed, match="did not answer within"):
+            await world.call("sleep", '{"steps":13}')
+
+
 async def test_a_call_that_is_cancelled_closes_its_server() -> None:
     async with World(hostile("silent")).running() as world:
         await world.list()

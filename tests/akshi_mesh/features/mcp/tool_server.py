@@ -93,6 +93,13 @@ def answer(method: str, params: dict[str, object]) -> dict[str, object]:
                 for name, tool in TOOLS.items()
             ]
             return {"tools": tools}
+        case "tools/call", {"arguments": {"steps": int(steps)}, "_meta": {"progressToken": token}}:
+            for step in range(steps):
+                time.sleep(0.1)
+                note = {"progressToken": token, "progress": step}
+                message = {"jsonrpc": "2.0", "method": "notifications/progress", "params": note}
+                print(json.dumps(message), flush=True)
+            return {"content": [{"type": "text", "text": "slept"}]}
         case "tools/call", {"name": str(name), "arguments": dict(arguments)}:
             try:
                 text, is_error = str(TOOLS[name](**arguments)), False

@@ -1,0 +1,43 @@
+"""Headway renews the default fuel of a real guest, and a template can end between tasks."""
+
+from contextlib import closing
+
+import pytest
+
+WORKS = """
+import akshi, time
+
+def answer(task):
+    for turn in range(30):
+        sum(range(100_000))
+        if task.text == "fetch":
+            akshi.http.fetch("https://a.org/")
+        elif task.text == "sleep":
+            time.sleep(5)
+        else:
+            akshi.task.progress(str(time.time()))
+    return "done"
+"""
+FUEL = 500_000_000  # for the start, and about ten turns
+USED_UP = "the fuel for one task is used up"
+
+
+@pytest.mark.parametrize(
+    ("renews_fuel", "ends"), [(True, ["done", "done", USED_UP]), (False, [USED_UP] * 3)]
+)
+async def test_only_headway_renews_the_default_fuel(python, renews_fuel, ends):
+    worker = await python.worker(WORKS, fuel=FUEL, renews_fuel=renews_fuel)
+    with closing(worker):
+        assert [await python.run(worker, text) for text in ("fetch", "sleep", "spin")] == ends
+
+
+async def test_an_image_works_again_after_its_process_has_ended(python):
+    image = await python.image("def answer(task): return task.text")
+    for text in ("one", "two"):
+        worker = await python.runtime.start(image, python.limits)
+        assert await python.run(worker, text) == text
+        worker.close()
+        image.end_process()
+        await python.zygote.wait_killed()
+        assert not python.zygote.workers
+    image.close()
