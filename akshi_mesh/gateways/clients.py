@@ -23,7 +23,7 @@ import structlog
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.types import Receive, Scope, Send
+from starlette.types import Message, Receive, Scope, Send
 
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import ControlError
@@ -294,7 +294,13 @@ class ClientsApp:
         self, caller: Caller, protocol: ClientProtocol, path: str, request: Request, send: Send
     ) -> bool:
         """Answer a client; return False if its token was taken back before the answer began."""
-        response = None
+        has_begun = False
+
+        async def sending(message: Message) -> None:
+            nonlocal has_begun
+            has_begun = True
+            await send(message)
+
         self._asking[caller.name] += 1
         try:
             with trio.CancelScope() as valid, self._clients.serving(caller.name, valid):
@@ -302,10 +308,10 @@ class ClientsApp:
                     response = await protocol.answer(caller, path, request)
                 except ControlError as refused:  # its message may contain a secret
                     response = Response(status_code=refused.http_status)
-                await response(request.scope, request.receive, send)
+                await response(request.scope, request.receive, sending)
         finally:
             self._asking[caller.name] -= 1
-        return response is not None
+        return has_begun or not valid.cancelled_caught
 
 
 def _token(request: Request) -> str:

@@ -9,7 +9,7 @@ calls use; it is only shown tools that it may use at all.
 import base64
 import codecs
 import itertools
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -18,7 +18,6 @@ from typing import Any, Final
 import trio
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.types import Receive, Scope, Send
 
 from akshi_mesh.api.encoding import encode
 from akshi_mesh.api.errors import BadRequest, ControlError
@@ -29,7 +28,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.a2a.card import described_agents
-from akshi_mesh.http.server import Stream, while_connected
+from akshi_mesh.http.server import LateStream
 from identity.blobs import BLOB_BYTES_MAX, SCHEME, blob_at
 from sandbox.formats.mcp import (
     BAD_PARAMS,
@@ -43,6 +42,7 @@ from sandbox.formats.mcp import (
     result_of_parts,
     tool_result,
 )
+from sandbox.pacing.keep_alive import COMMENT, Ending, Write
 from sandbox.pacing.spans import continuing
 
 if has("blob", "operations"):
@@ -108,48 +108,6 @@ class _WholeResult:
 
 
 Report = Callable[[str], Awaitable[None]]  # takes a step of a task
-Answer = tuple[int, Json | None]  # the HTTP status and the body
-
-
-class _ProgressResponse(Response):
-    """Events with the progress of a call, and its result. Without progress, a plain response."""
-
-    def __init__(
-        self,
-        token: str | int,
-        work: Callable[[Report], Awaitable[Answer]],
-        plain: Callable[[Answer], Response],
-    ) -> None:
-        super().__init__()
-        self._token = token
-        self._work = work
-        self._plain = plain
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        sender, messages = trio.open_memory_channel[Answer](0)
-        steps = itertools.count(1)
-
-        async def report(text: str) -> None:
-            await sender.send((200, progress_note(self._token, next(steps), text)))
-
-        async def work() -> None:
-            with sender:
-                await sender.send(await self._work(report))
-
-        async def events(message: Answer | None) -> AsyncGenerator[bytes]:
-            while message is not None:
-                yield b"event: message\ndata: " + self._plain(message).body + b"\n\n"
-                message = await anext(messages, None)
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(work)
-            first = await messages.receive()
-            if "method" in (first[1] or {}):
-                response: Response = Stream(events(first), _EVENTS, quiet=b": quiet\n\n")
-            else:
-                response = self._plain(first)
-            await response(scope, receive, send)
-            nursery.cancel_scope.cancel()
 
 
 class McpServer:
@@ -180,20 +138,33 @@ class McpServer:
         except BadRequest as malformed:
             return self._json(RpcError(NOT_JSON, str(malformed)).answer(None), status=400)
 
-        async def work(report: Report | None) -> Answer:
-            own = self if report is None else McpServer(self._api, self._cleaned, report)
-            tools = ToolServer(INSTRUCTIONS, partial(own._list, caller), partial(own._call, caller))
-            return await tools.answer(message, request.headers)
-
         token = progress_token(message)
         if token is not None and _EVENTS in request.headers.get("accept", ""):
-            return _ProgressResponse(token, work, self._response)
-        async with while_connected(request):
-            answer = await work(None)
-        return self._response(answer)
+            work = partial(self._with_progress, caller, message, request, token)
+            return LateStream(work, _EVENTS, quiet=COMMENT)
 
-    def _response(self, answer: Answer) -> Response:
-        status, body = answer
+        async def plain(_: Write) -> Ending[Response]:
+            response = await self._perform(caller, message, request)
+            return Ending(response, bytes(response.body))
+
+        return LateStream(plain, "application/json", quiet=b"\n")  # JSON may begin with spaces
+
+    async def _with_progress(
+        self, caller: Caller, message: object, request: Request, token: str | int, write: Write
+    ) -> Ending[Response]:
+        """Write the progress of a call as events, and end with its result."""
+        steps = itertools.count(1)
+
+        async def report(text: str) -> None:
+            await write(_event(self._json(progress_note(token, next(steps), text))))
+
+        server = McpServer(self._api, self._cleaned, report)
+        response = await server._perform(caller, message, request)
+        return Ending(response, _event(response))
+
+    async def _perform(self, caller: Caller, message: object, request: Request) -> Response:
+        tools = ToolServer(INSTRUCTIONS, partial(self._list, caller), partial(self._call, caller))
+        status, body = await tools.answer(message, request.headers)
         return Response(status_code=status) if body is None else self._json(body, status=status)
 
     async def _list(self, caller: Caller) -> list[Json]:
@@ -382,6 +353,10 @@ class McpServer:
             decision="approve" if given["approve"] else "deny",
             note=given.get("note"),
         )
+
+
+def _event(response: Response) -> bytes:
+    return b"event: message\ndata: " + response.body + b"\n\n"
 
 
 def _text(about: str) -> Json:

@@ -15,7 +15,7 @@ import secrets
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -31,7 +31,7 @@ from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from akshi_mesh.gateways.a2a.card import described_agents
 from akshi_mesh.gateways.chat import AgentChat, Transcript
-from akshi_mesh.http.server import Stream, while_connected
+from akshi_mesh.http.server import LateStream, Stream, while_connected
 from sandbox.capabilities.inference import TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput, ProviderRefusal
 from sandbox.models import anthropic, openai, responses
@@ -39,7 +39,6 @@ from sandbox.models.protocol import (
     BODY_BYTES_MAX,
     LONG_BODY_BYTES_MAX,
     NO_MODEL,
-    Event,
     Json,
     ModelProtocol,
     ModelRefusal,
@@ -49,11 +48,11 @@ from sandbox.models.protocol import (
     line_of,
     request_in,
 )
+from sandbox.pacing.keep_alive import COMMENT, Ending, Write
 from sandbox.pacing.rate import settle
 
 LONG_REQUESTS_MAX: Final = 4  # of one program in memory; further ones are not read meanwhile
 ID_BYTES: Final = 12
-QUIET: Final = b": \n\n"  # a comment, which clients skip
 
 
 class _Refused(Exception):
@@ -62,6 +61,9 @@ class _Refused(Exception):
     def __init__(self, refusal: ModelRefusal) -> None:
         super().__init__(refusal.why)
         self.refusal = refusal
+
+
+_REFUSING: Final = (_Refused, MalformedInput, ControlError)
 
 
 class ModelServer:
@@ -107,14 +109,11 @@ class ModelServer:
                 case "GET", ["models", *name]:
                     return await self._models(caller, *name)
             refusal = ModelRefusal(NO_MODEL, f"no such path: {path[:80]}")
-        except _Refused as refused:
-            refusal = refused.refusal
-        except (BadRequest, MalformedInput) as malformed:
-            refusal = ModelRefusal(FaultCode.INVALID, str(malformed))
-        except DeniedForNow as busy:
-            refusal = ModelRefusal(FaultCode.UNAVAILABLE, str(busy))
-        except ControlError as denied:
-            refusal = ModelRefusal(FaultCode.NOT_ALLOWED, str(denied))
+        except _REFUSING as refused:
+            refusal = _refusal_for(refused)
+        return self._refusing(refuse, refusal)
+
+    def _refusing(self, refuse: Callable[[ModelRefusal], Json], refusal: ModelRefusal) -> Response:
         body = self._encoded(refuse(refusal))
         return Response(body, refusal.status, refusal.headers, media_type="application/json")
 
@@ -161,13 +160,19 @@ class ModelServer:
             yield await read_bytes(request, bytes_max=LONG_BODY_BYTES_MAX)
 
     async def _ask(self, caller: Caller, request: Request, protocol: ModelProtocol) -> Response:
-        async with self._body(caller, request) as data:
+        async with AsyncExitStack() as turn:
+            data = await turn.enter_async_context(self._body(caller, request))
             asked = await request_in(data, protocol.read)
             data.clear()
-            return await self._respond(caller, request, protocol, asked)
+            return await self._respond(caller, request, protocol, asked, turn)
 
     async def _respond(
-        self, caller: Caller, request: Request, protocol: ModelProtocol, asked: ModelRequest
+        self,
+        caller: Caller,
+        request: Request,
+        protocol: ModelProtocol,
+        asked: ModelRequest,
+        turn: AsyncExitStack,
     ) -> Response:
         writer = protocol.write(secrets.token_hex(ID_BYTES), int(time.time()), asked)
         parts: Any
@@ -180,15 +185,13 @@ class ModelServer:
             parts = await self._api.call(caller, operations.stream, asked.prompt)
         else:
             return self._json(writer.whole(await self._prompt(caller, request, asked.prompt)))
-        async with while_connected(request):
-            first = await anext(parts)  # only now the status is known
-        if first.reply is not None:
-            await parts.aclose()
-            answer = _check(first.reply)
-            if not asked.is_streamed:
-                return self._json(writer.whole(answer))
-        lines = self._lines(writer, first, parts, protocol)
-        return Stream(lines, "text/event-stream", quiet=QUIET)
+        if asked.is_streamed:
+            work = partial(self._write, writer, parts, protocol, turn.pop_all())
+            return LateStream(work, "text/event-stream", quiet=COMMENT)
+        # A client that gives up asks again, and the agent would act once more.
+        async with while_connected(request, says_processing=True), aclosing(parts):
+            last = await anext(parts)
+        return self._json(writer.whole(_check(last.reply)))
 
     async def _prompt(self, caller: Caller, request: Request, prompt: Json) -> Json:
         async with while_connected(request):
@@ -229,30 +232,44 @@ class ModelServer:
                 yield (b"," if item["index"] else b"") + self._encoded(entry)
             yield b"]}"
 
-    async def _lines(
+    async def _write(
         self,
         writer: ModelWriter,
-        first: ModelPart,
         parts: AsyncGenerator[ModelPart],
         protocol: ModelProtocol,
-    ) -> AsyncGenerator[bytes]:
-        async with aclosing(parts):
-            for event in self._events(writer, first, protocol):
-                yield line_of(event, self._encoded)
-            async for part in parts:
-                for event in self._events(writer, part, protocol):
-                    yield line_of(event, self._encoded)
-
-    def _events(self, writer: ModelWriter, part: ModelPart, protocol: ModelProtocol) -> list[Event]:
-        reply = part.reply
-        if reply is None:
-            return list(writer.text(part.text))
-        if reply.answer is None:  # it broke off
-            return [("error", protocol.refuse(_refusal(reply)))]
-        return list(writer.end(reply.answer))
+        turn: AsyncExitStack,
+        write: Write,
+    ) -> Ending[Response] | None:
+        """Write the events of an answer. A long request gives up its `turn` at the first one."""
+        try:
+            async with turn, aclosing(parts):
+                async for part in parts:
+                    await turn.aclose()
+                    reply = part.reply
+                    events = writer.text(part.text) if reply is None else writer.end(_check(reply))
+                    for event in list(events):
+                        await write(line_of(event, self._encoded))
+        except _REFUSING as refused:
+            refusal = _refusal_for(refused)
+            line = line_of(("error", protocol.refuse(refusal)), self._encoded)
+            return Ending(self._refusing(protocol.refuse, refusal), line)
+        return None
 
     def _json(self, value: object) -> Response:
         return Response(self._encoded(value), media_type="application/json")
+
+
+def _refusal_for(error: Exception) -> ModelRefusal:
+    """Return the refusal for an error of _REFUSING."""
+    match error:
+        case _Refused():
+            return error.refusal
+        case BadRequest() | MalformedInput():
+            return ModelRefusal(FaultCode.INVALID, str(error))
+        case DeniedForNow():
+            return ModelRefusal(FaultCode.UNAVAILABLE, str(error))
+        case _:
+            return ModelRefusal(FaultCode.NOT_ALLOWED, str(error))
 
 
 def _no_model(name: str) -> _Refused:

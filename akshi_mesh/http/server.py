@@ -9,7 +9,7 @@ import os
 import socket
 import ssl
 import time
-from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, contextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
@@ -35,6 +35,8 @@ from akshi_mesh.http.messages import (
     MessageReader,
     write_head,
 )
+from sandbox.pacing import keep_alive
+from sandbox.pacing.keep_alive import StreamWork, Write, send_stream
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.spans import continuing
 
@@ -45,13 +47,14 @@ FULL_PAUSE_S: Final = 0.1  # before the next attempt if no file descriptor is fr
 HEAD_S: Final = 10.0  # the time for a client to send the head of its request
 IDLE_S: Final = 75.0  # the time until its next one; longer than clients keep a connection
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
-QUIET_S: Final = 15.0  # a stream that is silent for longer may be cut by a proxy
 REST_S: Final = 2.0  # the time to refuse a request, and to read its rest
 TAKEN_S: Final = 3.0  # for an answer to a stranger, which is short, to leave the node
 WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
 _WAITING: Final = (
     "akshi.waiting"  # the key of `_ConnectionSlots.waiting` for the connection of a scope
 )
+_PROCESSING: Final = "akshi.processing"  # the key of `_Connection.say_processing` in a scope
+_BY_PROXIES: Final = ("forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip")
 _STATUS_LINES: Final = {one: f"HTTP/1.1 {one.value} {one.phrase}".encode() for one in HTTPStatus}
 _WITHOUT_BODY: Final = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
 log = structlog.get_logger()
@@ -216,6 +219,7 @@ async def _serve_connection(
             if scope is None:
                 return
             scope[_WAITING] = partial(slots.waiting, connection)
+            scope[_PROCESSING] = connection.say_processing
             await _run(app, connection, scope)
             if connection.is_in_body:
                 with slots.waiting(connection, REST_S):
@@ -385,6 +389,10 @@ class _Connection:
         await self._write(head + writer.part(message.get("body", b""), is_last=is_last))
         writer.is_complete = is_last  # only now: an answer that was cut must not count as sent
 
+    async def say_processing(self) -> None:
+        """Send an interim response, which says that the answer will come."""
+        await self._write(write_head(_STATUS_LINES[HTTPStatus.PROCESSING], ()))
+
     async def refuse(self, status: int) -> None:
         """Answer with `status` alone, unless an answer has begun."""
         if not self._writer.has_begun:
@@ -512,54 +520,67 @@ class _TlsConnection(_Connection):
             await super()._write(self._to_send.read())
 
 
-class Stream(Response):
-    """A response whose body is sent piece by piece, until the client is gone.
+class LateStream(Response):
+    """A stream that begins with its first piece or sign of life; until then, its status is open.
+
+    Args:
+        work: writes the pieces. It is cancelled if the client leaves.
+        media_type: of the whole body.
+        quiet: the sign of life, which readers skip; empty if the format has none.
+    """
+
+    def __init__(self, work: StreamWork[Response], media_type: str, *, quiet: bytes) -> None:
+        super().__init__(headers={"cache-control": "no-store"}, media_type=media_type)
+        del self.headers["content-length"]
+        if quiet:
+            self.headers["x-accel-buffering"] = "no"  # else nginx holds the signs back
+        self._work = work
+        self._quiet = quiet
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async def begin() -> None:
+            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
+
+        async def send_piece(piece: bytes) -> None:
+            await send({"type": "http.response.body", "body": piece, "more_body": True})
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_cancel_when_gone, receive, nursery.cancel_scope)
+            whole = await send_stream(self._work, begin=begin, send=send_piece, sign=self._quiet)
+            if whole is None:
+                await send({"type": "http.response.body", "body": b"", "more_body": False})
+            else:
+                await whole(scope, receive, send)
+            nursery.cancel_scope.cancel()
+
+
+class Stream(LateStream):
+    """A stream that begins at once, and whose body are the `pieces`.
 
     If the client disconnects, Starlette's own streaming response leaves the generator to the
     garbage collector. This class closes the generator at once.
-
-    Args:
-        pieces: the pieces of the body.
-        media_type: of the whole body.
-        quiet: sent after QUIET_S without a piece, so that proxies keep the connection; or empty.
     """
 
     def __init__(
         self, pieces: AsyncGenerator[bytes, None], media_type: str, *, quiet: bytes = b""
     ) -> None:
-        super().__init__(headers={"cache-control": "no-store"}, media_type=media_type)
-        del self.headers["content-length"]
-        self._pieces = pieces
-        self._quiet = quiet
-        self._sending = trio.Lock()
-        self._sent_s = trio.current_time()
+        super().__init__(partial(_write_all, pieces), media_type, quiet=quiet)
 
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:  # noqa: ARG002 - as every route
-        async with aclosing(self._pieces) as pieces, trio.open_nursery() as nursery:
-            nursery.start_soon(_cancel_when_gone, receive, nursery.cancel_scope)
-            await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
-            if self._quiet:
-                nursery.start_soon(self._fill_pauses, send)
-            async for piece in pieces:
-                await self._send_piece(send, piece)
-            await send({"type": "http.response.body", "body": b"", "more_body": False})
-            nursery.cancel_scope.cancel()
 
-    async def _fill_pauses(self, send: Send) -> None:
-        while True:
-            await trio.sleep_until(self._sent_s + QUIET_S)
-            if trio.current_time() >= self._sent_s + QUIET_S:
-                await self._send_piece(send, self._quiet)
-
-    async def _send_piece(self, send: Send, piece: bytes) -> None:
-        async with self._sending:
-            self._sent_s = trio.current_time()
-            await send({"type": "http.response.body", "body": piece, "more_body": True})
+async def _write_all(pieces: AsyncGenerator[bytes, None], write: Write) -> None:
+    async with aclosing(pieces):
+        await write(b"")
+        async for piece in pieces:
+            await write(piece)
 
 
 @asynccontextmanager
-async def while_connected(request: Request) -> AsyncGenerator[None, None]:
+async def while_connected(
+    request: Request, *, says_processing: bool = False
+) -> AsyncGenerator[None, None]:
     """Cancel the block if the client leaves. The body of `request` was read before.
+
+    With `says_processing`, a client that is known to skip interim responses gets them meanwhile.
 
     Raises:
         ClientDisconnect: it has left.
@@ -567,6 +588,8 @@ async def while_connected(request: Request) -> AsyncGenerator[None, None]:
     failure: Exception | None = ClientDisconnect()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_when_gone, request.receive, nursery.cancel_scope)
+        if says_processing and _skips_interim_responses(request):
+            nursery.start_soon(_keep_saying, request.scope[_PROCESSING])
         try:
             yield
             failure = None
@@ -575,6 +598,22 @@ async def while_connected(request: Request) -> AsyncGenerator[None, None]:
         nursery.cancel_scope.cancel()
     if failure is not None:
         raise failure
+
+
+def _skips_interim_responses(request: Request) -> bool:
+    """Return True for the Python packages of OpenAI and Anthropic, without a proxy between.
+
+    Others, such as `http.client`, take an interim response for the answer.
+    """
+    headers = request.headers
+    is_direct = request.scope["http_version"] == "1.1" and not any(map(headers.get, _BY_PROXIES))
+    return is_direct and headers.get("x-stainless-lang") == "python"
+
+
+async def _keep_saying(say: Callable[[], Awaitable[None]]) -> None:
+    while True:
+        await trio.sleep(keep_alive.QUIET_S)
+        await say()
 
 
 async def _cancel_when_gone(receive: Receive, scope: trio.CancelScope) -> None:

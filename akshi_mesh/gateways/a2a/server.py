@@ -52,6 +52,7 @@ from sandbox.formats.a2a.protocol import (
     Json,
     rpc_result,
 )
+from sandbox.pacing.keep_alive import COMMENT
 from sandbox.pacing.spans import continuing
 
 WAIT_S: Final = 3_600.0  # for a task, until the client is told that it goes on
@@ -183,7 +184,7 @@ class A2AServer:
                     name = f"id: {cursor}\n".encode() if cursor else b""
                     yield name + b"data: " + self._encoded(wrap(event)) + b"\n\n"
 
-        return Stream(pieces(), "text/event-stream", quiet=b": quiet\n\n")
+        return Stream(pieces(), "text/event-stream", quiet=COMMENT)
 
     async def _perform(self, method: str, call: "_Call") -> "Json | Events":
         """Perform one operation.

@@ -200,7 +200,8 @@ def _name_of(part: Mapping[str, Any]) -> str:
 
 async def live(view: View) -> Response:
     task = await view.call(operations.get, view.query.get("task", ""))
-    return Stream(_written(view, task["id"], view.query.get("mark", "")), "application/x-ndjson")
+    lines = _written(view, task["id"], view.query.get("mark", ""))
+    return Stream(lines, "application/x-ndjson", quiet=b" ")
 
 
 async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes, None]:

@@ -9,6 +9,7 @@ import secrets
 import time
 from collections.abc import Collection, Iterable
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
@@ -25,7 +26,8 @@ from sandbox.models.protocol import (
     line_of,
     request_in,
 )
-from sandbox.runtimes.native.loopback.calls import HostCalls, OpenCall, json_response
+from sandbox.pacing.keep_alive import Ending, Write
+from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 _PROMPT: Final = "inference.prompt"
@@ -64,6 +66,10 @@ async def ask_model(request: WebRequest, calls: HostCalls, routes: Collection[st
         refusal = ModelRefusal(FaultCode.INVALID, f"akshi: {malformed.why}")
     except ActFailed as refused:
         refusal = _refusal(refused)
+    return _refusing(protocol, refusal)
+
+
+def _refusing(protocol: ModelProtocol, refusal: ModelRefusal) -> WebResponse:
     response = json_response(protocol.refuse(refusal), refusal.status)
     return replace(response, headers=(*response.headers, *refusal.headers.items()))
 
@@ -74,14 +80,9 @@ async def _ask(
     asked = await request_in(request.body, protocol.read)
     writer = protocol.write(secrets.token_hex(_ID_BYTES), int(time.time()), asked)
     argument = await _routed(asked.prompt, routes)
-    call = await calls.start(_PROMPT, argument, streams=asked.is_streamed)
-    if first := await call.text():  # only now the status is known
-        more = _AnswerStream(call, writer, protocol).more
-        return WebResponse(200, _STREAM, _lines(writer.text(first)), more)
-    answer = json.loads(await call.answer())
     if asked.is_streamed:
-        return WebResponse(200, _STREAM, _lines(writer.end(answer)))
-    return json_response(writer.whole(answer))
+        return WebResponse(200, _STREAM, b"", partial(_write, calls, argument, writer, protocol))
+    return json_response(writer.whole(json.loads(await calls.call(_PROMPT, argument))))
 
 
 async def _embed(
@@ -100,25 +101,19 @@ async def _embed(
     return json_response(openai.write_embeddings(asked, answers))
 
 
-class _AnswerStream:
-    """The rest of an answer whose first text was sent."""
-
-    def __init__(self, call: OpenCall, writer: ModelWriter, protocol: ModelProtocol) -> None:
-        self._call = call
-        self._writer = writer
-        self._protocol = protocol
-        self._has_ended = False
-
-    async def more(self) -> bytes:
-        if self._has_ended:
-            return b""
-        if text := await self._call.text():
-            return _lines(self._writer.text(text))
-        self._has_ended = True
-        try:
-            return _lines(self._writer.end(json.loads(await self._call.answer())))
-        except ActFailed as broken:
-            return _lines([("error", self._protocol.refuse(_refusal(broken)))])
+async def _write(
+    calls: HostCalls, argument: bytes, writer: ModelWriter, protocol: ModelProtocol, write: Write
+) -> Ending[WebResponse] | None:
+    """Ask the model, and write the events of its answer."""
+    try:
+        call = await calls.start(_PROMPT, argument, streams=True)
+        while text := await call.text():
+            await write(_lines(writer.text(text)))
+        await write(_lines(writer.end(json.loads(await call.answer()))))
+    except ActFailed as refused:
+        refusal = _refusal(refused)
+        return Ending(_refusing(protocol, refusal), _lines([("error", protocol.refuse(refusal))]))
+    return None
 
 
 async def _routed(prompt: Json, routes: Collection[str]) -> bytes:

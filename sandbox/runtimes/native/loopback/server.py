@@ -11,11 +11,13 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, TypeVar
 
 import h11
 import trio
 
+from sandbox.pacing.keep_alive import COMMENT, StreamWork, send_stream
 from sandbox.pacing.rate import LoopShare
 
 REQUESTS_MAX: Final = 64  # of one program at the same time: as many as a task may have open calls
@@ -62,13 +64,13 @@ class WebRequest:
 class WebResponse:
     """The response to one request. Its length is added when it is sent.
 
-    A stream has `more`, which returns the next piece after `body`, and nothing at the end.
+    A stream of server-sent events has `events`, which writes them, in place of a `body`.
     """
 
     status: int
     headers: tuple[tuple[str, str], ...]
     body: bytes
-    more: Callable[[], Awaitable[bytes]] | None = None
+    events: "StreamWork[WebResponse] | None" = None
 
 
 ResultT = TypeVar("ResultT")
@@ -164,12 +166,13 @@ class _RequestStream:
             raise h11.RemoteProtocolError(f"more than {HEADERS_MAX} headers")
         async with AsyncExitStack() as turn:
             await self._awaited(head, turn.enter_async_context(turns))
-            await self._send(await self._awaited(head, respond(await self._read(head, turn))))
+            response = await self._awaited(head, respond(await self._read(head, turn)))
+            await self._send(response, quiet_s=_SIGN_S if _is_impatient(head) else None)
 
     async def _awaited(self, head: h11.Request, coming: Awaitable[ResultT]) -> ResultT:
         """Return the result of `coming`, which may wait for a person."""
         async with trio.open_nursery() as nursery:
-            if dict(head.headers).get(b"user-agent", b"").startswith(_SHORT_TIMEOUT_CLIENT):
+            if _is_impatient(head):
                 nursery.start_soon(self._keep_waiting)
             result = await coming
             nursery.cancel_scope.cancel()
@@ -207,25 +210,40 @@ class _RequestStream:
             self._http.receive_data(bytes(await self._stream.receive_some(_PIECE_BYTES)))
         return event
 
-    async def _send(self, response: WebResponse) -> None:
-        has_body = self._method != "HEAD" and response.status not in _BODILESS
-        body = response.body if has_body else b""
-        headers = [
+    async def _send(self, response: WebResponse, *, quiet_s: float | None = None) -> None:
+        whole: WebResponse | None = response
+        if response.events is not None:
+            begin = partial(self._send_head, response.status, response.headers)
+            whole = await send_stream(
+                response.events, begin=begin, send=self._send_body, sign=COMMENT, quiet_s=quiet_s
+            )
+        if whole is not None:
+            has_body = self._method != "HEAD" and whole.status not in _BODILESS
+            body = whole.body if has_body else b""
+            length = ("content-length", str(len(body)))
+            await self._send_head(whole.status, (*whole.headers, length))
+            await self._send_body(body)
+        await self._write(h11.EndOfMessage())
+
+    async def _send_head(self, status: int, headers: tuple[tuple[str, str], ...]) -> None:
+        encoded = [
             (name.encode(), value.strip().encode("latin-1", "replace"))
-            for name, value in response.headers
+            for name, value in headers
             if _TOKEN.fullmatch(name)
         ]
-        if response.more is None:
-            headers.append((b"content-length", str(len(body)).encode()))
-        await self._write(h11.Response(status_code=response.status, headers=headers))
-        while body:
-            for at in range(0, len(body), _PIECE_BYTES):
-                await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
+        await self._write(h11.Response(status_code=status, headers=encoded))
+
+    async def _send_body(self, body: bytes) -> None:
+        for at in range(0, len(body), _PIECE_BYTES):
+            await self._write(h11.Data(data=body[at : at + _PIECE_BYTES]))
+        if body:
             await self._share.settle()
-            body = await response.more() if response.more else b""
-        await self._write(h11.EndOfMessage())
 
     async def _write(self, event: h11.Event) -> None:
         data = self._http.send(event)
         if data:
             await self._stream.send_all(data)
+
+
+def _is_impatient(head: h11.Request) -> bool:
+    return dict(head.headers).get(b"user-agent", b"").startswith(_SHORT_TIMEOUT_CLIENT)

@@ -17,6 +17,7 @@ from sandbox.capabilities.inference import ModelAnswer, answer_of_vectors, on_te
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.hostcall import Answer, Frame
+from sandbox.pacing.keep_alive import COMMENT, send_stream
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.native.loopback.calls import TaskCalls
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
@@ -59,6 +60,7 @@ class Inside:
         self.ports.http, self.ports.models, self.ports.tools = Weather(), Parrot(), Files()
         frames, received = trio.open_memory_channel[Frame](1)
         self.receive, self.calls = received.receive, TaskCalls(frames)
+        self.streamed = b""
         self.endpoints = Endpoints(agent, lambda: ["small"])
         session = WorkerSession(self, Attempt(host_context.agent_context(agent), task()))
         nursery.start_soon(session.outcome, limits_of(agent))
@@ -74,7 +76,17 @@ class Inside:
         if body is not None:
             request = replace(request, method="POST", body=json.dumps(body).encode())
         with trio.fail_after(60):
-            return await self.endpoints.respond(request, self.calls)
+            response = await self.endpoints.respond(request, self.calls)
+            if response.events is None:
+                return response
+            whole = await send_stream(
+                response.events, begin=trio.lowlevel.checkpoint, send=self._take, sign=COMMENT
+            )
+        body, self.streamed = self.streamed, b""
+        return whole or replace(response, body=body)
+
+    async def _take(self, piece: bytes) -> None:
+        self.streamed += piece
 
     async def rpc(self, path: str, method: str, params: object, **where: str) -> Any:
         message = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
@@ -159,25 +171,23 @@ async def test_only_listed_agents_get_tasks(nursery: trio.Nursery) -> None:
 @pytest.mark.parametrize("breaks", [False, True])
 @pytest.mark.parametrize("path", MODEL_PATHS)
 async def test_text_arrives_while_the_model_writes(
-    nursery: trio.Nursery, path: str, breaks: bool
+    nursery: trio.Nursery, path: str, breaks: bool, autojump_clock: trio.testing.MockClock
 ) -> None:
-    inside, was_read = Inside(nursery), trio.Event()
+    inside = Inside(nursery)
 
     class Slow(Parrot):
         async def prompt(self, *given: Any, **named: Any) -> ModelAnswer:
+            await trio.sleep(15)
             on_text.get()("user")
-            await was_read.wait()
+            await trio.sleep(15)
             if breaks:
                 raise ActFailed(FaultCode.UNKNOWN, "it broke off")
             return await super().prompt(*given, **named)
 
     inside.ports.models = Slow()
-    response = await inside.ask(path, PROMPT)
-    assert b'"user"' in response.body
-    was_read.set()
-    assert response.more is not None
-    assert (b"it broke off" if breaks else b'": hi"') in await response.more()
-    assert await response.more() == b""
+    before, first, rest = (await inside.ask(path, PROMPT)).body.split(COMMENT)
+    assert (before, b'"user"' in first) == (b"", True)
+    assert (b"it broke off" if breaks else b'": hi"') in rest
 
 
 async def test_the_vectors_of_one_response_have_a_limit(nursery: trio.Nursery) -> None:

@@ -84,13 +84,12 @@ async def test_no_header_of_a_server_breaks_the_connection() -> None:
 
 
 async def test_a_stream_is_sent_in_chunks() -> None:
-    pieces = [b"", b"two"]
-
-    async def more() -> bytes:
-        return pieces.pop()
+    async def events(write) -> None:
+        await write(b"one")
+        await write(b"two")
 
     async def stream(request: WebRequest) -> WebResponse:
-        return WebResponse(200, (), b"one", more)
+        return WebResponse(200, (), b"", events)
 
     received = await exchange(b"GET / HTTP/1.1\r\nhost: x\r\n\r\n", stream)
     assert received.endswith(b"\r\n3\r\none\r\n3\r\ntwo\r\n0\r\n\r\n")

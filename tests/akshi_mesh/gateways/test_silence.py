@@ -1,0 +1,153 @@
+"""No gateway is silent for 15 s while its agent or model works; on virtual time."""
+
+import json
+from itertools import pairwise
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import trio
+from starlette.requests import Request
+
+from akshi_mesh.api.operation import EVERYTHING, Caller
+from akshi_mesh.features.inference.operations import ModelPart, ModelReply
+from akshi_mesh.gateways.mcp import McpServer
+from akshi_mesh.gateways.models import ModelServer
+from akshi_mesh.http.server import serve
+from identity.trust import CapRight
+from sandbox.errors import FaultCode
+
+AGENT = "self/slow"
+CALLER = Caller(
+    "chat",
+    frozenset({EVERYTHING}),
+    agents=frozenset({CapRight.parse(f"a2a:{AGENT}")}),
+    models=frozenset({CapRight.parse("inference:small")}),
+)
+SAID = [{"role": "user", "content": "hi"}]
+PATHS = ("v1/chat/completions", "v1/responses", "v1/messages")
+
+
+class SlowNode:
+    """The operations of a node whose agent and model end after `work_s`."""
+
+    def __init__(self, work_s, *, fails=False):
+        self.work_s, self.fails, self.calls = work_s, fails, []
+
+    async def call(self, caller, operation, *args, **kwargs):
+        self.calls.append(operation.name)
+        task = {"id": "1" * 64, "final": False, "question": None, "why": "", "text": "done"}
+        match operation.name:
+            case "inference_models":
+                return ["small"]
+            case "inference_stream":
+                return self._parts()
+            case "task_watch":
+                return self._steps()
+            case "task_wait":
+                await trio.sleep(min(self.work_s, kwargs["wait_s"]))
+                state = "TASK_STATE_REJECTED" if self.fails else "TASK_STATE_COMPLETED"
+                result = {"artifacts": [{"parts": [{"text": "done"}]}]}
+                return task | {"final": True, "state": state, "result": result}
+        return task
+
+    async def _parts(self):
+        await trio.sleep(self.work_s)
+        usage = {"tokens_in": 1, "tokens_out": 1}
+        answer = {"text": "done", "finish": "stop", "usage": usage, "cost": None}
+        refusal = ModelReply(None, FaultCode.NOT_ALLOWED, "no")
+        yield ModelPart(reply=refusal if self.fails else ModelReply(answer))
+
+    async def _steps(self):
+        await trio.sleep(self.work_s)
+        return
+        yield
+
+
+async def ask(node, path, body, headers="", *, leaves_after_s=3_600):
+    """Return all that a gateway answers, and its longest silence."""
+    servers = {
+        "v1": ModelServer(node, lambda value: json.dumps(value).encode(), lambda name: name),
+        "mcp": McpServer(node, str),
+    }
+
+    async def app(scope, receive, send):
+        first, _, rest = path.partition("/")
+        response = await servers[first].answer(CALLER, rest, Request(scope, receive))
+        await response(scope, receive, send)
+
+    data = json.dumps(body)
+    head = f"POST / HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {len(data)}\r\n"
+    heard, times = b"", [trio.current_time()]
+    with TemporaryDirectory(prefix="akshi") as directory:
+        async with trio.open_nursery() as nursery:
+            await nursery.start(serve, app, socket := Path(directory) / "s")
+            async with await trio.open_unix_socket(socket) as stream:
+                await stream.send_all(f"{head}{headers}\r\n{data}".encode())
+                with trio.move_on_after(leaves_after_s):
+                    async for piece in stream:
+                        heard += piece
+                        times.append(trio.current_time())
+            await trio.sleep(1)
+            calls = list(node.calls)
+            nursery.cancel_scope.cancel()
+    node.calls = calls  # without those that the end of the server causes
+    return heard.decode(), max(later - earlier for earlier, later in pairwise(times))
+
+
+def prompt(model, *, stream=True):
+    return {"model": model, "max_tokens": 9, "stream": stream, "messages": SAID, "input": SAID}
+
+
+@pytest.mark.parametrize("model", [AGENT, "small"])
+@pytest.mark.parametrize("path", PATHS)
+async def test_a_stream_lives_until_its_first_word(path, model, autojump_clock):
+    heard, silence_s = await ask(SlowNode(65), path, prompt(model))
+    assert heard.startswith("HTTP/1.1 200")
+    assert '"done"' in heard
+    assert silence_s < 15
+
+
+@pytest.mark.parametrize("model", [AGENT, "small"])
+@pytest.mark.parametrize("path", PATHS)
+async def test_a_quick_refusal_keeps_its_status_and_a_late_one_is_an_event(
+    path, model, autojump_clock
+):
+    quick, _ = await ask(SlowNode(2, fails=True), path, prompt(model))
+    late, _ = await ask(SlowNode(65, fails=True), path, prompt(model))
+    assert quick.startswith("HTTP/1.1 403")
+    assert late.startswith("HTTP/1.1 200")
+    assert late.endswith("event: error\ndata: " + quick.partition("\r\n\r\n")[2] + "\n\n")
+
+
+async def test_a_program_that_leaves_before_the_first_word_cancels_its_task(autojump_clock):
+    await ask(node := SlowNode(65), PATHS[0], prompt(AGENT), leaves_after_s=25)
+    assert node.calls[-1] == "task_cancel"
+
+
+@pytest.mark.parametrize(
+    ("headers", "is_told"),
+    [
+        ("x-stainless-lang: python\r\n", True),
+        ("x-stainless-lang: python\r\nx-forwarded-for: 192.0.2.1\r\n", False),
+        ("", False),
+    ],
+)
+async def test_only_clients_that_skip_interim_responses_get_them(headers, is_told, autojump_clock):
+    node = SlowNode(65, fails=True)
+    heard, silence_s = await ask(node, PATHS[0], prompt(AGENT, stream=False), headers)
+    assert heard.replace("HTTP/1.1 102 Processing\r\n\r\n", "").startswith("HTTP/1.1 403")
+    assert (silence_s < 15) == is_told
+
+
+@pytest.mark.parametrize("meta", [{}, {"progressToken": 1}])
+async def test_a_call_of_mcp_lives_and_keeps_its_form(meta, autojump_clock):
+    params = {"name": "ask_agent", "arguments": {"agent": AGENT, "text": "hi"}, "_meta": meta}
+    call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}
+    accept = "accept: application/json, text/event-stream\r\n"
+    heard, silence_s = await ask(SlowNode(55), "mcp", call, accept)
+    head, _, body = heard.partition("\r\n\r\n")
+    assert ("text/event-stream" in head) == bool(meta)
+    answer = json.loads(body.rpartition("data: ")[2])
+    assert answer["result"]["content"][0]["text"] == "done"
+    assert silence_s < 15
