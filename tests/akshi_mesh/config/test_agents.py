@@ -215,6 +215,7 @@ processes = 8
             write=("/base/data",),
             network=True,
             timeout_s=5.0,
+            renews_timeout=False,
             memory_mb=64,
             processes=8,
         ),
