@@ -26,6 +26,7 @@ from akshi_mesh.config.toml_text import KeyPath
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, wishes
+from akshi_mesh.features.mcp.adding.git_author import author_variables, is_git_server
 from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, package_of
 from akshi_mesh.features.mcp.adding.trial import NotStarted, try_program
 from akshi_mesh.features.mcp.local import find_program
@@ -74,19 +75,16 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
     edit = ConfigEdit(setup.config_path)
     edit.check()
     agent = _agent(edit, new.agent)
-    old_place = _place_of(edit, agent, new.name)
-    if old_place is not None and not new.replace:
-        remedy = setup.dialog.remedy("choose another name", options="add --replace to replace it")
-        raise UsageError(f"{agent} has a server {new.name} already; {remedy}")
-    old = edit.get(old_place) if old_place else {}
+    _take_old(edit, agent, new, setup.dialog)
     recipe = read_recipe()
     with ExitStack() as undo:
         entry = _Entry(setup, agent, new, undo)
         table = entry.remote(recipe) if recipe.url else entry.local(recipe)
-        if old_place is not None:
-            edit.remove(old_place)
-        _append(edit, agent, table)
+        edit = ConfigEdit(setup.config_path)
+        entry.put(edit, table)
         tools, reading = entry.tried(edit)
+        edit = ConfigEdit(setup.config_path)  # others may have changed it during the questions
+        old = entry.put(edit, table)
         edit.write()  # first, as a secret that is replaced cannot be brought back
         with edit.undone_on_failure():
             entry.store_secrets()
@@ -180,6 +178,9 @@ class _Entry:
         env = wishes.variables(recipe.env, new.env, self._dialog)
         plain = {name: value for name, value in env.items() if not self._is_kept(name, value)}
         env = rights.in_variables(plain)
+        module = recipe.words[2:3] if "-m" in recipe.words[1:2] else ()
+        if is_git_server(package.wanted if package else (*program, *module)):
+            env = author_variables(env, rights.write, self._dialog, yes=new.yes) | env
         network = new.network or (
             self._dialog.can_ask
             and not new.yes
@@ -199,13 +200,22 @@ class _Entry:
             **({"memory_mb": new.memory_mb} if new.memory_mb else {}),
         }
 
+    def put(self, edit: ConfigEdit, table: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Put the server into `edit`, and return the table that it replaces, or an empty one."""
+        agent, new = self._agent, self._new
+        edit.check()
+        old = _take_old(edit, agent, new, self._dialog)
+        _append(edit, agent, table)
+        place = _known_place(edit, agent, new.name)
+        for name, value in self._env.items():
+            edit.set((*place, "env", name), value, inline=True)
+        _forget_rules(edit, agent, new.name)
+        return old
+
     def tried(self, edit: ConfigEdit) -> tuple[list[str] | None, list[str]]:
         """Start the server; return its definitions, or None if that must wait, and what reads."""
         new = self._new
-        place = _place_of(edit, self._agent, new.name) or ()
-        for name, value in self._env.items():
-            edit.set((*place, "env", name), value, inline=True)
-        _forget_rules(edit, self._agent, new.name)
+        place = _known_place(edit, self._agent, new.name)
         config = edit.check()
         agent = next(one for one in config.agents if one.name == self._agent)
         is_remote = edit.get((*place, "url")) is not None
@@ -388,6 +398,19 @@ def _known_place(edit: ConfigEdit, agent: str, name: str) -> KeyPath:
     if place is None:
         raise UsageError(f"{agent} has no server {name[:80]!r}", hint="akshi-node mcp list")
     return place
+
+
+def _take_old(edit: ConfigEdit, agent: str, new: NewServer, dialog: Dialog) -> Mapping[str, Any]:
+    """Remove and return the server that has the new one's name. Raises UsageError if it stays."""
+    place = _place_of(edit, agent, new.name)
+    if place is None:
+        return {}
+    if not new.replace:
+        remedy = dialog.remedy("choose another name", options="add --replace to replace it")
+        raise UsageError(f"{agent} has a server {new.name} already; {remedy}")
+    old: Mapping[str, Any] = edit.get(place)
+    edit.remove(place)
+    return old
 
 
 def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:

@@ -222,3 +222,31 @@ def test_an_agent_learns_the_names_of_only_its_own_servers():
             text += 'argv = ["/bin/false"]\ntools = ["*"]\n'
         with world.running(desk := world.node(directory, "desk", text)):
             assert desk.ask("self/a", "")["text"] == "[{'name': 'of-a'}]"
+
+
+def test_a_change_of_the_file_during_the_questions_is_kept(node, monkeypatch):
+    def edit_meanwhile(*_, **__):
+        with config(node).open("a") as file:
+            file.write("# meanwhile\n")
+
+    monkeypatch.setattr("akshi_mesh.features.mcp.adding.steps.proposed_reads", edit_meanwhile)
+    assert main(["--home", str(node.home), "mcp", "add", "late", "--yes", "--", *PROGRAM]) == 0
+    text = config(node).read_text()
+    assert ("# meanwhile" in text, text.count('name = "late"')) == (True, 1)
+    node.must("mcp", "remove", "clerk/late")
+
+
+@pytest.mark.skipif(shutil.which("git") is None, reason="there is no git")
+def test_a_git_server_commits_as_the_user(node, monkeypatch):
+    folder = Path(os.environ["XDG_DATA_HOME"], "repository")
+    folder.mkdir()
+    (folder / "settings").write_text("[user]\nname = Ada L\nemail = ada@example.org\n")
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(folder / "settings"))
+    script = shutil.copy(SERVER, folder / "mcp_server_git.py")
+    words = ("--write", str(folder), "--env", "GIT_AUTHOR_EMAIL=bot@example.org", "--yes", "--")
+    done = add(node, "git", *words, sys.executable, str(script))
+    assert "the author Ada L <bot@example.org>" in " ".join(done.err.split()), done
+    servers = tomllib.loads(config(node).read_text())["agents"][0]["mcp_servers"]
+    env = next(one["env"] for one in servers if one["name"] == "git")
+    assert (env["GIT_AUTHOR_NAME"], env["GIT_COMMITTER_EMAIL"]) == ("Ada L", "bot@example.org")
+    node.must("mcp", "remove", "clerk/git")

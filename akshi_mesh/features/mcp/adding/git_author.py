@@ -1,0 +1,58 @@
+"""Propose the author of a git server's commits: its jail lacks the user's git configuration."""
+
+import re
+import subprocess
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.features.mcp.setup import Dialog
+
+GIT_S: Final = 10.0
+_GIT: Final = re.compile(r"(?<![a-z])git(?![a-z])")
+_KEYS: Final = {"NAME": "user.name", "EMAIL": "user.email"}
+
+
+def is_git_server(names: Sequence[str]) -> bool:
+    """Return True if the name of its package, program or module says so.
+
+    >>> is_git_server(["python3", "-m", "mcp_server_git"]), is_git_server(["/git/github-server"])
+    (True, False)
+    """
+    return any(_GIT.search(name.rpartition("/")[2]) for name in names)
+
+
+def author_variables(
+    given: Mapping[str, str], folders: Sequence[str], dialog: Dialog, *, yes: bool
+) -> dict[str, str]:
+    """Return the variables for the author that is `given`, or whom git has for the first folder."""
+    folder = next(filter(Path.is_dir, map(Path, folders)), None)
+    if folder is None:  # it cannot commit
+        return {}
+    author = {
+        part: given.get(f"GIT_AUTHOR_{part}") or _configured(key, folder)
+        for part, key in _KEYS.items()
+    }
+    if not all(author.values()):
+        return {}
+    if not all(f"GIT_AUTHOR_{part}" in given for part in _KEYS):
+        who = f"{author['NAME']} <{author['EMAIL']}>"
+        if yes or not dialog.can_ask:
+            dialog.note(f"its commits have the author {who}, as in your git configuration")
+        elif not click.confirm(f"May it commit as {who}?", default=True, err=True):
+            return {}
+    roles = ("AUTHOR", "COMMITTER")
+    return {f"GIT_{role}_{part}": value for role in roles for part, value in author.items()}
+
+
+def _configured(key: str, folder: Path) -> str:
+    """Return a setting of git in `folder`, or nothing. This runs no code of a repository."""
+    words = ("git", "-C", str(folder), "config", "--get", key)
+    try:
+        done = subprocess.run(words, capture_output=True, timeout=GIT_S, check=False)
+    except (OSError, subprocess.TimeoutExpired):
+        return ""
+    value = done.stdout.decode(errors="replace").strip()
+    return value if value.isprintable() and len(value) <= 256 else ""
