@@ -460,6 +460,7 @@ class Attempt:
             cost=cost,
         )
         self._priced.add(step.request.number)
+        self.context.calls[step.request.number].reserved = cost.money
 
     async def _ask(self, step: Ask, call: OpenHostCall) -> Decision:
         if self._ports.approvals is None:

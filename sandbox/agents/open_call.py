@@ -48,6 +48,7 @@ class OpenHostCall:
         self.has_rate: bool | None = None
         self.waiting: WaitTerms | None = None
         self.spent: Money | None = None
+        self.reserved: Money | None = None
         self.task, self.ports, self.sent = shared.task, shared.ports, shared.sent
         self.agent = shared.agent
         self._shared = shared

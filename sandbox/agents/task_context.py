@@ -51,7 +51,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, TokenBucket, budgets
 from sandbox.ports import Grants, Ports, TaskRun
 from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
-from sandbox.rules.budget import Account, Cost
+from sandbox.rules.budget import Account, Cost, room
 from sandbox.rules.headway import Headway
 from sandbox.rules.permissions import Permissions
 
@@ -385,6 +385,9 @@ class TaskContext:
             )
         has_rate = self._count(capability, request.number)
         preview, permissions = request.call.preview(self.task.agent, self.ports), self.permissions()
+        account = self._account(preview.cost, permissions)
+        if preview.cost is not None and preview.within is not None:
+            preview = preview.within(room(self.agent.spend, account, preview.cost.money.currency))
         return NodeState(
             node.me,
             node.resolve,
@@ -392,7 +395,7 @@ class TaskContext:
             self.task.chain,
             spend_halted=(preview.cost is not None or request.may_pay) and node.spend_halted,
             cost=preview.cost,
-            account=self._account(preview.cost, permissions),
+            account=account,
             has_rate=has_rate,
             target=preview.target,
             fields=preview.fields,

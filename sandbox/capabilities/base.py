@@ -9,7 +9,7 @@ node.
 import inspect
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar
 
@@ -18,7 +18,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules.approvals import ApprovalRule, Risk, RiskTable
-from sandbox.rules.budget import Account, Cost, Money
+from sandbox.rules.budget import Account, Cost, Money, Room
 from sandbox.rules.permissions import Permissions, Use
 
 if TYPE_CHECKING:
@@ -138,7 +138,10 @@ class NodeState:
 
 @dataclass(frozen=True, slots=True)
 class CallPreview:
-    """Facts about a call that only the node knows; see `NodeState`."""
+    """Facts about a call that only the node knows; see `NodeState`.
+
+    `within` returns the facts for a smaller budget, if the call can do with one.
+    """
 
     cost: Cost | None = None
     target: str = ""
@@ -146,6 +149,7 @@ class CallPreview:
     problem: Fault | None = None
     secrets: tuple[str, ...] = ()  # names of the secrets that would be injected
     facts: tuple[tuple[str, str], ...] = ()
+    within: "Callable[[Room], CallPreview] | None" = field(default=None, compare=False)
 
 
 ResultT = TypeVar("ResultT")
@@ -191,10 +195,12 @@ class CallContext(Protocol):
     Attributes:
         sent: the tasks that this task has sent, by id, with their targets.
         spent: the cost of the call; None: the whole reservation.
+        reserved: the money that is reserved for the call, if any.
     """
 
     sent: dict[str, str]
     spent: Money | None
+    reserved: Money | None
 
     @property
     def agent(self) -> AgentSpec: ...

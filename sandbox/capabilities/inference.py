@@ -17,6 +17,7 @@ model that wants to use a tool says so in its answer. The guest calls the tool, 
 """
 
 import base64
+import bisect
 import hashlib
 import json
 import re
@@ -25,6 +26,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, Self, cast
 
 from identity.trust import Capability
@@ -43,7 +45,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
 from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.rules.approvals import SHOWN_BYTES_MAX
-from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money
+from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money, Room
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
@@ -55,6 +57,10 @@ SHOWN_END_CHARS: Final = 1_500
 _AROUND_SHOWN_BYTES: Final = 128  # the names of the function and of the route
 MESSAGES_MAX: Final = 16_384
 TOKENS_MAX: Final = 1_000_000  # of an answer; each route has its own lower limit
+# On a route without `max_tokens`: the limit of an answer for a prompt that names none, with room to
+# think, and the limit below which neither a budget nor a refusal of the provider takes it.
+TOKENS_USUAL: Final = 4_096
+TOKENS_MIN: Final = 1_024
 STOPS_MAX: Final = 4
 STOP_CHARS_MAX: Final = 64
 TEMPERATURE_MAX: Final = 2.0
@@ -629,6 +635,10 @@ class Route:
         max_tokens: limit for the answer.
         ceiling: the maximum cost, or None if the route is free.
         why: the reason for this route, if the node has chosen it by a profile.
+        is_elastic: the owner has set no limit, so the node may lower `max_tokens`.
+        ceiling_for: returns `ceiling` for another limit, if the route is elastic and not free.
+        wanted_tokens: the limit that the prompt names, if any.
+        is_refused: the provider has refused a higher limit.
     """
 
     name: str
@@ -638,6 +648,30 @@ class Route:
     max_tokens: int
     ceiling: Money | None = None
     why: str = ""
+    is_elastic: bool = field(default=False, compare=False)
+    ceiling_for: Callable[[int], Money] | None = field(default=None, compare=False)
+    wanted_tokens: int | None = field(default=None, compare=False)
+    is_refused: bool = False
+
+    @property
+    def is_lowered(self) -> bool:
+        """Return True if the answer has a lower limit than the prompt names."""
+        return self.max_tokens < (self.wanted_tokens or 0)
+
+    def within(self, room: Room) -> Self:
+        """Return the route with the highest limit that `room` pays for, but at least TOKENS_MIN."""
+        ceiling_for, tokens = self.ceiling_for, self.max_tokens
+        if ceiling_for is None:
+            return self
+        # More than usual, which nobody has asked for, must leave money for other prompts.
+        while not self.wanted_tokens and tokens > TOKENS_USUAL:
+            if 4 * ceiling_for(tokens).micro <= room.today:
+                break
+            tokens = max(tokens // 2, TOKENS_USUAL)
+        if ceiling_for(tokens).micro > room.at_once:
+            paid = bisect.bisect(range(tokens), room.at_once, key=lambda n: ceiling_for(n).micro)
+            tokens = max(paid - 1, min(tokens, TOKENS_MIN))
+        return replace(self, max_tokens=tokens, ceiling=ceiling_for(tokens))
 
     @property
     def fields(self) -> tuple[str, ...]:
@@ -694,6 +728,8 @@ def answer_of(
         "usage": {"tokens_in": tokens_in, "tokens_out": tokens_out},
         "cost": None if cost is None else str(cost),
     }
+    if route.is_lowered:
+        answer["max_tokens"] = route.max_tokens
     if tokens_cached:
         answer["usage"]["tokens_cached"] = tokens_cached
     if tool_calls is not None:
@@ -802,11 +838,15 @@ class AskModel(CallWithoutTarget):
             route = ports.models.route(agent, self.prompt)
         except PortRefused as refused:
             return CallPreview(problem=refused.fault)
-        cost = None
-        if route.ceiling is not None:
-            cost = Cost(route.ceiling, INFERENCE, route.origin)
-        facts = (("route", f"{route.name}: {route.why}"),) if route.why else ()
-        return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=facts)
+        return replace(self._preview(route, Room()), within=partial(self._preview, route))
+
+    def _preview(self, route: Route, room: Room) -> CallPreview:
+        route = route.within(room)
+        cost = None if route.ceiling is None else Cost(route.ceiling, INFERENCE, route.origin)
+        facts = [("route", f"{route.name}: {route.why}")] if route.why else []
+        if route.is_lowered:
+            facts.append(("max_tokens", f"{route.max_tokens}, not {route.wanted_tokens}"))
+        return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=tuple(facts))
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
         return Allow(state.target)
@@ -852,6 +892,8 @@ class AskModel(CallWithoutTarget):
         # By its name: the node might choose another route now than the one that was judged.
         named = replace(self.prompt, model=target or self.prompt.model)
         route = models.route(context.task.agent, named)
+        if route.ceiling_for is not None and context.reserved is not None:
+            route = route.within(Room(at_once=context.reserved.micro))
 
         def still_allowed() -> str | None:
             why = context.still_wanted()

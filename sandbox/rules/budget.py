@@ -182,6 +182,27 @@ class Account:
     others: tuple[Allowance, ...] = field(default=())
 
 
+@dataclass(frozen=True, slots=True)
+class Room:
+    """The micro-units that the caps leave: for one call, and for the rest of the day."""
+
+    at_once: int = MICRO_MAX
+    today: int = MICRO_MAX
+
+
+def room(policy: SpendPolicy | None, account: Account, currency: str) -> Room:
+    """Return what a call may cost, if it can choose. Only `refusal` decides."""
+    caps = (
+        (policy.daily if policy else None, account.agent),
+        (account.node_cap, account.node),
+        *((one.cap, one.spent) for one in account.others),
+    )
+    left = (cap.micro - spent_in(spent, currency) for cap, spent in caps if cap is not None)
+    today = min(left, default=MICRO_MAX)
+    at_once = policy.per_action.micro if policy and policy.per_action else today
+    return Room(min(at_once, today), today)
+
+
 def refusal(
     policy: SpendPolicy | None, account: Account, cost: Cost, killed: bool
 ) -> Refusal | None:

@@ -18,7 +18,7 @@ from akshi_mesh.features.inference.providers import (
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec, is_loopback
 from identity.cbor import Between, Length
 from identity.trust import Capability
-from sandbox.capabilities.inference import EFFORTS, TOKENS_MAX, Price
+from sandbox.capabilities.inference import EFFORTS, TOKENS_MAX, TOKENS_USUAL, Price
 from sandbox.errors import MalformedInput
 from sandbox.models.provider_bodies import LIMITS
 from sandbox.pacing.rate import Rate
@@ -30,7 +30,6 @@ ROUTES_MAX: Final = 64
 TIERS_MAX: Final = 8
 MODEL_CHARS_MAX: Final = 128
 TIMEOUT_S_MAX: Final = 3_600
-MAX_TOKENS_DEFAULT: Final = 4_096  # with room to think; some older models refuse more
 CONCURRENCY_MAX: Final = 65_536
 _VARIABLE: Final = re.compile(r"\$\{([A-Za-z_][A-Za-z0-9_]{0,63})\}")
 # The node reserves the cost by these fields, and reads the answer by them.
@@ -81,7 +80,7 @@ class RouteConfig:
     api_key: str | None = None
     price_in: Money | None = None
     price_out: Money | None = None
-    max_tokens: Annotated[int, Between(1, TOKENS_MAX)] = MAX_TOKENS_DEFAULT
+    max_tokens: Annotated[int, Between(1, TOKENS_MAX)] | None = None
     timeout_secs: Timeout | None = None
     price_cached: Money | None = None
     price_cache_write: Money | None = None
@@ -135,14 +134,21 @@ class RouteConfig:
                 raise WrongValue(key, why=f"{key!r} needs 'price_in' and 'price_out'")
             if price and self.price_in and price.currency != self.price_in.currency:
                 raise WrongValue(key, why=f"{key!r} wants {self.price_in.currency}, as 'price_in'")
-        if self.price_in is None and not self.spec().is_local:
-            # Without a price, no spending limit could apply to a remote model.
-            why = (
-                f"route {self.name!r} is not on this machine, so it needs 'price_in' and"
-                " 'price_out' of a million tokens,"
-                ' such as "3.00USD"; "0.00USD" where nothing is paid'
-            )
-            raise WrongValue(why=why)
+        # Without a price, no spending limit applies to a remote model. Homes have routes without
+        # one whose model is remote only by its name.
+        if self.lacks_prices and (self.local is not None or not is_loopback(self.url)):
+            raise WrongValue(why=self.why_prices)
+
+    @property
+    def lacks_prices(self) -> bool:
+        return self.price_in is None and not self.spec().is_local
+
+    @property
+    def why_prices(self) -> str:
+        return (
+            f"route {self.name!r} is not on this machine, so it needs 'price_in' and 'price_out'"
+            ' of a million tokens, such as "3.00USD"; "0.00USD" where nothing is paid'
+        )
 
     @property
     def url(self) -> Url:
@@ -171,7 +177,8 @@ class RouteConfig:
             provider=known.protocol,
             base_url=self.url,
             model=self.model,
-            max_tokens=self.max_tokens,
+            max_tokens=self.max_tokens or TOKENS_USUAL,
+            is_elastic=self.max_tokens is None,
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,
             price=self.price,
@@ -257,6 +264,10 @@ def check(root: Section, config: Config) -> None:
     """Report profiles with unknown routes, and note agents that may use `inference` without any."""
     routes = config.section(RouterConfig).routes
     names = {route.name for route in routes}
+    for number, route in enumerate(routes):
+        if route.lacks_prices:
+            why = f"{route.why_prices}; until then, no budget limits it"
+            root.note("router", "routes", number, "model", why=why)
     profiles = config.of_agents(RouteProfile)
     for number, spec in enumerate(config.agents):
         profile = profiles.get(spec.name)

@@ -25,6 +25,7 @@ import trio
 
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.exchange import PLAIN, Exchange, Inquiry
+from akshi_mesh.features.inference.limits import lower_limit, route_for
 from akshi_mesh.features.inference.patience import SILENCE_S
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
@@ -32,6 +33,7 @@ from akshi_mesh.features.inference.text_stream import TextStream, before_stops, 
 from akshi_mesh.http.client import RequestContext
 from akshi_mesh.http.fetcher import without_secrets
 from sandbox.capabilities.inference import (
+    TOKENS_USUAL,
     AskedCall,
     ModelAnswer,
     Prompt,
@@ -58,7 +60,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
-from sandbox.rules.budget import MICRO_MAX, Money
+from sandbox.rules.budget import MICRO_MAX, Money, Room
 
 log = structlog.get_logger()
 
@@ -195,25 +197,16 @@ class Router:
         if name not in self.states:
             raise ActFailed(FaultCode.INVALID, f"no model {name} on this node")
         spec = self.states[name].spec
-        max_tokens = min(prompt.max_tokens or spec.max_tokens, spec.max_tokens)
-        if prompt.embed:
-            if spec.embeddings_url is None:
-                raise ActFailed(FaultCode.INVALID, f"model {name} embeds no texts")
-            max_tokens = 0
-        ceiling = None
-        if spec.price is not None:
-            ceiling = spec.price.ceiling(tokens_in=prompt.tokens_max, tokens_out=max_tokens)
-        return Route(
-            name=spec.name,
-            model=spec.model,
-            origin=spec.base_url.origin,
-            is_local=spec.is_local,
-            max_tokens=max_tokens,
-            ceiling=ceiling,
-        )
+        if prompt.embed and spec.embeddings_url is None:
+            raise ActFailed(FaultCode.INVALID, f"model {name} embeds no texts")
+        return route_for(spec, prompt)
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
         preferred = self.route(agent, replace(prompt, model=profile.prefer))
+        if profile.max_cost is not None and preferred.max_tokens > TOKENS_USUAL:
+            room = Room(at_once=profile.max_cost.micro)  # a high limit alone changes no route
+            if (cheaper := preferred.within(room)).max_tokens >= TOKENS_USUAL:
+                preferred = cheaper
         why = self._why_not(agent, profile, preferred)
         now_s = trio.current_time()
         if why is None or profile.fallback is None:
@@ -286,7 +279,8 @@ class Router:
             async with halt.watched(), state.turns:
                 with share.charged():
                     inquiry = self._inquiry(agent, state.spec, route, prompt, sent)
-                    received = await _Attempts(inquiry, state, self.side, clean).run()
+                    attempts = _Attempts(inquiry, state, self.side, clean)
+                    received, route = await attempts.run(), attempts.route
         if received is None:
             raise _lost(route.name, sent, halt.why)
         state.problem = ""
@@ -335,6 +329,11 @@ class _Attempts:
         patience_s = self._spec.timeout_s if is_limited else self._spec.silence_s or SILENCE_S
         self._patient_until = trio.current_time() + patience_s
 
+    @property
+    def route(self) -> Route:
+        """The route of the last request, whose limit may be lower than that of the first."""
+        return self._inquiry.route
+
     async def run(self) -> PartialAnswer:
         """Return the complete answer. Raises ActFailed."""
         mends, name, sent = set(self._state.mends), self._spec.name, self._inquiry.sent
@@ -347,6 +346,9 @@ class _Attempts:
                 sent.has_left = status >= HTTP_SERVER_ERROR and status not in _TRY_AGAIN
                 if not sent.has_left and (mend := exchange.mend_for(refused.refusal)):
                     mends.add(mend)
+                    continue
+                if not sent.has_left and (lower := lower_limit(self.route, refused.refusal)):
+                    self._inquiry = replace(self._inquiry, route=lower)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
                     raise await self._failure(refused.refusal) from None

@@ -36,6 +36,7 @@ class RouteSpec:
         is_guessed: `dialect` follows only from the name of the model, so the node may correct it.
         like: a model whose rules hold for this one; or empty.
         local: what the owner says about the place of the model, if anything.
+        is_elastic: the owner has set no `max_tokens`, so that is only the usual limit.
         extra_body: fields for each request, as a JSON object.
     """
 
@@ -57,6 +58,7 @@ class RouteSpec:
     concurrency: int = CONCURRENCY_DEFAULT
     omit_fields: frozenset[str] = frozenset()
     silence_s: float | None = None
+    is_elastic: bool = False
 
     @property
     def is_local(self) -> bool:

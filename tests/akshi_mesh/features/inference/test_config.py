@@ -160,7 +160,8 @@ def test_invalid_setting_of_a_route_is_refused(line: str, expected: str) -> None
     + [LOCAL + "local = false\n"],
 )
 def test_model_behind_a_server_on_this_machine_is_not_local(text: str) -> None:
-    assert "needs 'price_in'" in wrong(text)
+    said = wrong(text) if "local = false" in text else read(text).notes[0].text
+    assert "needs 'price_in'" in said
     free = read(text + 'price_in = "0.00USD"\nprice_out = "0.00USD"\n')
     assert not free.section(RouterConfig).spec.routes[0].is_local
 

@@ -1,0 +1,66 @@
+"""The limit of an answer follows the prompt, the budget and the model, unless the owner sets it."""
+
+import pytest
+
+from akshi_mesh.features.inference.limits import lower_limit, route_for
+from sandbox.capabilities.inference import read_prompt
+from sandbox.models.provider_refusals import read_refusal
+from sandbox.rules.budget import Account, Allowance, Money, Room, SpendPolicy, room
+from tests.akshi_mesh.features.inference.test_providers import route_at, spec_of
+
+PRICES = ('price_in = "0.00USD"', 'price_out = "10.00USD"')  # ten micro-units a token
+
+
+def route(*more, **asked):
+    (spec,) = spec_of(route_at("http://127.0.0.1:1/v1", "openai", "m", *PRICES, *more)).routes
+    return route_for(spec, read_prompt({"prompt": "hi", **asked}))
+
+
+@pytest.mark.parametrize(
+    ("asked", "at_once", "tokens", "is_lowered"),
+    [
+        ({}, 10**6, 4_096, False),
+        ({}, 30_005, 3_000, False),
+        ({}, 5_000, 1_024, False),  # and the gate refuses it
+        ({"max_tokens": 32_000}, 10**6, 32_000, False),
+        ({"max_tokens": 32_000}, 50_000, 5_000, True),
+        ({"max_tokens": 500}, 1_000, 500, False),
+    ],
+)
+def test_limit_follows_the_budget(asked, at_once, tokens, is_lowered):
+    found = route(**asked).within(Room(at_once))
+    assert (found.max_tokens, found.ceiling.micro) == (tokens, 10 * tokens)
+    assert found.is_lowered == is_lowered
+
+
+def test_limit_of_the_owner_is_a_cap_that_nothing_lowers():
+    found = route("max_tokens = 2000", max_tokens=32_000).within(Room(15_000))
+    assert (found.max_tokens, found.is_lowered) == (2_000, True)
+    assert lower_limit(found, read_refusal(400, {"error": "max_tokens is too large"})) is None
+
+
+def test_room_is_the_least_that_any_cap_leaves():
+    def usd(micro):
+        return Money(micro, "USD")
+
+    others = (Allowance("bob", usd(90), (usd(30),)),)
+    account = Account((usd(10),), (usd(20),), usd(100), others)
+    assert room(SpendPolicy(usd(100), usd(50)), account, "USD") == Room(50, 60)
+    assert room(SpendPolicy(usd(40), usd(50)), account, "USD") == Room(30, 30)
+
+
+@pytest.mark.parametrize(
+    ("words", "steps"),
+    [
+        ("max_tokens: {} > 8192, which is the maximum", [8_192, 4_096, 2_048, 1_024]),
+        ("maximum context length is 4097 tokens; {} in the completion", [4_096, 2_048, 1_024]),
+        ("the request exceeds the available context size", [4_096, 1_024]),
+        ("prompt is too long: 250000 tokens > 200000 maximum", []),
+        ("no such role", []),
+    ],
+)
+def test_refused_limit_is_lowered_in_a_few_steps(words, steps):
+    found, tried = route(max_tokens=32_000), []
+    while found := lower_limit(found, read_refusal(400, {"error": words.format(found.max_tokens)})):
+        tried.append(found.max_tokens)
+    assert tried == steps
