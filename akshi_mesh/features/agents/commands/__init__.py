@@ -13,14 +13,13 @@ from akshi_mesh.features.agents.authoring.dev import (
     dev,
     print_log_line,
 )
+from akshi_mesh.features.agents.commands import changes
 from akshi_mesh.features.agents.commands.changes import (
-    add,
     allow_more,
     deny,
     deploy,
     pack,
     reload,
-    remove,
     rollback,
     update,
 )
@@ -52,9 +51,9 @@ def register(app: CommandGroup) -> None:
     operation_command(app, operations.stop, print_state)
     command(app, "restart")(restart)
     command(app, "reload")(reload)
-    command(app, "add")(add)
+    command(app, "add")(changes.add)  # here, `add` and `remove` are modules
     command(app, "allow")(allow_more)
-    for function in (deny, pack, update, deploy, rollback, remove):
+    for function in (deny, pack, update, deploy, rollback, changes.remove):
         command(app, function.__name__)(function)
     operation_command(app, operations.accept_runtime, print_accepted)
     app.commands["accept-runtime"].hidden = True
