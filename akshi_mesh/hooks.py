@@ -14,9 +14,10 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
 from functools import cache
-from typing import TYPE_CHECKING, Generic, NamedTuple, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from akshi_mesh.feature import each
+from sync.hook import Hook
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -40,25 +41,6 @@ if TYPE_CHECKING:
     from sync.tasks.views import TaskView
 
 SpentToday = tuple[bool, Sequence[tuple[str, "Money"]]]
-P = ParamSpec("P")
-ResultT = TypeVar("ResultT")
-
-
-class Hook(Generic[P, ResultT]):
-    """A function that one feature implements; without `default`, a feature of the core."""
-
-    def __init__(self, default: Callable[P, ResultT] | None = None) -> None:
-        self._function = default
-        self._is_filled = False
-
-    def fill(self, function: Callable[P, ResultT]) -> None:
-        """Let `function` answer all later calls."""
-        assert not self._is_filled, f"this hook is filled already, with {self._function}"
-        self._function, self._is_filled = function, True
-
-    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ResultT:
-        assert self._function is not None, "a feature of the core fills this hook"
-        return self._function(*args, **kwargs)
 
 
 class KeepSecret(Protocol):
@@ -88,12 +70,51 @@ class Member(NamedTuple):
     tags: frozenset[str]
 
 
-async def _no_members(_tag: str) -> Sequence[Member]:
-    return ()
+class MemberFinder(Protocol):
+    """Finds the members of this node's fleet."""
+
+    async def members_with(self, tag: str, /) -> Sequence[Member]:
+        """Return all nodes with a tag, or with `*`; also absent ones and this one."""
+
+    async def find_member(self, who: str, /) -> Member | None:
+        """Return the member with this name or DID; its addresses are known afterwards."""
+
+    def member_named(self, who: str, /) -> bytes | None:
+        """Return the key that `find_member` has found for a name."""
+
+    def require_registrar(self, who: str, /) -> None:
+        """Raise ControlError if the registrar gave no answer when `find_member` asked for `who`."""
+
+    def is_no_member(self, key: bytes, /) -> bool:
+        """Return True if the registrar has told `find_member` that no member has this key.
+
+        The key can get no trust from another fleet either.
+        """
+
+    def broker_login(self, url: BrokerUrl, /) -> str:
+        """Return this node's login at a broker of its fleet; an empty text for any other."""
 
 
-async def _no_member(_who: str) -> Member | None:
-    return None
+class _NoFleet:
+    """The `MemberFinder` of a node without fleets."""
+
+    async def members_with(self, _tag: str) -> Sequence[Member]:
+        return ()
+
+    async def find_member(self, _who: str) -> Member | None:
+        return None
+
+    def member_named(self, _who: str) -> bytes | None:
+        return None
+
+    def require_registrar(self, _who: str) -> None:
+        """Do nothing: no registrar was asked."""
+
+    def is_no_member(self, _key: bytes) -> bool:
+        return False
+
+    def broker_login(self, _url: BrokerUrl) -> str:
+        return ""
 
 
 def _no_pool(tag: str) -> None:
@@ -126,10 +147,8 @@ class NodeHooks:
         self.state_there: Hook[[bytes, str], str] = Hook(lambda _peer, _agent: "")
         # Asks a peer for the state of its agents, and waits briefly.
         self.ask_for_agents: Hook[[bytes], Awaitable[None]] = Hook(_ask_nobody)
-        # All nodes with a tag, or with `*`; also absent ones and this one.
-        self.members_with: Hook[[str], Awaitable[Sequence[Member]]] = Hook(_no_members)
-        # The member of this node's fleet with this name or DID; its addresses are known afterwards.
-        self.find_member: Hook[[str], Awaitable[Member | None]] = Hook(_no_member)
+        # The way to the members of this node's fleet.
+        self.members: Hook[[], MemberFinder] = Hook(_NoFleet)
         # The number of tasks that an agent of this node works on at a time.
         self.capacity_of: Hook[[str], int] = Hook()
         # Raises NotKnown if no task for the pool with this tag could ever get a member.
@@ -138,15 +157,6 @@ class NodeHooks:
         self.is_draining: Hook[[], bool] = Hook(lambda: False)
         # Why a task for a pool has no member, and the command that helps.
         self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook(lambda view: (view.reason, ""))
-        # The key that `find_member` has found for a name.
-        self.member_named: Hook[[str], bytes | None] = Hook(lambda _who: None)
-        # Raises ControlError if the registrar gave no answer when `find_member` asked for a name.
-        self.require_registrar: Hook[[str], None] = Hook(lambda _who: None)
-        # True if the registrar has told `find_member` that no member has this key, and the key
-        # can get no trust from another fleet either.
-        self.is_no_member: Hook[[bytes], bool] = Hook(lambda _key: False)
-        # This node's login at a broker of its fleet; empty for any other.
-        self.broker_login: Hook[[BrokerUrl], str] = Hook(lambda _url: "")
         # Asks the registrars at a broker for revocations that this node has missed; waits briefly.
         self.catch_up_revocations: Hook[[BrokerSession], Awaitable[None]] = Hook()
         # Why no mail goes to a peer, and the remedy; empty texts if nothing is known against it.

@@ -44,6 +44,7 @@ from sandbox.pacing.rate import TokenBucket, charge
 from sandbox.pacing.signal import Signal
 from sync.engine import SyncEngine, TakenMessages
 from sync.errors import DatabaseDamaged, StorageUnavailable, StoreUnreadable
+from sync.hook import Hook
 from sync.journal.messages import ForkFound
 from sync.messages import ENVELOPE, HELLO, SYNC, unpack_hello
 from sync.support import Feature
@@ -127,9 +128,9 @@ class MessageRouter:
         self._handlers: dict[Kind, EnvelopeHandler] = {}
         self._observers: list[LinkObserver] = []
         self._engine_goes_first: set[bytes] = set()  # peers; see `link_room`
-        self.on_revocation: Callable[[bytes, bytes], bool] = lambda _author, _proof: False
-        self.on_growth: Callable[[str], None] = lambda _journal: None
-        self.on_fork: Callable[[ForkFound], None] = lambda _: None
+        self.on_revocation: Hook[[bytes, bytes], bool] = Hook(lambda _author, _proof: False)
+        self.on_growth: Hook[[str], None] = Hook(lambda _journal: None)
+        self.on_fork: Hook[[ForkFound], None] = Hook(lambda _: None)
         self.on_message: dict[int, Callable[[bytes, bytes], None]] = {}
 
     def connect(self, engine: SyncEngine, links: Links, attempts: TaskRunner) -> None:

@@ -11,10 +11,11 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.feature import load
-from akshi_mesh.hooks import Hook, home_hooks
+from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
 
 if TYPE_CHECKING:

@@ -34,6 +34,7 @@ from identity.errors import (
 )
 from sync.clock import Moment
 from sync.errors import MalformedTask
+from sync.hook import Hook
 from sync.journal import messages as journal_events
 from sync.journal.engine import JournalEngine
 from sync.messages import (
@@ -147,9 +148,9 @@ class SyncEngine:
         self.support = PeerSupport(database, me=me)
         # Returns True for a verified envelope of a peer that counts as lost for now (ADR 0028).
         # It gets cancels, and envelopes that may name a blob.
-        self.holds_back: Callable[[bytes, envelope.Envelope], bool] = lambda _peer, _opened: False
+        self.holds_back: Hook[[bytes, envelope.Envelope], bool] = Hook(lambda _peer, _opened: False)
         # Called in the transaction that starts an attempt, so it may store something with it.
-        self.on_start: Callable[[task_events.StartAttempt], None] = lambda _attempt: None
+        self.on_start: Hook[[task_events.StartAttempt], None] = Hook(lambda _attempt: None)
         # The last exception that came after a commit. No rollback repairs what it has left undone.
         self.effect_failure: Exception | None = None
         self._network = network

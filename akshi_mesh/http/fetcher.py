@@ -23,10 +23,10 @@ from akshi_mesh.http.client import (
     KEPT_S,
     Headers,
     HttpClient,
-    Lookup,
     RequestContext,
     unusable,
 )
+from akshi_mesh.http.dial import Lookup
 from sandbox.capabilities.http_fetch import (
     FetchOrder,
     answer_of,

@@ -71,6 +71,7 @@ from akshi_mesh.transport.wire import LENGTH_BYTES, READY, RecordReader, RecordW
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
 from sync.errors import StorageUnavailable
+from sync.hook import Hook
 from sync.storage.database import Database
 
 INITIATION_S: Final = 1.0  # the time limit for message 1
@@ -130,10 +131,10 @@ class Authenticator:
         refusal: Callable[[Initiation], Refusal | None],
         wall_ms: Callable[[], int],
     ) -> None:
-        self.invitations: InvitationExchange = NoInvitations()
-        self.members: MemberExchange = NoMembers()
-        self.ask_registrar: Callable[[bytes], Awaitable[bytes | None]] = _no_registrar
-        self.on_stranger: Callable[[bytes, str], None] = lambda _peer, _source: None
+        self.invitations: Hook[[], InvitationExchange] = Hook(NoInvitations)
+        self.members: Hook[[], MemberExchange] = Hook(NoMembers)
+        self.ask_registrar: Hook[[bytes], Awaitable[bytes | None]] = Hook(_no_registrar)
+        self.on_stranger: Hook[[bytes, str], None] = Hook(lambda _peer, _source: None)
         self._key = key
         self._network = network
         self._timestamps = timestamps
@@ -216,10 +217,10 @@ class Authenticator:
             network=self._network,
             ephemeral_secret=secrets.token_bytes(32),
         )
-        shown, secret = self._grants.chain_for(peer), self.invitations.secret_for(peer)
-        has_card = not shown and not secret and self.members.shows_to(peer)
+        shown, secret = self._grants.chain_for(peer), self.invitations().secret_for(peer)
+        has_card = not shown and not secret and self.members().shows_to(peer)
         if has_card:
-            shown = Card(self.members.own_chain()).encode()
+            shown = Card(self.members().own_chain()).encode()
         try:
             with trio.fail_after(ANSWER_S):
                 await _send_message(stream, dialling.initiate(timestamp, shown, secret))
@@ -234,7 +235,7 @@ class Authenticator:
                 hint=f"on the other machine: {command}",
             )
         keys = dialling.settle(message, now_ms)
-        if self.members.has_fleets and not secret:
+        if self.members().has_fleets and not secret:
             self._check_listener(peer, keys.chain)
         writer, reader = _halves(keys)
         try:
@@ -245,7 +246,7 @@ class Authenticator:
 
     def _check_listener(self, peer: bytes, chain: bytes) -> None:
         """Take the chain of a listener; raise DialFailed if a supposed member is none."""
-        why = self.members.take(peer, chain) if chain else "it has shown no membership"
+        why = self.members().take(peer, chain) if chain else "it has shown no membership"
         if not self._is_trusted(peer):
             did = Did(peer)
             raise DialFailed(f"not trusted: {did}: {why}", hint=f"akshi-node trust add {did}")
@@ -263,7 +264,7 @@ class Authenticator:
         A source that `is_limited` bounds the number and the rate of its callers itself. If this
         node knows a fleet, that is their only limit: many members may call through it at once.
         """
-        if is_limited and self.members.has_fleets:
+        if is_limited and self.members().has_fleets:
             return await self._admit_or_close(stream, source, _NO_TICKET)
         admitted = self._half_open.arrive(source_of(source), trio.current_time())
         if isinstance(admitted, str):
@@ -308,7 +309,7 @@ class Authenticator:
         def is_granted(key: bytes, chain: bytes) -> bool:
             nonlocal why_not
             if card := Card.in_place_of(chain):
-                why = self.members.why_not(key, card.chain) if card.chain else "it is no member"
+                why = self.members().why_not(key, card.chain) if card.chain else "it is no member"
             else:
                 why = self._grants.why_not(key, chain)
             why_not = why or ""
@@ -316,7 +317,7 @@ class Authenticator:
 
         def is_invited(key: bytes, invitation: bytes) -> bool:
             nonlocal why_not
-            why_not = self.invitations.why_not(key, invitation) or ""
+            why_not = self.invitations().why_not(key, invitation) or ""
             return not why_not
 
         def read(answering: Responder, message: bytes) -> Initiation:
@@ -345,7 +346,7 @@ class Authenticator:
         else:
             self._take_shown(connection.peer, initiation.grant)
             if initiation.proof:
-                self.invitations.take(connection.peer, initiation.invitation)
+                self.invitations().take(connection.peer, initiation.invitation)
             # The caller is authenticated and present. Check again, since trust may have changed
             # since message 1.
             if self._is_trusted(connection.peer) and self._timestamps.accept(
@@ -362,7 +363,7 @@ class Authenticator:
     def _take_shown(self, peer: bytes, shown: bytes) -> None:
         if card := Card.in_place_of(shown):
             if card.chain:
-                self.members.take(peer, card.chain)
+                self.members().take(peer, card.chain)
         elif shown:
             self._grants.take(peer, shown)
 
@@ -391,7 +392,7 @@ class Authenticator:
             refusal = self._refusal(initiation) if version else Refusal(Reason.VERSION, VERSIONS)
             why = ""
             if initiation.proof and not refusal:  # or a forged line would work for trusted nodes
-                why = self.invitations.why_not(initiation.key, initiation.invitation) or ""
+                why = self.invitations().why_not(initiation.key, initiation.invitation) or ""
                 refusal = Refusal(Reason.INVITATION) if why else None
             with trio.fail_after(ANSWER_S):
                 if version is None or refusal:
@@ -400,7 +401,7 @@ class Authenticator:
                     raise CallerRefused(
                         initiation.key, why=why or Reason(refusal.reason).name.lower()
                     )
-                chain = self.members.own_chain() if Card.in_place_of(initiation.grant) else b""
+                chain = self.members().own_chain() if Card.in_place_of(initiation.grant) else b""
                 answer, keys = answering.accept(version, chain)
                 await _send_message(stream, answer)
                 writer, reader = _halves(keys)

@@ -79,6 +79,7 @@ from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
 from sandbox.pacing.ticks import wait_tick
+from sync.hook import Hook
 
 UPGRADE_EVERY_S: Final = 600.0  # between two attempts to replace a relayed link by a direct one
 TICK_S: Final = 1.0
@@ -161,7 +162,8 @@ class Links:
         slept_s: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._me = key.public_key
-        self._is_trusted = self.may_dial = is_trusted
+        self._is_trusted = is_trusted
+        self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink

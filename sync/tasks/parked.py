@@ -8,9 +8,10 @@ also wakes the calls that wait for the key in memory. A task that is woken for n
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
+from sync.hook import Hook
 from sync.sql import SqlConnection
 
 SCHEMA: Final = (
@@ -52,7 +53,7 @@ class ParkedTasks:
     """
 
     def __init__(self, database: SqlConnection) -> None:
-        self.on_wake: Callable[[bytes], None] = lambda _key: None
+        self.on_wake: Hook[[bytes], None] = Hook(lambda _key: None)
         self.has_woken = False
         self._db = database
         self._counts: Counter[str] | None = None

@@ -10,12 +10,13 @@ the caller of `bind` has chosen the member. Spec: docs/spec/pools.md; model: tla
 """
 
 import re
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
 from identity.envelope import Kind
 from sync.clock import Moment
+from sync.hook import Hook
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.events import Changed, Effect
 from sync.tasks.messages import Failed, Placement, TaskBody, result_task
@@ -38,8 +39,8 @@ class Placing:
     """
 
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
-        self.on_change: Callable[[], None] = lambda: None
-        self.on_answer: Callable[[bytes, bool], None] = lambda _member, _is_refusal: None
+        self.on_change: Hook[[], None] = Hook(lambda: None)
+        self.on_answer: Hook[[bytes, bool], None] = Hook(lambda _member, _is_refusal: None)
         self.orders = store.orders
         self._store = store
         self._outbox = outbox

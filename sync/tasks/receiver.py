@@ -14,6 +14,7 @@ from identity.envelope import Envelope, Kind
 from identity.keys import Did
 from sync.clock import Moment
 from sync.errors import MalformedTask
+from sync.hook import Hook
 from sync.tasks import messages
 from sync.tasks.dialogue import as_given
 from sync.tasks.events import (
@@ -75,8 +76,8 @@ class TaskReceiver:
     ) -> None:
         # For pools: why an agent takes no task that may move, or None. `on_load` is called with an
         # agent whose load may have changed, within the transaction; it must not write.
-        self.why_not_free: Callable[[str], str | None] = lambda _agent: None
-        self.on_load: Callable[[str], None] = lambda _agent: None
+        self.why_not_free: Hook[[str], str | None] = Hook(lambda _agent: None)
+        self.on_load: Hook[[str], None] = Hook(lambda _agent: None)
         self._cancel_made_by = cancel_made_by
         self._store = store
         self._me = me

@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.hooks import Hook, home_hooks
+from akshi_mesh.hooks import home_hooks
+from sync.hook import Hook
 
 FEATURES = Path(__file__).parents[2] / "akshi_mesh" / "features"
 

@@ -75,7 +75,7 @@ async def test_dns_answer_changes_between_check_and_connection(
 ) -> None:
     """The name is asked for once; what was checked is what is connected to."""
     connect = AsyncMock(side_effect=ConnectionRefusedError)
-    monkeypatch.setattr("akshi_mesh.http.client._connected", connect)
+    monkeypatch.setattr("akshi_mesh.http.dial._connected", connect)
     async with serving(saying(OK)) as server:
         changing = Changing([PUBLIC], ["127.0.0.1"])
         agent = agent_for(f"http://{HOST}:{server.port}", lookup=changing)

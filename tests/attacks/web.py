@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import trio
 
-from akshi_mesh.http.client import Lookup
+from akshi_mesh.http.dial import Lookup
 from akshi_mesh.http.fetcher import Fetcher
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt

@@ -13,7 +13,7 @@ from unittest.mock import patch
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from akshi_mesh.http import client, fetcher
+from akshi_mesh.http import dial, fetcher
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import Allow
 from sandbox.capabilities.http_fetch import Fetch
@@ -184,7 +184,7 @@ MODEL = Model(
     ],
     code_faults=[
         CodeFault("suffix without dot", EndpointRule.covers_host, "host[1:]", "host[2:]"),
-        CodeFault("private address", client.addresses_of, "not (is_private and", "not (True and"),
+        CodeFault("private address", dial.addresses_of, "not (is_private and", "not (True and"),
         CodeFault(
             "secret after a redirect", fetcher.Fetcher._headers, "not sending.is_first", "False"
         ),

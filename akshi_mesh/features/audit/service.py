@@ -449,7 +449,7 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
         service, signer, retention, node.reserve, store, did=str(node.did), size_limit=size_limit
     )
     node.router.handle(Kind.RECONCILE, Kind.RECONCILED, by=reconciler.take)
-    node.router.on_fork = service.note_fork
+    node.router.on_fork.fill(service.note_fork)
     node.early_runs.append(maintenance.run)
     node.follow(use)
     return service, store

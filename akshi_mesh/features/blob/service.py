@@ -175,7 +175,7 @@ def build(node: NodeContext) -> BlobService:
         has_windows=lambda peer: node.mesh.support.supports(peer, Feature.WINDOWS),
     )
     node.ports.blobs = service
-    node.mesh.holds_back = exchange.holds_back
+    node.mesh.holds_back.fill(exchange.holds_back)
     node.router.on_message[BLOB] = exchange.take
     node.observers.append(exchange)
     node.client_removed.append(service.forget)

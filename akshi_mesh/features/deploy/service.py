@@ -129,7 +129,9 @@ class DeployService(StoppedDeploy):
         node, names = self.node, dict[bytes, str]()
         for who in to:
             if who.startswith("@"):
-                members = [m for m in await node.hooks.members_with(who[1:]) if m.key != node.me]
+                members = [
+                    m for m in await node.hooks.members().members_with(who[1:]) if m.key != node.me
+                ]
                 if not members:
                     why = f"no other node has the tag {who[1:41]!r}"
                     raise NotKnown(why, hint=hint_for_tag(node.trust, who[1:41]))
@@ -142,12 +144,12 @@ class DeployService(StoppedDeploy):
                 raise BadRequest("that is this node; give its package to `agents add` instead")
             if key is not None and node.trust.has_entry(key):
                 names[key] = node.name_of(key)
-            elif (member := await node.hooks.find_member(who)) and member.key != node.me:
+            elif (member := await node.hooks.members().find_member(who)) and member.key != node.me:
                 names[member.key] = member.name
             elif key is not None and node.trust.is_trusted(key):
                 names[key] = node.name_of(key)
             else:
-                node.hooks.require_registrar(who)
+                node.hooks.members().require_registrar(who)
                 why = f"no trusted node is named {who[:80]!r}"
                 raise NotKnown(why, hint=hint_for_name(node.trust, who))
         return names

@@ -78,7 +78,7 @@ class DirectoryService:
         keys = [key for key in known if key and self._may_ask(caller, key)]
         if node is not None and not keys:
             if caller.client is None:
-                self.hooks.require_registrar(node)
+                self.hooks.members().require_registrar(node)
             hint = hint_for_name(self.trust, node) if caller.agents is None else ""
             raise NotKnown(f"no trusted node is named {node[:80]!r}", hint=hint)
         found: dict[bytes, AgentListing] = {}
@@ -98,7 +98,7 @@ class DirectoryService:
         on_file = (one.public_key for one in self.trust.store)
         keys = [key for key in (*on_file, *self.linked) if self.trust.is_trusted(key)]
         found = {key: Member(key, self.trust.name_of(key), self.trust.tags_of(key)) for key in keys}
-        found |= {one.key: self._named(one) for one in await self.hooks.members_with("*")}
+        found |= {one.key: self._named(one) for one in await self.hooks.members().members_with("*")}
         found[self.me] = Member(self.me, "self", self.trust.own_tags())
         return list(found.values())
 
@@ -109,7 +109,7 @@ class DirectoryService:
             NotKnown: no node has the tag.
         """
         if node.startswith("@"):
-            tagged = await self.hooks.members_with(node[1:])
+            tagged = await self.hooks.members().members_with(node[1:])
             if not tagged:
                 why = f"no node has the tag {node[1:80]!r}"
                 raise NotKnown(why, hint=hint_for_tag(self.trust, node[1:80]))
@@ -117,8 +117,8 @@ class DirectoryService:
         key = self._find(node)
         if key == self.me or (key and self.trust.store.is_on_file(key)):
             return []
-        found = await self.hooks.find_member(str(Did(key)) if key else node)
-        key = key or self.hooks.member_named(node) or b""
+        found = await self.hooks.members().find_member(str(Did(key)) if key else node)
+        key = key or self.hooks.members().member_named(node) or b""
         if found is None and key and self.trust.store.fleets and self.trust.members.get(key):
             # The registrar is away, but this member has shown its membership here before.
             found = Member(key, self.trust.name_of(key), self.trust.tags_of(key))

@@ -15,6 +15,7 @@ from akshi_mesh.features.fleet.registrar_client import LOOK_AT_REGISTRAR
 from akshi_mesh.features.fleet.registrar_server import ADDRESS_S, SOURCE
 from akshi_mesh.hooks import Member
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.transport.broker_url import BrokerUrl
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.membership import is_tag
@@ -37,13 +38,16 @@ class _Question:
 
 
 class MemberLookups:
-    """The hooks that find members. Only `require_registrar` raises."""
+    """The `MemberFinder` of a node. Only `require_registrar` raises."""
 
     def __init__(self, node: NodeContext, host: FleetHost, member: FleetMember) -> None:
         self._node = node
         self._host = host
         self._member = member
         self._questions: OrderedDict[tuple[str, str], _Question] = OrderedDict()
+
+    def broker_login(self, url: BrokerUrl) -> str:
+        return self._host.login_at(url)
 
     async def members_with(self, tag: str) -> Sequence[Member]:
         """Return the members with `tag` on the roll, and the nodes that have it here."""

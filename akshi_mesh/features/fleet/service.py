@@ -311,13 +311,8 @@ def build(node: "NodeContext") -> FleetService:
     server = RegistrarServer(node, service.registrar, broker)
     service.broker, service.server = broker, server
     lookups = MemberLookups(node, host, service.member)
-    node.hooks.members_with.fill(lookups.members_with)
-    node.hooks.find_member.fill(lookups.find_member)
-    node.hooks.member_named.fill(lookups.member_named)
-    node.hooks.require_registrar.fill(lookups.require_registrar)
-    node.hooks.is_no_member.fill(lookups.is_no_member)
-    node.hooks.broker_login.fill(host.login_at)
-    node.links.authenticator.ask_registrar = server.answer
+    node.hooks.members.fill(lambda: lookups)
+    node.links.authenticator.ask_registrar.fill(server.answer)
     node.links.brokers.serve(server.serve)
     node.runs += broker.account.run, broker.mailboxes.run, server.run
     node.listening += service.keep_renewed, lookups.find_addresses

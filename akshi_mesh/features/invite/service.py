@@ -468,7 +468,7 @@ def build(node: "NodeContext") -> InviteService:
         draw=secrets.token_bytes,
         ways=Ways(node),
     )
-    node.links.authenticator.invitations = service
+    node.links.authenticator.invitations.fill(lambda: service)
     return service
 
 

@@ -453,10 +453,10 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
         links=node.links,
         database=node.database,
         trust=node.trust,
-        members_with=node.hooks.members_with,
+        members_with=lambda tag: node.hooks.members().members_with(tag),
     )
     node.trust.listen(lambda _before, _after: keepers.trust_changed())
-    node.router.on_growth = keepers.grew
+    node.router.on_growth.fill(keepers.grew)
     node.hooks.fetch_journal.fill(keepers.fetch)
     node.warnings.append(keepers.warnings)
     node.runs.append(keepers.run)

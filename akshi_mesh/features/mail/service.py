@@ -219,9 +219,9 @@ def build(node: NodeContext) -> MailService:
         node.trust,
         urls=lambda: node.config.mesh.brokers,
         waiting=node.tasks.outbox.peers,
-        find_member=node.hooks.find_member,
+        find_member=lambda who: node.hooks.members().find_member(who),
         catch_up=node.hooks.catch_up_revocations,
-        is_of_fleet=lambda url: bool(node.hooks.broker_login(url)),
+        is_of_fleet=lambda url: bool(node.hooks.members().broker_login(url)),
     )
 
     def use(config: Config) -> None:

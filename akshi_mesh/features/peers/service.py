@@ -181,7 +181,7 @@ def build(node: NodeContext) -> PeersService:
     service = PeersService(
         node.database, node.trust, wall_ms=wall_ms, broker_troubles=node.links.brokers.troubles
     )
-    node.links.authenticator.on_stranger = service.knocked
+    node.links.authenticator.on_stranger.fill(service.knocked)
     # Listen after the core does, so that a removed peer loses its link first.
     node.starts.append(lambda: node.trust.listen(service.changed))
     node.warnings.append(service.warnings)

@@ -71,8 +71,8 @@ class Placer:
 
     def __post_init__(self) -> None:
         self._placing = self.mesh.tasks.placing
-        self._placing.on_change = self._wake
-        self._placing.on_answer = self._settled
+        self._placing.on_change.fill(self._wake)
+        self._placing.on_answer.fill(self._settled)
         self._claims = Claims(self._placing.orders.bound_to)
         self._searches: dict[OrderQueue, _Search] = {}
         self._changed = Signal()

@@ -125,8 +125,8 @@ def build(node: NodeContext) -> PoolService:
         did=node.did,
         broker_troubles=node.links.brokers.troubles,
     )
-    node.mesh.tasks.receiver.why_not_free = member.why_not_free
-    node.mesh.tasks.receiver.on_load = member.load_changed
+    node.mesh.tasks.receiver.why_not_free.fill(member.why_not_free)
+    node.mesh.tasks.receiver.on_load.fill(member.load_changed)
     node.router.on_message[POOL] = lambda peer, body: take(peer, RoomMessage.decode(body))
     node.links.brokers.serve(offers.serve)
     node.trust.listen(lambda _before, _after: placer.members_changed())
@@ -146,7 +146,10 @@ def _build_placer(
     node: NodeContext, offers: Offers, ask: Callable[[bytes, RoomMessage], None]
 ) -> Placer:
     async def roll(tag: str) -> set[bytes]:
-        return {*(one.key for one in await node.hooks.members_with(tag)), *node.trust.tagged(tag)}
+        return {
+            *(one.key for one in await node.hooks.members().members_with(tag)),
+            *node.trust.tagged(tag),
+        }
 
     search = MemberSearch(
         offers,

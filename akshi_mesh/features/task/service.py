@@ -296,7 +296,7 @@ class TaskService:
 
     def _refuse_stranger(self, peer: bytes) -> None:
         """Raise if `peer` is neither a member nor trusted: the task would only wait."""
-        if not self.trust.is_trusted(peer) and self.hooks.is_no_member(peer):
+        if not self.trust.is_trusted(peer) and self.hooks.members().is_no_member(peer):
             did = Did(peer)
             hint = f"akshi-node fleet members; or, for another node: akshi-node trust add {did}"
             raise Denied(f"{did} is no member of the fleet, and is not trusted", hint=hint)
@@ -444,7 +444,7 @@ class TaskService:
             raise BadRequest(str(malformed)) from malformed
         did = address.did(me=str(self.did), resolve=self._resolve)
         if did is None:
-            self.hooks.require_registrar(text.partition("/")[0])
+            self.hooks.members().require_registrar(text.partition("/")[0])
             why = f"no trusted node is named {address.node!r}"
             raise BadRequest(why, hint=hint_for_name(self.trust, address.node))
         key = key_of(did)
@@ -456,14 +456,14 @@ class TaskService:
 
     def _resolve(self, petname: str) -> str | None:
         trusted = self.trust.store.by_petname(petname)
-        key = trusted.public_key if trusted else self.hooks.member_named(petname)
+        key = trusted.public_key if trusted else self.hooks.members().member_named(petname)
         return None if key is None else str(Did(key))
 
     async def _look_up(self, target: str) -> None:
         """Ask the fleet's registrar for the node of `target`, unless the owner has named it."""
         node = target.partition("/")[0]
         if node != "self" and self.trust.store.by_petname(node) is None:
-            await self.hooks.find_member(node)
+            await self.hooks.members().find_member(node)
 
     def view(self, caller: Caller, text: str) -> TaskView:
         """Return the task with the id `text`. A client finds only its own tasks.

@@ -408,7 +408,7 @@ def build_effects(node: NodeContext, trust: TrustManager, policy: PeerPolicy) ->
             if not trust.may_dial(wanted.peer.public_key):
                 yield f"a configured peer is not trusted any more: {wanted.peer}"
 
-    node.router.on_revocation = revocations.take
+    node.router.on_revocation.fill(revocations.take)
     node.observers.append(revocations)
     node.starts.append(start)
     node.runs.append(effects.run)
@@ -432,8 +432,8 @@ def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) 
         send=node.router.send,
         is_too_old=lambda peer: node.mesh.support.lacks(peer, Feature.FLEETS),
     )
-    node.links.authenticator.members = fleets
-    node.links.may_dial = trust.may_dial
+    node.links.authenticator.members.fill(lambda: fleets)
+    node.links.may_dial.fill(trust.may_dial)
     node.links.brokers.serve(fleets.serve)
     node.hooks.catch_up_revocations.fill(fleets.catch_up)
     node.router.on_message[FLEET] = fleets.message

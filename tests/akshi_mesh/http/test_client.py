@@ -22,9 +22,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
-from akshi_mesh.http import client as module
+from akshi_mesh.http import dial
 from akshi_mesh.http.client import (
-    ADDRESSES_MAX,
     HEAD_BYTES_MAX,
     HEADERS_MAX,
     HINTS_MAX,
@@ -36,10 +35,9 @@ from akshi_mesh.http.client import (
     HttpResponse,
     Inflate,
     RequestContext,
-    Resolver,
-    addresses_of,
     node_tls,
 )
+from akshi_mesh.http.dial import ADDRESSES_MAX, Resolver, addresses_of
 from sandbox.errors import FaultCode, RequestFailed
 from sandbox.pacing.rate import LoopShare
 from sandbox.rules.endpoint import Url
@@ -443,10 +441,10 @@ async def test_addresses_are_raced_and_their_families_take_turns(
         await trio.sleep(0.125 if str(address) == "127.0.0.2" else 60)
         return address
 
-    monkeypatch.setattr(module, "_connected", connected)
+    monkeypatch.setattr(dial, "_connected", connected)
     lookup = names({HOST: ["fd00::1", "fd00::2", "fd00::3", "127.0.0.1", "127.0.0.2"]})
     addresses = await addresses_of(HOST, lookup=lookup, is_private=True)
-    assert str(await module._first_connected(HERE, addresses)) == "127.0.0.2"
+    assert str(await dial.first_connected(HERE, addresses)) == "127.0.0.2"
     assert began == {"fd00::1": 0, "127.0.0.1": 0.25, "fd00::2": 0.5, "127.0.0.2": 0.5}
 
 
@@ -471,7 +469,7 @@ async def test_a_resolver_that_hangs_holds_up_nobody_else(
         release.wait(60)
         return []
 
-    monkeypatch.setattr(module, "_getaddrinfo", hang)
+    monkeypatch.setattr(dial, "_getaddrinfo", hang)
     resolver = Resolver(threads_max=1)
     for _ in range(2):
         with trio.move_on_after(0.02) as waiting:

@@ -11,7 +11,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from akshi_mesh.http import client
+from akshi_mesh.http import dial
 from akshi_mesh.http.challenge import Challenge
 from akshi_mesh.http.fetcher import BODY_BYTES_MAX
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
@@ -435,10 +435,10 @@ async def test_names_that_one_agent_looks_up_in_vain_delay_no_other_agent(
             release.wait(60)
         return ["127.0.0.1"]
 
-    monkeypatch.setattr(client, "_getaddrinfo", look)
+    monkeypatch.setattr(dial, "_getaddrinfo", look)
     fetcher = fetcher_for()
     try:
-        for _ in range(client.THREADS_MAX):
+        for _ in range(dial.THREADS_MAX):
             slow = order_for("http://slow.example", timeout_s=0.01)
             assert (await refused(fetcher, slow)).code is FaultCode.UNAVAILABLE
         async with serving(saying(OK)) as server:

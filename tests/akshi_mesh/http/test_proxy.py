@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.http import client as module
+from akshi_mesh.http import dial
 from akshi_mesh.http.client import HttpClient, RequestContext, post
 from akshi_mesh.http.proxy import DirectHosts, Proxy, proxy_for, use_proxy
 from sandbox.errors import FaultCode, MalformedInput, RequestFailed
@@ -24,13 +24,13 @@ LOOKUP = names({HOST: [PUBLIC, OTHER], "inner.example": [PUBLIC, "10.0.0.5"]})
 
 @pytest.fixture(autouse=True)
 def only_loopback(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    connect = module._connected
+    connect = dial._connected
 
     async def connected(address, port):
         assert address.is_loopback, "it went past the proxy"
         return await connect(address, port)
 
-    monkeypatch.setattr(module, "_connected", connected)
+    monkeypatch.setattr(dial, "_connected", connected)
     yield
     use_proxy(None)
 

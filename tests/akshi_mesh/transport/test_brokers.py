@@ -231,7 +231,8 @@ async def test_fifty_members_link_to_one_node_at_once(
     hub, *members = nodes = [Node(number) for number in range(1, 52)]
     await start_virtual(nursery, nodes)
     for node in nodes:
-        node.links.authenticator.members, node.links.may_dial = Crowd(node), lambda _: True
+        node.links.authenticator.members.fill(lambda crowd=Crowd(node): crowd)  # noqa: B008
+        node.links.may_dial.fill(lambda _: True)
         node.links.use_brokers([URL])
     await trio.sleep(1)
     async with trio.open_nursery() as dials:  # `reach` fails if its first attempt does

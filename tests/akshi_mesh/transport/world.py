@@ -211,7 +211,7 @@ class Node:
             slept_s=lambda: self.slept_s,
             sponsor_of=lambda peer: self.sponsors.get(peer, peer),
         )
-        links.authenticator.invitations = self.invitations
+        links.authenticator.invitations.fill(lambda: self.invitations)
         return links
 
 

@@ -142,7 +142,7 @@ class Attempts:
         self._begun: set[bytes] = set()  # stored as running by `_note_start`, and not run yet
         self._parked: set[bytes] = set()  # among `_ongoing`
         self._roomy: set[str] = set()  # agents of which the engine may start more tasks
-        self.mesh.on_start = self._note_start
+        self.mesh.on_start.fill(self._note_start)
         self.supervisor.on_room = self._note_room
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

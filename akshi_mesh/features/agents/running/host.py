@@ -212,7 +212,7 @@ class AgentHost:
                 node.router.flush_soon()
 
         node.follow(use)
-        node.tasks.parked.on_wake = wake
+        node.tasks.parked.on_wake.fill(wake)
         return host_context
 
     def _runtime(self) -> tuple[TieredRuntime, TaskCodes]:

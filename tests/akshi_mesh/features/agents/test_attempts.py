@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from akshi_mesh.features.agents.running.attempts import Attempts, originator_of, without_secrets
+from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
 from sync.tasks.events import StartAttempt
 from sync.tasks.messages import Completed, Failed, text_parts
@@ -46,7 +47,7 @@ def test_the_start_of_a_task_stores_it_as_running_only_if_a_crash_could_be_its_f
 ) -> None:
     database = Database.open(MEMORY, schemas=SCHEMA)
     running, unused = RunningTasks(database), Any
-    mesh: Any = SimpleNamespace()
+    mesh: Any = SimpleNamespace(on_start=Hook())
     supervisor: Any = SimpleNamespace(is_ready=lambda _: True, waiting=list)
     attempts = Attempts(
         mesh, supervisor, unused, unused, running, clock=unused, secrets=unused, commit=unused

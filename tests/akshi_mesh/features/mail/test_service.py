@@ -66,7 +66,7 @@ class Mailer(Node):
             trust,
             urls=self.urls.copy,
             waiting=self.store.outbox.peers,
-            find_member=NodeHooks().find_member,
+            find_member=NodeHooks().members().find_member,
             catch_up=lambda _: trio.lowlevel.checkpoint(),
             clock=now,
         )

@@ -1,0 +1,152 @@
+"""Resolve a name, check that its addresses may be reached, and connect to one of exactly these."""
+
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, Sequence
+from ipaddress import ip_address
+from itertools import chain, zip_longest
+from typing import Final
+
+import trio
+
+from sandbox.errors import FaultCode, RequestFailed
+from sandbox.rules.endpoint import Address, Url, why_not_public
+
+CONNECT_S: Final = 10.0  # for each address; a reachable one needs at most three round trips
+NEXT_ADDRESS_S: Final = 0.25  # the head start of each address over the next; RFC 8305 §5
+ADDRESSES_MAX: Final = 8  # addresses of one name that are tried
+THREADS_MAX: Final = 8  # a lookup may hang for half a minute, and must not delay other work
+
+Lookup = Callable[[str], Awaitable[Sequence[str]]]
+
+
+class NameUnresolved(RequestFailed):
+    """A name has no address."""
+
+
+class Resolver:
+    """The system's resolver, in its own threads. A cancelled lookup does not block the caller."""
+
+    def __init__(self, threads_max: int = THREADS_MAX) -> None:
+        self._limiter = trio.CapacityLimiter(threads_max)
+
+    async def __call__(self, host: str) -> Sequence[str]:
+        """Return all addresses of `host`, as text. Raises OSError."""
+        found = await trio.to_thread.run_sync(
+            _getaddrinfo, host, abandon_on_cancel=True, limiter=self._limiter
+        )
+        return list(dict.fromkeys(found))
+
+
+def _getaddrinfo(host: str) -> Sequence[str]:
+    found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return [str(address[0]) for *_, address in found]
+
+
+async def addresses_of(host: str, *, lookup: Lookup, is_private: bool) -> Sequence[Address]:
+    """Return the addresses of `host` that may be reached.
+
+    Raises:
+        RequestFailed: there is no address; or one is not public, and `is_private` does not
+            allow that.
+    """
+    try:
+        texts: Sequence[str] = [str(ip_address(host))]
+    except ValueError:
+        texts = await _looked_up(host, lookup)
+    addresses = []
+    for text in texts:
+        try:
+            address = ip_address(text)
+        except ValueError as malformed:
+            raise _not_public(host, "no address at all") from malformed
+        # A single forbidden address is an attack or a mistake, so refuse the whole name.
+        why = "bound to an interface" if "%" in text else why_not_public(address)
+        if why is not None and not (is_private and "%" not in text):
+            raise _not_public(host, f"{text} is {why}")
+        addresses.append(address)
+        if len(addresses) % ADDRESSES_MAX == 0:  # a name server can answer with thousands
+            await trio.lowlevel.checkpoint()
+    return _alternating(addresses)[:ADDRESSES_MAX]
+
+
+def _alternating(addresses: Sequence[Address]) -> list[Address]:
+    """Return `addresses` with IPv4 and IPv6 in turns, and the same first one. RFC 8305 §4."""
+    first = [one for one in addresses if one.version == addresses[0].version]
+    second = [one for one in addresses if one.version != addresses[0].version]
+    return [one for one in chain(*zip_longest(first, second)) if one is not None]
+
+
+async def _looked_up(host: str, lookup: Lookup) -> Sequence[str]:
+    try:
+        texts = await lookup(host)
+    except (OSError, UnicodeError) as failure:
+        why = str(getattr(failure, "strerror", None) or "the resolver failed").lower()
+        raise NameUnresolved(f"{host} cannot be resolved: {why}") from failure
+    if not texts:
+        raise NameUnresolved(f"{host} cannot be resolved: no address")
+    return texts
+
+
+def _not_public(host: str, why: str) -> RequestFailed:
+    return RequestFailed(
+        f"{host} leads to an address that is not public: {why};"
+        f" to allow it, its line in [agents.endpoints] allowed begins with 'private'",
+        code=FaultCode.NOT_ALLOWED,
+    )
+
+
+async def first_connected(url: Url, addresses: Sequence[Address]) -> trio.socket.SocketType:
+    """Race `addresses`, and return the first connection. Happy Eyeballs, RFC 8305 §5."""
+    connected: list[trio.socket.SocketType] = []
+    whys = ["no address"]
+
+    async def attempt(address: Address, failed: trio.Event) -> None:
+        try:
+            connected.append(await _connected(address, url.port))
+        except (OSError, trio.TooSlowError) as failure:
+            whys.append(
+                cause_of(failure) if isinstance(failure, OSError) else "no connection in 10 s"
+            )
+            failed.set()
+        else:
+            nursery.cancel_scope.cancel()
+
+    try:
+        async with trio.open_nursery() as nursery:
+            for address in addresses:
+                nursery.start_soon(attempt, address, failed := trio.Event())
+                with trio.move_on_after(NEXT_ADDRESS_S):
+                    await failed.wait()
+        if not connected:
+            raise RequestFailed(f"{url.host} port {url.port}: {whys[-1]}")
+        return connected.pop(0)
+    finally:
+        for loser in connected:
+            loser.close()
+
+
+async def _connected(address: Address, port: int) -> trio.socket.SocketType:
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    connecting = trio.socket.socket(family, socket.SOCK_STREAM)
+    try:
+        with trio.fail_after(CONNECT_S):
+            await connecting.connect((str(address), port))
+    except BaseException:
+        connecting.close()
+        raise
+    return connecting
+
+
+def cause_of(failure: Exception) -> str:
+    """Return the system's description of a failure, without any text of the server."""
+    cause = failure if isinstance(failure, OSError) else failure.__cause__
+    match cause:
+        case ssl.SSLCertVerificationError():
+            return f"the certificate is not good: {cause.verify_message}"
+        case ssl.SSLError():
+            return f"TLS failed: {cause.reason or 'no agreement'}"
+        case OSError():
+            return (cause.strerror or "the connection broke").lower()
+        case _:
+            return "the connection was closed"
