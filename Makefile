@@ -1,4 +1,4 @@
-# One list of verbs. Needs python3 (3.11 to 3.14, with venv) and make; everything else is pinned in requirements*.lock.
+# `make help` lists the verbs. Needs python3 (3.11 to 3.14, with venv) and make; everything else is pinned in requirements*.lock.
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
@@ -25,83 +25,92 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server nftables model microvm test-microvm clean
+.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server nftables model microvm test-microvm clean
 
-# What a node needs. `dev` also installs the tools to change and test this repository.
-setup install: $(RUNTIME)
+setup install: $(RUNTIME) ## install what a node needs into .venv
 
-dev: $(DEV)
+help: ## list these targets
+	@sed -nE 's/^([a-z0-9 -]+):.* ## (.*)/\1|\2/p' Makefile | awk -F'|' '{printf "%-17s %s\n", $$1, $$2}'
 
-demo: $(RUNTIME)
+dev: $(DEV) ## also install the tools to change and test this repository
+
+demo: $(RUNTIME) ## start three nodes, and ask them a question about the docs
 	$(BIN)/akshi-node testnet demo --nodes 3 --corpus docs --question "What happens when an agent calls a capability it does not have?"
 
-quick: $(DEV)
+lint: $(DEV) ## check the style
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
+
+quick: lint ## check style and types, and run the tests that mirror your change
 	$(BIN)/mypy
 	$(BIN)/python -m tests.quick
 
-test: $(DEV)
-	$(BIN)/ruff format --check .
-	$(BIN)/ruff check .
+test: lint ## every check, and all tests but the slow ones
 	$(MAKE) --no-print-directory -j2 types suite
 
 check: test
 
 # Side by side: without its cache, mypy keeps one processor busy for most of a minute.
-types: $(DEV)
+types: $(DEV) ## check types and imports
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-cache
+	$(BIN)/lint-imports --no-cache --config .ci/cycles.toml
 
 # One process runs all tests of a file, in an order that the seed fixes: make suite SEED=7.
-suite: $(DEV)
+suite: $(DEV) ## all tests but the slow ones
 	$(PYTEST_ALL) $(addprefix --ignore=,$(STORIES))
 
-stories: $(DEV)
+stories: $(DEV) ## the slow tests: the manual, browsers, brokers and models
 	$(PYTEST_ALL) $(STORIES)
 
-fix: $(DEV)
+fix: $(DEV) ## format the code, and mend what ruff can
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-picture: $(DEV)
-	$(BIN)/python -m tests.test_architecture
+picture: $(DEV) ## write the generated parts of the reference pages again
 	$(BIN)/python -m tests.akshi_mesh.api.test_operations_page
 	$(BIN)/python -m tests.akshi_mesh.cli.test_reference
 
-sim: $(RUNTIME)
+docs: $(DEV) ## build the manual as a site in build/site; a broken link fails
+	rm -rf build/manual && mkdir -p build/manual
+	cp -R docs examples *.md build/manual
+	mkdir build/manual/sandbox && cp -R sandbox/wit build/manual/sandbox
+	mkdir build/manual/sandbox/sdk && cp sandbox/sdk/akshi.* build/manual/sandbox/sdk
+	$(BIN)/mkdocs build --strict
+
+sim: $(RUNTIME) ## simulate whole meshes with faults
 	$(BIN)/python -m testnet sim --seed 1 --seeds 50 --nodes 5
 	$(BIN)/python -m testnet sim --seed 20 --seeds 6 --nodes 5 --forked
 	$(BIN)/python -m testnet sim --seed 30 --seeds 12 --nodes 5 --shared
 
 # Each kill point of a question; then attackers at full effort, a minute each: 90 minutes in all.
-night: $(DEV)
+night: $(DEV) ## kill and attack nodes, for 90 minutes
 	$(BIN)/python -m pytest tests/testnet/every_kill_point.py
 	$(BIN)/python -u -m tests.attacks.pressure --seconds 60
 	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
 
-bench: $(DEV)
+bench: $(DEV) ## measure speed and memory
 	$(BIN)/python -m bench --json
 
 # Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2.
-frameworks: $(DEV) $(FRAMEWORKS)
+frameworks: $(DEV) $(FRAMEWORKS) ## run other people's frameworks against a node
 	$(BIN)/python -m pytest tests/frameworks/unchanged.py
 
 # The client scenarios of MCP's conformance suite. `make test` does not collect this file.
-conformance: $(DEV) $(CLIENTS)
+conformance: $(DEV) $(CLIENTS) ## run MCP's conformance suite
 	$(BIN)/python -m pytest tests/akshi_mesh/features/mcp/conformance.py
 
 # A node of each release, installed from the history, works with one of this tree.
-releases: $(DEV)
+releases: $(DEV) ## run nodes and programs of each release with this tree
 	$(BIN)/python -m pytest tests/releases/live.py
 
 # make fixtures COMMIT=0ab1d61e: that release writes its surface, home, backup and bundles.
-fixtures: $(DEV)
+fixtures: $(DEV) ## record a release: COMMIT=…
 	$(BIN)/python -m tests.releases.record $(or $(COMMIT),$(error name the release: COMMIT=…))
 
 # The TLA+ models, their walks through the code, and the second implementation: docs/explanation/proofs.md.
 # make verify ONLY=Delivery: the tests with this word. `make test` does not collect these files.
-verify: $(DEV) java $(TLC) $(VERIFY_JS)
+verify: $(DEV) java $(TLC) $(VERIFY_JS) ## check the TLA+ models, and walk the code along them
 	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" tests/verify/models.py tests/verify/second_implementation.py
 
 java:
@@ -122,33 +131,33 @@ $(FRAMEWORKS): requirements-frameworks.lock | $(DEV)
 	$(BIN)/uv pip sync -q --python $(@D) --link-mode copy --require-hashes $<
 	touch $@
 
-coverage: $(DEV)
+coverage: $(DEV) ## require each branch of the code that decides about calls
 	$(BIN)/python -m tests.deciding
 
 # make mutation ONLY="gate spend": files whose path has one of these words.
-mutation: $(DEV)
+mutation: $(DEV) ## break that code, and require that a test fails
 	$(BIN)/python -m tests.mutation $(ONLY)
 
 # The tools without which some tests are skipped. One after the other: only one apt can run at a time.
-tools:
+tools: ## install compilers, browser, broker and model for the tests
 	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server nftables java model
 
-agents: $(AGENTS) rust
+agents: $(AGENTS) rust ## rebuild the example agents, and compare their bytes
 	.venv-agents/bin/python -m examples.build --check
 
-lock: $(DEV)
+lock: $(DEV) ## write the lock files from pyproject.toml
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build pyproject.toml -o requirements.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra keyring pyproject.toml -o requirements-dev.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o requirements-agents.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o requirements-frameworks.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group a2a-0-3 -o requirements-a2a-0.3.lock
 
-# Fails if a known advisory of wasmtime reaches a node. Needs no network.
-advisories: $(RUNTIME)
+# Needs no network.
+advisories: $(RUNTIME) ## fail if a known advisory of wasmtime reaches a node
 	$(BIN)/akshi-node advisories check --shipped
 
 # make security-release WASMTIME=51.0.2: from an advisory to a tested wheel in dist/ (SECURITY.md).
-security-release: $(DEV)
+security-release: $(DEV) ## from an advisory to a tested wheel: WASMTIME=…
 ifdef WASMTIME
 	sed -i.old 's/"wasmtime==[^"]*"/"wasmtime==$(WASMTIME)"/' pyproject.toml && rm pyproject.toml.old
 	$(MAKE) --no-print-directory -o $(DEV) lock
@@ -158,8 +167,8 @@ endif
 	.ci/run
 	$(BIN)/python -m hatchling build -t wheel
 
-clean:
-	rm -rf $(VENV) .venv-releases .venv-agents .venv-frameworks
+clean: ## remove all that make has installed here
+	rm -rf build $(VENV) .venv-releases .venv-agents .venv-frameworks
 
 $(VENV)/bin/python:
 	$(PYTHON) -m venv $(VENV)
@@ -243,13 +252,13 @@ model: $(DEV)
 	$(BIN)/python -m tests.howto.small_model
 
 # For agents of tier 3: QEMU, and the image in the user's cache. A guest cannot keep what it compiles.
-microvm: $(RUNTIME)
+microvm: $(RUNTIME) ## install QEMU, and build the image of tier 3
 	@command -v qemu-system-x86_64 >/dev/null || $(call from_debian,qemu-system-x86,agents of tier 3)
 	$(BIN)/python -m compileall -q -l sandbox sandbox/jail sandbox/microvm sandbox/worker
 	$(BIN)/akshi-node microvm
 
 # The tests that boot a guest. `make test` does not collect this file.
-test-microvm: $(DEV) $(IMAGE)
+test-microvm: $(DEV) $(IMAGE) ## the tests that boot a guest
 	$(BIN)/python -m pytest tests/sandbox/microvm/guests.py
 
 $(IMAGE): sandbox/microvm/image.py

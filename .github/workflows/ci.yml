@@ -1,0 +1,34 @@
+# This workflow has never run on GitHub: only the jobs of .ci/run, which it calls, are tested.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  ci:
+    name: ${{ matrix.job }}, Python ${{ matrix.python }}
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [checks, suite, stories, proofs]
+        python: ["3.11"]
+        include:
+          - { job: suite, python: "3.14" }
+    # The tests install Debian's packages as root, and make jails and network namespaces.
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0 # earlier releases are installed from the history
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$PWD"
+      - run: .ci/run ${{ matrix.job }}
