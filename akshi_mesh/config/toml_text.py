@@ -1,4 +1,4 @@
-"""Decode and parse the text of runtime.toml, with the line of each key.
+"""Decode and parse the text of runtime.toml and other TOML files, with the line of each key.
 
 `tomllib` parses the values. This module adds what messages need: plain reasons for syntax errors,
 and the line number of each key.
@@ -12,7 +12,7 @@ import unicodedata
 from bisect import bisect_right
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
 from sandbox.errors import without_password
@@ -121,8 +121,21 @@ def parse_toml(text: str, *, file: str) -> tuple[dict[str, object], dict[KeyPath
     """
     if len(text) > CONFIG_CHARS_MAX:
         raise ConfigError([Problem(file, 1, f"longer than {CONFIG_CHARS_MAX} characters")])
+    values = toml_values(text, file=file)
     try:
-        return tomllib.loads(text), key_lines(text)
+        return values, key_lines(text)
+    except RecursionError as failure:
+        raise ConfigError([Problem(file, 1, "nested too deeply")]) from failure
+
+
+def toml_values(text: str, *, file: str) -> dict[str, Any]:
+    """Return the values in the text of any TOML file.
+
+    Raises:
+        ConfigError: `text` is not TOML; the message has the line, and the cause in plain words.
+    """
+    try:
+        return tomllib.loads(text)
     except tomllib.TOMLDecodeError as failure:
         raise ConfigError([_syntax_problem(failure, text, file)]) from failure
     except RecursionError as failure:

@@ -19,7 +19,8 @@ from sandbox.hostcall import STARTED_MAX
 from sandbox.ports import CallMemory, RememberedAnswer
 
 STORED_AT_ONCE: Final = 64  # answers; 0.5 ms
-READ_CHARS_MAX: Final = 8 << 20  # of the files and rows that are stored when a task is parked
+# Of the files and rows that are stored when a task is parked: 8 MiB, which travel in base64.
+READ_CHARS_MAX: Final = 11 << 20
 _MARK: Final = b"w"
 
 

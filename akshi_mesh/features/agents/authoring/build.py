@@ -12,7 +12,6 @@ import subprocess
 import sys
 import sysconfig
 import tempfile
-import tomllib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from importlib import resources
@@ -20,6 +19,7 @@ from importlib.resources.abc import Traversable
 from pathlib import Path
 from typing import Final
 
+from akshi_mesh.config.toml_text import decode_text, toml_values
 from akshi_mesh.errors import BadNews, UsageError
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.files import WASM_BYTES_MAX
@@ -142,10 +142,7 @@ def open_project(directory: Path) -> Project:
         raise UsageError(f"{path}: {why}; no agent project", hint=hint) from failure
     if len(written) > MANIFEST_BYTES_MAX:
         raise UsageError(f"{path}: more than {MANIFEST_BYTES_MAX} bytes")
-    try:
-        settings = tomllib.loads(written.decode())
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as broken:
-        raise UsageError(f"{path}: {broken}".splitlines()[0]) from broken
+    settings = toml_values(decode_text(written, file=str(path)), file=str(path))
     if set(settings) != {"name", "lang"} or not all(isinstance(v, str) for v in settings.values()):
         raise UsageError(f"{path}: want exactly two texts, name and lang")
     if not NAME_PATTERN.fullmatch(settings["name"]):

@@ -11,10 +11,10 @@ of a project run code outside the jail, or choose where this machine connects to
 
 import json
 import os
-import tomllib
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from importlib import import_module
 from itertools import takewhile
 from pathlib import Path
@@ -26,6 +26,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from packaging.version import Version
 
+from akshi_mesh.config.toml_text import toml_values
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring import locks
 from sandbox.runtimes.files import read_file
@@ -134,7 +135,7 @@ def script_requirements(script: Path) -> Requirements:
     if block:
         found.text = "\n".join(line[2:] for line in block)
         with _reading(script.name):
-            about = tomllib.loads(found.text)
+            about = toml_values(found.text, file=f"{script.name}, below `# /// script`,")
             _add(found, _texts(about.get("dependencies", [])))
             _refuse_uv_sources(about, found)
     return found
@@ -160,7 +161,7 @@ def settings(folder: Path, file: str) -> Table:
     """
     if not (folder / file).exists():
         return {}
-    parse: Callable[[str], object] = tomllib.loads
+    parse: Callable[[str], object] = partial(toml_values, file=str(folder / file))
     if file in ("package.json", locks.PIPFILE_LOCK):
         parse = json.loads
     with _reading(str(folder / file)):

@@ -1,0 +1,17 @@
+"""Each TOML file of a project gets the words that runtime.toml gets."""
+
+import pytest
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.authoring import build, requirements
+
+WRONG = "name =\N{NO-BREAK SPACE}'a'\n"
+
+
+@pytest.mark.parametrize("file", ["pyproject.toml", "Pipfile", "uv.lock", "agent.toml", "agent.py"])
+def test_a_no_break_space_is_named(tmp_path, file):
+    is_script = file == "agent.py"
+    (tmp_path / file).write_text(f"# /// script\n# {WRONG}# ///\n" if is_script else WRONG)
+    read = build.open_project if file == "agent.toml" else requirements.read_requirements
+    with pytest.raises(UsageError, match=f"{file}.* line 1: .*no-break space, toml wants a space"):
+        read(tmp_path, *[tmp_path / file] * is_script)
