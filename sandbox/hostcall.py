@@ -78,7 +78,9 @@ FUNCTIONS: Final[dict[str, str]] = {
 # The worker answers these itself: they have no number, and leave no record.
 WORKER_FUNCTIONS: Final[dict[str, str]] = {"task.get": "", "task.start": "ss", "task.take": "u"}
 # The functions that `task.start` takes: they wait for somebody else.
-STARTABLE: Final = frozenset({"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "a2a.wait"})
+STARTABLE: Final = frozenset(
+    {"inference.prompt", "http-fetch.fetch", "mcp.call-tool", "a2a.wait", "task.ask"}
+)
 STARTED_MAX: Final = 64  # calls of one task that it has started and not taken
 _STARTED: Final = 0x80  # added to the number of a function
 _NAMES: Final = tuple(FUNCTIONS)

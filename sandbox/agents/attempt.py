@@ -260,11 +260,13 @@ class Attempt:
         waits = [call.waiting for call in calls.values() if call.waiting is not None]
         if not waits or len(waits) < len(self._unanswered):
             return None
+        # A guest that goes on in a moment keeps its process, however long its started calls wait.
+        is_brief = any(not call.is_started and call.ends_soon for call in calls.values())
         return WaitTerms(
             waits[0].why,
             tuple(key for one in waits for key in one.keys),
-            is_long=any(one.is_long or one.is_open_ended for one in waits),
-            is_open_ended=any(one.is_open_ended for one in waits),
+            is_long=not is_brief and any(one.is_long or one.is_open_ended for one in waits),
+            is_open_ended=not is_brief and any(one.is_open_ended for one in waits),
             is_for_person=all(one.is_for_person for one in waits),
         )
 

@@ -162,6 +162,11 @@ class OpenHostCall:
         timeout_ms = self.waiting.timeout_ms if self.waiting else None
         return math.inf if timeout_ms is None else self.began_ms + timeout_ms
 
+    @property
+    def ends_soon(self) -> bool:
+        """True if what is left of its wait is not worth a replay."""
+        return self.until_ms - self.wall_ms() < LONG_WAIT_MS / 2
+
     def next_ended(self) -> str | None:
         return next((str(number) for number in self._shared.ended), None)
 

@@ -18,13 +18,15 @@ from sandbox.capabilities.base import (
     entry_text,
     from_one_to,
 )
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
 
 HISTORY_MAX: Final = 1_000  # messages that one call asks for
+TIMEOUT_MS_MAX: Final = (1 << 32) - 1  # 49 days, more than a task lives
+NO_REPLY: Final = "null"
 
 
 class ConversationPort(Protocol):
@@ -35,6 +37,12 @@ class ConversationPort(Protocol):
 
     def reply_to(self, task_id: bytes, number: int) -> str | None:
         """Return the reply to a question as an A2A Message, or None."""
+
+    def has_asked(self, task_id: bytes, number: int) -> bool:
+        """Return False if the question of this call was withdrawn."""
+
+    def withdraw(self, task_id: bytes, number: int | None) -> None:
+        """Take back the open question, if it is that of this call; with None, of any call."""
 
     def reply_key(self, task_id: bytes) -> bytes:
         """Return the key that a reply wakes."""
@@ -64,7 +72,11 @@ def conversations_of(context: CallContext) -> ConversationPort:
 
 @dataclass(frozen=True, slots=True)
 class AskSender(CallWithoutTarget):
-    """Ask the sender of the task, and return its reply as an A2A Message."""
+    """Ask the sender of the task, and return its reply as an A2A Message.
+
+    A question in the form of an object may end without a reply: at its timeout, or because a later
+    call, which has no parts, withdraws it.
+    """
 
     name = "task.ask"
     past_tense = "asked its sender"
@@ -73,25 +85,46 @@ class AskSender(CallWithoutTarget):
     is_kept = True
 
     parts_json: str
+    may_end: bool = False
+    timeout_ms: int | None = None
 
     @classmethod
     def read(cls, question: object) -> Self:
-        return cls(guest_json.check_parts(question))
+        if not isinstance(question, dict):
+            return cls(guest_json.check_parts(question))
+        if question == {"withdraw": True}:
+            return cls("")
+        timeout_ms = question.get("timeout_ms")
+        is_time = type(timeout_ms) is int and 0 <= timeout_ms <= TIMEOUT_MS_MAX
+        if question.keys() - {"parts", "timeout_ms"} or not (timeout_ms is None or is_time):
+            raise MalformedInput(f"want parts, and a timeout_ms from 0 to {TIMEOUT_MS_MAX}")
+        return cls(guest_json.check_parts(question.get("parts")), True, timeout_ms)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         port, task_id, number = conversations_of(context), context.task.id, context.number
+        if not self.parts_json:
+            port.withdraw(task_id, None)
+            return NO_REPLY
         if SCHEME in self.parts_json and context.ports.blobs is not None:
             context.ports.blobs.check(task_id, self.parts_json)
         port.end_line(context.task, number)
-        reply = await context.wait_until(
-            partial(port.reply_to, task_id, number),
-            WaitTerms(
-                "a reply", (port.reply_key(task_id),), is_open_ended=True, is_for_person=True
-            ),
-            begin=partial(port.ask, task_id, number, self.parts_json),
+
+        def look() -> str | None:
+            is_withdrawn = self.may_end and not port.has_asked(task_id, number)
+            return NO_REPLY if is_withdrawn else port.reply_to(task_id, number)
+
+        waiting = WaitTerms(
+            "a reply",
+            (port.reply_key(task_id),),
+            timeout_ms=self.timeout_ms,
+            is_open_ended=True,
+            is_for_person=self.timeout_ms is None,
         )
-        assert reply is not None, "the wait has no timeout"
-        return reply
+        begin = partial(port.ask, task_id, number, self.parts_json)
+        reply = await context.wait_until(look, waiting, begin=begin) or look()
+        if reply is None:
+            port.withdraw(task_id, number)
+        return reply or NO_REPLY
 
     def answered(self, context: CallContext, answer: str) -> None:  # noqa: ARG002 - as its base
         if context.ports.conversations is not None:

@@ -96,6 +96,7 @@ _PIECE_BYTES = 240 << 10
 _BLOCK_BYTES = 128 << 10  # that an open file reads at once
 _BLOCKS_MAX = 16
 _WRITTEN_CHARS_MAX = 8 << 10  # of one call, in any script
+_TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
 _THREADS_MAX = 64  # as many calls as a node keeps open for one task
 _Parameters = ParamSpec("_Parameters")
@@ -675,11 +676,20 @@ class task:
         return list(map(Message.read, json.loads(_call(_task.history, limit))))
 
     @staticmethod
-    def ask(question: str | Parts) -> Message:
-        """Ask the sender, and return its reply."""
-        reply = Message.read(json.loads(_call(_task.ask, _written(_parts(question)))))
+    def ask(question: str | Parts, *, timeout: float | None = None) -> Message:
+        """Ask the sender, and return its reply; raise TimeoutError after `timeout` seconds."""
+        asked = _written(_parts(question))
+        if timeout is not None:
+            timeout_ms = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
+            asked = f'{{"parts":{asked},"timeout_ms":{timeout_ms}}}'
+        found = json.loads(_call(_task.ask, asked))
+        if found is None:
+            raise TimeoutError(f"no reply within {timeout} s")
+        reply = Message.read(found)
         _loaded(reply.parts)
         return reply
+
+    ask_async = staticmethod(_async(ask))
 
     @staticmethod
     def write(text: str) -> None:

@@ -86,7 +86,7 @@ class Host:
         self.calls: list[tuple[str, tuple[object, ...]]] = []
         self.begin()
 
-    def begin(self, history: Sequence[str] = (), replies: Sequence[str] = ()) -> None:
+    def begin(self, history: Sequence[str] = (), replies: Sequence[str | None] = ()) -> None:
         """Begin a task. `questions` and `written` are what its agent asks and shows."""
         self.questions: list[str] = []
         self.written = ""
@@ -113,10 +113,15 @@ class Host:
         if name == "task.write":
             self.written += argument
             return ""
-        self.questions.append(_text(json.loads(argument)))
-        if not self._replies:
+        asked = json.loads(argument)
+        asked = asked if isinstance(asked, dict) else {"parts": asked}
+        if "parts" not in asked:  # it withdraws a question
+            return "null"
+        self.questions.append(_text(asked["parts"]))
+        reply = self._replies.pop(0) if self._replies else None
+        if reply is None and "timeout_ms" not in asked:
             raise Refusal("unavailable", f"the test has no reply to {self.questions[-1]!r}")
-        return json.dumps(_message(self._replies.pop(0)))
+        return json.dumps(None if reply is None else _message(reply))
 
 
 def _message(text: str, *, is_user: bool = True) -> dict[str, Any]:
@@ -182,7 +187,7 @@ def ask(
     sender: str = "did:key:zTest",
     *,
     world: type | None = None,
-    replies: Sequence[str] = (),
+    replies: Sequence[str | None] = (),
     history: Sequence[str] = (),
     context_id: str | None = None,
     metadata: Mapping[str, Any] | None = None,
@@ -190,7 +195,8 @@ def ask(
     """Send a message to the agent, and return the text of its answer.
 
     `agent` is the path of its file, from the folder of the test, or its class. `replies` answer its
-    questions in order. `history` has the earlier texts of the user and the agent in turn.
+    questions in order; one with a `timeout` runs out at once if its reply is None or missing.
+    `history` has the earlier texts of the user and the agent in turn.
     """
     agent = world or agent  # its name in the first release
     if not agent:

@@ -104,9 +104,22 @@ class Task(_WithParts):
         """The messages of the conversation before this task, oldest first."""
         return list(_current().history())
 
-    def ask(self, question: str | Parts) -> Message:
-        """Ask the sender, and return its reply. The task may sleep for days meanwhile."""
-        reply: Message = _current().ask(question)
+    def ask(self, question: str | Parts, *, timeout: float | None = None) -> Message:
+        """Ask the sender, and return its reply. The task may sleep for days meanwhile.
+
+        After `timeout` seconds, take the question back and raise TimeoutError.
+        """
+        reply: Message = _current().ask(question, timeout=timeout)
+        return reply
+
+    async def ask_async(
+        self,
+        question: str | Parts,
+        *,
+        timeout: float | None = None,  # noqa: ASYNC109 - as `ask`; the node keeps the time
+    ) -> Message:
+        """Do as `ask`, while other coroutines go on."""
+        reply: Message = await _current().ask_async(question, timeout=timeout)
         return reply
 
     def write(self, text: str) -> None:

@@ -95,6 +95,18 @@ def state_update(task_id: bytes, context_id: str | None, question: str | None, w
     )
 
 
+def withdrawal(task_id: bytes, context_id: str | None, question_id: str, wall_ms: int) -> str:
+    """Return the TaskStatusUpdateEvent of a task that goes on without a reply to its question."""
+    update = state_update(task_id, context_id, None, wall_ms)
+    return with_metadata(update, {OURS: {"withdrawn": question_id}})
+
+
+def withdraws(update: str, question_id: str) -> bool:
+    """Return whether a checked TaskStatusUpdateEvent takes this question back."""
+    metadata = json.loads(update).get("metadata")
+    return isinstance(metadata, dict) and metadata.get(OURS) == {"withdrawn": question_id}
+
+
 def with_metadata(message: str, metadata: Mapping[str, Any]) -> str:
     """Return a Message of `user_message` with `metadata` as its last field."""
     return f'{message[:-1]},"metadata":{compact(metadata)}}}' if metadata else message

@@ -292,6 +292,10 @@ class TaskEngine:
         asked = self._receiver.asking.ask(task_id, call, parts, now)
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
 
+    def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
+        """Take back the open question of a task that runs here; with `call`, only that call's."""
+        return self._receiver.asking.withdraw(task_id, call, now)
+
     def note_history_read(self, task_id: bytes) -> None:
         """Keep the messages of a running task as a conversation, even if it has no context id."""
         self._receiver.asking.note_reader(task_id)

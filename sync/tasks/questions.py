@@ -30,7 +30,7 @@ from sync.tasks.conversations import (
 )
 from sync.tasks.dialogue import QUESTIONS_MAX, QuestionBody, ReplyBody
 from sync.tasks.events import Changed, Effect, TaskLimits, TaskPolicy
-from sync.tasks.messages import BODY_BYTES_MAX, Disposition
+from sync.tasks.messages import BODY_BYTES_MAX, Disposition, JsonBody
 from sync.tasks.outbox import Outbox
 from sync.tasks.progress import ProgressUpdate
 from sync.tasks.rows import Outgoing, ReceivedTask, SentTask
@@ -140,6 +140,19 @@ class Asking(_Half):
         self._table.drop_from(task_id, number)
         question = StoredQuestion(number, id_, call, None, message, None)
         return [*self._put(task, question, now), Changed(task_id)]
+
+    def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
+        """Forget the open question, and tell the sender once. See `TaskEngine.withdraw`."""
+        task, question = self._store.received.get(task_id), self._table.open(task_id)
+        if task is None or question is None or call not in {None, question.call}:
+            return []
+        self._withdraw(task)
+        self._table.drop_from(task_id, question.number)
+        self._store.parked.wake(reply_key(task_id))
+        update = dialogue.withdrawal(task_id, task.context_id, question.id, now.wall_ms)
+        body = JsonBody(update).encode()
+        told = self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task_id)
+        return [*told, Changed(task_id)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Store the first reply to a question."""

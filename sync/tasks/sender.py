@@ -351,8 +351,12 @@ class TaskSender:
             return []
         if task.peer != envelope.author:
             raise MalformedTask("progress from a node that did not get the task")
-        if envelope.issued_ms < task.progress_ms or self._store.questions.open(task_id):
+        if envelope.issued_ms < task.progress_ms:
             return []
+        if question := self._store.questions.open(task_id):
+            if not dialogue.withdraws(update, question.id):
+                return []
+            self._store.questions.drop_from(task_id, question.number)
         step, at_ms = task.progress_count + 2, max(task.created_ms, envelope.issued_ms)
         self._store.recent_progress.add(task_id, ProgressUpdate(step, at_ms, status_text(update)))
         self._store.sent.set_progress(task_id, update, envelope.issued_ms)

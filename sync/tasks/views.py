@@ -159,6 +159,10 @@ class TaskViews:
         table = self._store.questions if view.role == "sent" else self._store.asked
         return table.open(view.id)
 
+    def has_asked(self, task_id: bytes, call: int) -> bool:
+        """Return whether a host call here has a question that was not withdrawn."""
+        return self._store.asked.by_call(task_id, call) is not None
+
     def reply_to(self, task_id: bytes, call: int) -> str | None:
         """Return the reply to the question that a host call here has asked, or None."""
         question = self._store.asked.by_call(task_id, call)

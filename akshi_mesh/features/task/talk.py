@@ -96,6 +96,15 @@ class ConversationAdapter:
     def reply_to(self, task_id: bytes, number: int) -> str | None:
         return self.mesh.tasks.views.reply_to(task_id, number)
 
+    @refuse_without_storage()
+    def has_asked(self, task_id: bytes, number: int) -> bool:
+        return self.mesh.tasks.views.has_asked(task_id, number)
+
+    @refuse_without_storage()
+    def withdraw(self, task_id: bytes, number: int | None) -> None:
+        with self.mesh.transaction():
+            self.mesh.after_commit(self.mesh.tasks.withdraw(task_id, number, self.clock()))
+
     def reply_key(self, task_id: bytes) -> bytes:
         return reply_key(task_id)
 

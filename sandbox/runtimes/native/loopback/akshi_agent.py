@@ -39,6 +39,7 @@ _HEADER = "akshi-task"
 _STACK_BYTES = 1 << 20  # of a thread; the jail counts all of it, and the usual size is 8 MiB
 _THREADS_MAX = 320  # for `asyncio.to_thread`; a process has up to 256 tasks
 _SPARE_CONNECTIONS_MAX = 4
+_TIMEOUT_MS_MAX = (1 << 32) - 1
 _current: contextvars.ContextVar[str] = contextvars.ContextVar("akshi_task")
 _cancelled: set[str] = set()
 _spare: list[http.client.HTTPConnection] = []
@@ -90,13 +91,30 @@ class Task:
         """True if nobody wants the answer any more."""
         return self.id in _cancelled
 
-    def ask(self, question: str | list[dict[str, Any]]) -> TaskMessage:
-        """Ask the sender, and return its reply. In a coroutine, use `ask_async`."""
-        return TaskMessage(**_request("/task/ask", _noted(self.id), {"parts": _parts(question)}))
+    def ask(
+        self, question: str | list[dict[str, Any]], *, timeout: float | None = None
+    ) -> TaskMessage:
+        """Ask the sender, and return its reply. In a coroutine, use `ask_async`.
 
-    async def ask_async(self, question: str | list[dict[str, Any]]) -> TaskMessage:
+        After `timeout` seconds, take the question back and raise TimeoutError.
+        """
+        asked: dict[str, Any] = {"parts": _parts(question)}
+        if timeout is not None:
+            asked["timeout_ms"] = round(min(max(timeout, 0) * 1_000, _TIMEOUT_MS_MAX))
+        reply = _request("/task/ask", _noted(self.id), asked)
+        if reply is None:
+            raise TimeoutError(f"no reply within {timeout} s")
+        return TaskMessage(**reply)
+
+    async def ask_async(
+        self,
+        question: str | list[dict[str, Any]],
+        *,
+        timeout: float | None = None,  # noqa: ASYNC109 - as `ask`; the node keeps the time
+    ) -> TaskMessage:
         """Do as `ask`, and let other tasks run meanwhile."""
-        return await asyncio.get_running_loop().run_in_executor(None, self.ask, question)
+        asking = partial(self.ask, question, timeout=timeout)
+        return await asyncio.get_running_loop().run_in_executor(None, asking)
 
     def write(self, text: str) -> None:
         """Show the sender the next piece of the answer. Only what `answer` returns counts."""

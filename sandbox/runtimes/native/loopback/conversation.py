@@ -2,7 +2,8 @@
 
 GET  /task/current     the task, with its context and metadata
 GET  /task/history     the earlier messages of its conversation
-POST /task/ask         {"text": "..."} or {"parts": [...]}; waits for the reply
+POST /task/ask         {"text": "..."} or {"parts": [...]}; waits for the reply,
+                       or answers null after "timeout_ms"
 POST /task/write       {"text": "..."}, the next piece of the answer
 POST /task/progress    {"text": "..."}
 """
@@ -33,9 +34,12 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
             history = json.loads(await task.calls.call("task.history", HISTORY_LENGTH))
             return json_response(list(map(_described, history)))
         case "POST", "ask":
-            parts = table_of(body_of(request.body), "body").get("parts")
-            reply = await ask(task.calls, parts or [{"text": _text_in(request)}])
-            return json_response(_described(reply))
+            body = table_of(body_of(request.body), "body")
+            asked: object = body.get("parts") or [{"text": _text_in(request)}]
+            if body.get("timeout_ms") is not None:
+                asked = {"parts": asked, "timeout_ms": body["timeout_ms"]}
+            reply = json.loads(await task.calls.call("task.ask", json_cbor.dumps(asked)))
+            return json_response(reply and _described(reply))
         case "POST", "write":
             await write(task.calls, _text_in(request))
         case "POST", "progress":

@@ -1,14 +1,20 @@
 """Host calls that overlap: those of coroutines, and those of jobs that stand for threads.
 
 A coroutine's call is started, and the loop goes on. A job's call is started, too, and while it is
-open the next job runs on top of it (`akshi_jobs`).
+open the next job runs on top of it (`akshi_jobs`), and so does the loop that waits for the job.
 """
 
 import asyncio
+import functools
 import json
+import math
+import time
 from collections import deque
 
+import akshi_clock
 import akshi_jobs
+import akshi_limits
+from akshi_limits import Dropped, Pause, SetAside
 from componentize_py_types import Err
 from wit_world.imports import a2a, http_fetch, inference, mcp
 from wit_world.imports import task as _task
@@ -21,8 +27,10 @@ _STARTABLE = {
     http_fetch.fetch: "http-fetch.fetch",
     mcp.call_tool: "mcp.call-tool",
     a2a.wait: "a2a.wait",
+    _task.ask: "task.ask",
 }
 _BLOBS = '{"url": "http://blobs.akshi.internal/'  # the node answers these itself
+_WITHDRAW = '{"withdraw": true}'
 
 _open = {}  # by number
 _queued = deque()
@@ -34,9 +42,29 @@ class _Started:
 
     def __init__(self, function, arguments, future=None) -> None:
         self.function, self.arguments, self.future = function, arguments, future
-        self.answer = None
+        self.answer, self.is_dropped = None, False
+        self.is_question = function is _task.ask
+        if self.is_question and arguments[0].startswith("["):  # so that it can be withdrawn
+            self.arguments = (f'{{"parts":{arguments[0]}}}',)
         _queued.append(self)
         _start_queued()
+
+    def is_over(self) -> bool:
+        return self.answer is not None
+
+    def left_s(self) -> float:
+        return math.inf
+
+    def drop(self) -> None:
+        """Give up the answer. A question is taken back, so that its sender does not wait."""
+        if self.is_over() or self.is_dropped:
+            return
+        self.is_dropped = True
+        if self in _queued:
+            _queued.remove(self)
+        elif self.is_question:
+            _answer(_task.ask, _WITHDRAW)
+            _start_queued()
 
     def end(self, answer) -> None:
         self.answer = answer
@@ -54,21 +82,108 @@ def call(function, *arguments):
         return function(*arguments)
     if _known is not None:
         return _result(_recalled(function, arguments))
-    if not akshi_jobs.may_nest():
-        return function(*arguments)
-    if function is _task.wait:
-        return function(round(akshi_jobs.nest_for(arguments[0] / 1_000) * 1_000))
-    if not _is_startable(function, arguments):
-        return function(*arguments)
-    started = _Started(function, arguments)
-    while started.answer is None:
-        if akshi_jobs.may_nest():
+    if function is _task.wait and _is_watched():
+        _sleep(arguments[0] / 1_000)
+        return function(0)
+    return _result(_wait_for(_made(function, arguments)))
+
+
+def _sleep(seconds) -> None:
+    if _is_watched() and seconds > 0:
+        _wait_for(_made(Pause, (seconds,)))
+    else:
+        akshi_jobs.sleep(seconds)
+
+
+def _is_watched() -> bool:
+    """Return whether somebody may have to go on while the current job waits."""
+    job, loop = akshi_jobs.current, akshi_jobs.loop
+    if job is None:
+        return False
+    return bool(job.made is not None or akshi_limits.limits or (loop and loop.has_work()))
+
+
+def _made(function, arguments):
+    """Return a call of the current job: the one that it made before it was set aside, or a new one.
+
+    The result is an answer, or something to wait for.
+    """
+    job = akshi_jobs.current
+    if job is None or job.made is None:
+        return _begun(function, arguments)
+    if job.repeated == len(job.made):
+        job.made.append((function, arguments, _begun(function, arguments)))
+    *before, made = job.made[job.repeated]
+    job.repeated += 1
+    if function is not before[0] or (function is not Pause and arguments != before[1]):
+        raise RuntimeError(
+            "this function was interrupted at a time limit, and makes other calls the second time;"
+            " use asyncio.wait_for with asyncio.to_thread or with a function NAME_async"
+        )
+    return made
+
+
+def _begun(function, arguments):
+    if function is Pause:
+        return Pause(*arguments)
+    if function is _task.wait and akshi_jobs.may_nest():
+        return _answer(function, round(akshi_jobs.nest_for(arguments[0] / 1_000) * 1_000))
+    overlaps = _is_asking() if function is _task.ask else akshi_jobs.may_nest()
+    if (overlaps or _is_watched()) and _is_startable(function, arguments):
+        return _Started(function, arguments)
+    return _answer(function, *arguments)
+
+
+def _wait_for(pending):
+    """Return the answer of a started call or a pause; meanwhile, others run."""
+    if not isinstance(pending, _Started | Pause):
+        return pending
+    job = akshi_jobs.current
+    if job is not None:
+        job.waits_for = pending
+    while not pending.is_over() and not (job and job.is_dropped):
+        left_s, loop = akshi_limits.left_s() if job else math.inf, job and akshi_jobs.loop
+        if left_s <= 0:
+            _at_limit(job, pending)
+        elif akshi_jobs.may_nest():
             akshi_jobs.run_next()
-            while started.answer is None and wait_any(0):
+            while not pending.is_over() and _open and wait_any(0):
                 pass
-        else:
-            wait_any(FOREVER_MS)
-    return _result(started.answer)
+        elif not (loop and loop.turn_above(job, min(left_s, pending.left_s()))):
+            block(min(left_s, pending.left_s()))
+    if job is not None:
+        job.waits_for = None
+        if job.is_dropped:
+            pending.drop()
+            raise Dropped
+        if job.postponed:
+            akshi_jobs.loop.resume_timeouts(job)
+    return pending.answer
+
+
+def _at_limit(job, pending) -> None:
+    """Let the waiter below `job` go on if that is possible: see `akshi_limits`."""
+    while not pending.is_over() and _open and wait_any(0):
+        pass
+    if pending.is_over():
+        return
+    if job.made is not None:
+        raise SetAside
+    if akshi_limits.pass_due():
+        if pending.is_question:  # the waiter might never learn of its limit
+            pending.drop()
+            raise TimeoutError("no reply in time; ask with task.ask(question, timeout=SECONDS)")
+        _task.log("warning", akshi_limits.WAY)
+
+
+def block(seconds: float) -> None:
+    """Wait until an open call ends, at most for `seconds`."""
+    if _open:
+        wait_any(math.ceil(min(max(seconds, 0) * 1_000, FOREVER_MS)))
+    elif math.isinf(seconds):
+        raise RuntimeError("this would wait for ever: nothing can wake the agent")
+    elif seconds > 0:
+        akshi_jobs.sleep_alone(seconds)
 
 
 async def awaited(function, /, *arguments, **named):
@@ -85,19 +200,29 @@ async def awaited(function, /, *arguments, **named):
             return function(*arguments, **named)
         except _MustWait as wanted:
             future = asyncio.get_running_loop().create_future()
-            _Started(*wanted.args, future)
+            started = _Started(*wanted.args, future)
         finally:
             _known = None
-        answers.append(await future)
+        try:
+            answers.append(await future)
+        except asyncio.CancelledError:
+            started.drop()
+            raise
 
 
 def are_open() -> bool:
     return bool(_open)
 
 
+def are_awaited() -> bool:
+    """Return whether a coroutine waits for a call."""
+    return any(one.future and not one.is_dropped for one in (*_open.values(), *_queued))
+
+
 def wait_any(timeout_ms: int) -> bool:
     """Wait until an open call ends, and return False if none has in this time."""
     number = _answer(_task.next, timeout_ms)
+    akshi_clock.fall_behind(is_long=timeout_ms > 0)
     if isinstance(number, Err):  # the task is to end, so no call will be named any more
         while _open or _queued:
             (_open.popitem()[1] if _open else _queued.popleft()).end(number)
@@ -122,8 +247,12 @@ def _is_startable(function, arguments) -> bool:
 
 
 def _start_queued() -> None:
-    while _queued and len(_open) < _OPEN_MAX:
-        started = _queued.popleft()
+    """Start the calls for which there is room. A task has one open question at a time."""
+    while len(_open) < _OPEN_MAX:
+        started = next((one for one in _queued if not (one.is_question and _is_asking())), None)
+        if started is None:
+            return
+        _queued.remove(started)
         if started.future and started.future.cancelled():
             continue
         number = _answer(_task.start, _STARTABLE[started.function], json.dumps(started.arguments))
@@ -133,14 +262,25 @@ def _start_queued() -> None:
             _open[number] = started
 
 
+def _is_asking() -> bool:
+    return any(one.is_question and not one.is_dropped for one in _open.values())
+
+
 def _answer(function, *arguments):
     try:
         return function(*arguments)
     except Err as refusal:
         return refusal
+    finally:
+        akshi_clock.fall_behind(is_long=function in _STARTABLE)
 
 
 def _result(answer):
     if isinstance(answer, Err):
         raise Err(answer.value)
     return answer
+
+
+def install() -> None:
+    akshi_jobs.block = block
+    time.sleep = functools.wraps(time.sleep)(_sleep)

@@ -8,20 +8,55 @@ none is while a lock is held, and none that refers to a future, a queue or an ev
 import _thread
 import concurrent.futures
 import functools
+import math
 import queue
 import threading
 import time
 import weakref
 from collections import deque
 
+import akshi_clock
+import akshi_limits
+from akshi_limits import Dropped, Limit, SetAside
+
 _NESTED_MAX = 32  # each takes room on the stack of the guest
 _SHARED = (concurrent.futures.Future, queue.Queue, threading.Event, threading.Condition)
 
-_jobs = deque()  # that have not begun: pool, future, function, and whether it may be nested
-_depth = 0
+_jobs = deque()  # that have not begun, or can go on
+aside = []  # jobs that were left at a wait: see `akshi_limits`
+stack = []  # jobs that run, the innermost last
+current = None  # the job whose code runs; None in the main code and in coroutines
+loop = None  # the event loop that waits below the jobs
+block = None  # set by `akshi_calls`: waits up to some seconds for the end of an open call
 _locks = weakref.WeakSet()
 _semaphores = weakref.WeakSet()
 _sleep, _wait, _acquire = time.sleep, threading.Condition.wait, threading.Semaphore.acquire
+
+
+class Job:
+    """One function of a pool.
+
+    Attributes:
+        made: its calls so far, each with its wait; None if the job must not run again.
+        waits_for: the started call or the pause that it waits for.
+        awaiter: the future of asyncio that stands for it.
+        postponed: the timeouts of asyncio that rest while it lies below other jobs.
+    """
+
+    def __init__(self, pool, function) -> None:
+        self.pool, self.function, self.future = pool, function, _Future(self)
+        self.is_independent = not _shares(function)
+        self.made = self.waits_for = self.awaiter = None
+        self.repeated, self.postponed, self.is_dropped = 0, [], False
+
+    def drop(self) -> None:
+        """End the job at its present or next wait."""
+        self.is_dropped = True
+        if self.waits_for is not None:
+            self.waits_for.drop()
+        if self in aside or (self in _jobs and self.future.running()):
+            (aside if self in aside else _jobs).remove(self)
+            self.future.set_exception(concurrent.futures.CancelledError())
 
 
 class Pool(concurrent.futures.Executor):
@@ -36,64 +71,118 @@ class Pool(concurrent.futures.Executor):
     def submit(self, function, /, *arguments, **named):
         if not self._is_open:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        future, job = _Future(), functools.partial(function, *arguments, **named)
-        _jobs.append((self, future, job, not _shares(job)))
-        return future
+        forbid_repeat()
+        _jobs.append(Job(self, functools.partial(function, *arguments, **named)))
+        return _jobs[-1].future
 
     def shutdown(self, wait=True, *, cancel_futures=False) -> None:
         self._is_open = False
-        own = [future for pool, future, _, _ in _jobs if pool is self]
+        own = [job.future for job in _jobs if job.pool is self]
         for future in own if cancel_futures else ():
             future.cancel()
         if wait and own:
             own[-1].done()
+        for job in [job for job in (*aside, *_jobs) if job.pool is self and job.waits_for]:
+            if job.waits_for.is_question and not job.waits_for.is_over():  # it may never come
+                job.drop()
+            elif wait:
+                job.future.exception()
 
 
 class _Future(concurrent.futures.Future):
-    def __init__(self) -> None:
+    def __init__(self, job) -> None:
         super().__init__()
+        self.job = job
         self._condition = threading.Condition(_thread.RLock())  # not one of `_locks`
 
     def done(self) -> bool:
-        while _jobs and not super().done() and not self.running():
+        if self.job in aside:
+            block(0)
+        while are_waiting() and not super().done() and self.job in _jobs:
             run_next()
         return super().done()
 
+    def result(self, timeout=None):
+        self._wait_done(timeout)
+        return super().result()
+
+    def exception(self, timeout=None):
+        self._wait_done(timeout)
+        return super().exception()
+
+    def _wait_done(self, timeout) -> None:
+        with self._condition:
+            if timeout is not None and not super().done() and not self._condition.wait(timeout):
+                raise TimeoutError(akshi_limits.WAY) if super().done() else TimeoutError()
+
 
 def are_waiting() -> bool:
+    """Return whether a job can run."""
+    for job in [job for job in aside if job.waits_for.is_over()]:
+        aside.remove(job)
+        _jobs.append(job)
     return bool(_jobs)
+
+
+def aside_left_s() -> float:
+    """Return the time until the sleep of a job that was set aside is over."""
+    return min((job.waits_for.left_s() for job in aside), default=math.inf)
+
+
+def forbid_repeat() -> None:
+    """Note that the current job does something whose calls are not its own."""
+    if current is not None:
+        current.made = None
+
+
+def holds_lock() -> bool:
+    return any(lock.locked() for lock in _locks)
 
 
 def may_nest() -> bool:
     """Return whether the next job may run while the caller waits for something else."""
-    if not _jobs or _depth >= _NESTED_MAX:
+    if not are_waiting() or len(stack) >= _NESTED_MAX:
         return False
-    pool, _, _, is_independent = _jobs[0]
     return (
-        is_independent
-        and pool.free > 0
-        and not any(lock.locked() for lock in _locks)
+        _jobs[0].is_independent
+        and _jobs[0].pool.free > 0
+        and not holds_lock()
         and all(semaphore._value for semaphore in _semaphores)
     )
 
 
 def run_next() -> None:
-    global _depth
-    pool, future, job, _ = _jobs.popleft()
-    if not future.set_running_or_notify_cancel():
-        return
-    _depth, pool.free = _depth + 1, pool.free - 1
+    global current
+    job = _jobs.popleft()
+    if not job.future.running():
+        if not job.future.set_running_or_notify_cancel():
+            return
+        is_limited = akshi_limits.limits or (loop is not None and loop.has_timers())
+        if is_limited and job.is_independent and not akshi_limits.changes_values(job.function):
+            job.made = []
+    below, current, job.repeated = current, job, 0
+    stack.append(job)
+    job.pool.free -= 1
     try:
-        result = job()
+        result = job.function()
+    except SetAside:
+        aside.append(job)
+    except Dropped:
+        job.future.set_exception(concurrent.futures.CancelledError())
     except BaseException as failure:
-        future.set_exception(failure)
+        job.future.set_exception(failure)
     else:
-        future.set_result(result)
+        job.future.set_result(result)
     finally:
-        _depth, pool.free = _depth - 1, pool.free + 1
+        current = below
+        stack.pop()
+        job.pool.free += 1
+        if job not in aside:
+            job.function = job.made = job.waits_for = None
 
 
 def run_all() -> None:
+    """Run the jobs that have not begun. Those that were set aside end with the task."""
     while _jobs:
         run_next()
 
@@ -101,7 +190,7 @@ def run_all() -> None:
 def nest_for(seconds: float) -> float:
     """Run jobs during a sleep, and return the time that is left of it."""
     end = time.time() + seconds
-    while seconds > 0 and (may_nest() or (_jobs and not _depth and not _jobs[0][3])):
+    while seconds > 0 and (may_nest() or (_jobs and not stack and not _jobs[0].is_independent)):
         run_next()
         seconds = end - time.time()
     return max(seconds, 0)
@@ -135,22 +224,38 @@ def _shares(value, depth: int = 4) -> bool:
 
 def _waiting_wait(self, timeout=None) -> bool:
     """Do what `Condition.wait` does; futures, queues and events wait with it."""
-    if _jobs:
-        waiter = _thread.allocate_lock()
-        waiter.acquire()
-        self._waiters.append(waiter)
-        saved = self._release_save()
-        try:
-            while _jobs and waiter.locked():
-                run_next()
-        finally:
-            self._acquire_restore(saved)
-        if not waiter.locked():
-            return True
-        self._waiters.remove(waiter)
-    if timeout is None and _depth > 1:
+    waiter = _thread.allocate_lock()
+    waiter.acquire()
+    self._waiters.append(waiter)
+    saved = self._release_save()
+    try:
+        if timeout is not None:
+            return _work_within(Limit(timeout, lambda: not waiter.locked()))
+        while waiter.locked() and (are_waiting() or aside):
+            run_next() if _jobs else block(aside_left_s())
+    finally:
+        self._acquire_restore(saved)
+        if waiter.locked():
+            self._waiters.remove(waiter)
+    if not waiter.locked():
+        return True
+    if len(stack) > 1:
         raise RuntimeError("this job waits for one that it has interrupted; use max_workers=1")
     return _wait(self, timeout)
+
+
+def _work_within(limit: Limit) -> bool:
+    """Run jobs until the wait of `limit` is over, and return whether that was in time."""
+    with limit:
+        while are_waiting() or aside:
+            if not _jobs:
+                block(min(limit.left_s(), aside_left_s()))
+            if are_waiting():
+                run_next()
+            if limit.is_met() or limit.left_s() <= 0:
+                return limit.is_met() and not limit.is_missed
+    time.sleep(max(limit.left_s(), 0))
+    return limit.is_met()
 
 
 def _watched_acquire(self, *arguments, **named):
@@ -171,8 +276,19 @@ class _LockKind(type):
         return isinstance(value, _thread.LockType)
 
 
-def _nesting_sleep(seconds) -> None:
-    _sleep(nest_for(seconds) if _jobs and seconds > 0 else seconds)
+def sleep(seconds) -> None:
+    """Sleep, and run jobs meanwhile."""
+    sleep_alone(nest_for(seconds) if _jobs and seconds > 0 else seconds)
+
+
+def sleep_alone(seconds) -> None:
+    _sleep(seconds)
+    if seconds > 0:
+        akshi_clock.fall_behind()
+
+
+def _refuse_thread(_thread) -> None:
+    raise RuntimeError("can't start new thread: use asyncio.to_thread or a ThreadPoolExecutor")
 
 
 def install() -> None:
@@ -181,4 +297,4 @@ def install() -> None:
     threading.Semaphore.acquire = threading.Semaphore.__enter__ = _watched_acquire
     threading.Lock = _LockKind("Lock", (), {})
     threading.RLock = lambda: _watched(_thread.RLock())
-    time.sleep = functools.wraps(_sleep)(_nesting_sleep)
+    threading.Thread.start = _refuse_thread

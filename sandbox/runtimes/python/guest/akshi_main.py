@@ -19,6 +19,7 @@ import traceback
 import akshi_alone
 import akshi_calls
 import akshi_chance
+import akshi_clock
 import akshi_files
 import akshi_imports
 import akshi_jobs
@@ -91,7 +92,9 @@ def run(order: str, at: int, prepared: dict[str, bytes]) -> str:
     finder.use(order, index, start)  # before that of the SDK
     akshi_files.install(finder)
     akshi_alone.install()
+    akshi_clock.install()
     akshi_jobs.install()
+    akshi_calls.install()
     out, err = _LogLines("info"), _LogLines("warning")
     sys.stdout, sys.stderr = streams = _text(out), _text(err)
     akshi_chance.install()

@@ -1,0 +1,208 @@
+"""The time limits of plain Python hold in an agent, also across parking, restarts and replays."""
+
+import http.server
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.task import operations as tasks
+from tests.promises import world
+from tests.promises.world import WAIT_S, wait_until
+
+SOURCE = """
+import asyncio, concurrent.futures as futures, threading, time, akshi
+from asyncio import to_thread, wait_for
+
+def get(path): return akshi.http.fetch(URL + path).text
+async def limited(waiting, seconds=0.3):
+    try: return await wait_for(waiting, seconds)
+    except TimeoutError: return "timeout"
+def caught(function, *arguments, **named):
+    try: return function(*arguments, **named)
+    except TimeoutError as late: return "timeout" + " with the way" * ("wait_for" in str(late))
+
+def ask(task): return caught(task.ask, "Send it?", timeout=0.3)
+def ask_async(task): return asyncio.run(limited(task.ask_async("Send it?")))
+def ask_in_thread(task): return asyncio.run(limited(to_thread(task.ask, "Send it?")))
+def fetch_in_thread(task): return asyncio.run(limited(to_thread(get, "/never")))
+def sleep_in_thread(task): return asyncio.run(limited(to_thread(time.sleep, 3600)))
+
+async def block(task):
+    try:
+        async with asyncio.timeout(0.3): await to_thread(get, "/never")
+    except TimeoutError: return "timeout"
+
+async def quick_and_slow(task):
+    both = limited(to_thread(get, "/quick"), 2), limited(to_thread(get, "/never"), 2.5)
+    return " ".join(await asyncio.gather(*both))
+
+async def some_in_time(task):
+    jobs = [asyncio.create_task(to_thread(get, path)) for path in ("/quick", "/never")]
+    done, _ = await asyncio.wait(jobs, timeout=2)
+    return " ".join(one.result() for one in done)
+
+async def answer_before_timer(task):
+    other = asyncio.create_task(limited(akshi.http.fetch_async(URL + "/quick"), 1))
+    await asyncio.sleep(0.001)
+    time.sleep(2)
+    return (await other).text
+
+def future(task):
+    return caught(futures.ThreadPoolExecutor().submit(get, "/never").result, 0.3)
+
+def future_of_question(task):
+    with futures.ThreadPoolExecutor() as pool:
+        return caught(pool.submit(task.ask, "Send it?").result, 0.3)
+
+def some_futures(task):
+    pool = futures.ThreadPoolExecutor()
+    done, _ = futures.wait([pool.submit(get, path) for path in ("/quick", "/never")], timeout=2)
+    return " ".join(one.result() for one in done)
+
+def polled(task):
+    job = futures.ThreadPoolExecutor().submit(lambda: (get("/once"), time.sleep(1))[0])
+    results = [caught(job.result, 0.1)]
+    while results[-1] == "timeout": results.append(caught(job.result, 0.1))
+    return f"{results[0]} {results[-1]}"
+
+def changes_a_list(task):
+    seen = []
+    job = futures.ThreadPoolExecutor().submit(lambda: (seen.append(1), time.sleep(1)))
+    return f"{caught(job.result, 0.1)} {seen}"
+
+def event(task):
+    began = time.monotonic()
+    return f"{threading.Event().wait(0.3)} {time.monotonic() - began >= 0.3}"
+
+def computes(task):
+    end, rounds = time.perf_counter() + 0.1, 0
+    while time.perf_counter() < end: rounds += bool(sum(range(20_000)))
+    return str(rounds < 1_000)
+
+def thread(task):
+    try: threading.Thread(target=print).start()
+    except RuntimeError as refusal: return str("ThreadPoolExecutor" in str(refusal))
+
+async def clocks(task):
+    all = time.monotonic, time.perf_counter, asyncio.get_running_loop().time, time.time
+    began = [one() for one in all]
+    said = task.ask("Go on?", timeout=3600).text
+    *steady, wall = [one() - before for one, before in zip(all, began)]
+    return f"{said} {min(steady) > wall / 2}"
+
+async def two_questions(task):
+    replies = await asyncio.gather(*(limited(task.ask_async(one), 3600) for one in "ab"))
+    return " ".join(one.text for one in replies)
+
+def goes_on(task):
+    return f"{caught(task.ask, 'Send it?', timeout=4)} {time.sleep(3600)}"
+
+def answer(task):
+    found = globals()[task.text](task)
+    return asyncio.run(found) if asyncio.iscoroutine(found) else found
+"""
+CASES = {
+    **dict.fromkeys(("ask", "ask_async", "ask_in_thread", "future_of_question"), "timeout"),
+    **dict.fromkeys(("fetch_in_thread", "sleep_in_thread", "block", "future"), "timeout"),
+    **dict.fromkeys(("some_in_time", "some_futures", "answer_before_timer"), "/quick"),
+    "quick_and_slow": "/quick timeout",
+    "polled": "timeout /once",
+    "changes_a_list": "timeout with the way [1]",
+    "event": "False True",
+    "computes": "True",
+    "thread": "True",
+}
+ASKED = []
+
+
+@pytest.fixture(scope="module")
+def url():
+    is_over = threading.Event()
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            ASKED.append(self.path)
+            if self.path == "/never":
+                is_over.wait()
+                return
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(self.path.encode())
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}"
+        is_over.set()
+        server.shutdown()
+
+
+@pytest.fixture(scope="module")
+def node(url):
+    with world.directory() as directory:
+        source = directory / "source" / "clerk.py"
+        source.parent.mkdir()
+        source.write_text(f"URL = {url!r}{SOURCE}")
+        config = (
+            world.agent("clerk", source, capabilities=["http_fetch"])
+            + f'[agents.endpoints]\nallowed = ["private GET {url}"]\n'
+            + "[agents.approval]\nhttp_fetch = false\n"
+        )
+        with world.running(node := world.node(directory, "host", config)):
+            node.wait_agents_ready()
+            yield node
+
+
+def call(node, *arguments, **named):
+    return node.process.client.call(*arguments, **named)
+
+
+def sent(node, case):
+    return call(node, tasks.send, "self/clerk", case)["id"]
+
+
+def result(node, task_id):
+    wait_until(lambda: call(node, tasks.get, task_id)["final"], "its end")
+    task = call(node, tasks.get, task_id)
+    return task["text"] or task["why"]
+
+
+def wait_question(node, task_id):
+    wait_until(lambda: "INPUT" in call(node, tasks.get, task_id)["state"].upper(), "a question")
+    wait_until(lambda: call(node, agents.show, "clerk")["tasks_parked"], "a parked task")
+
+
+def test_each_limit_holds_and_a_replay_gives_the_same(node):
+    ids = {case: sent(node, case) for case in CASES}
+    assert {case: result(node, one) for case, one in ids.items()} == CASES
+    assert ASKED.count("/once") == 1
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(lambda case: node.must("task", "replay", ids[case]), ("polled", "block")))
+
+
+def test_clocks_see_a_wait_across_a_restart(node):
+    task_id = sent(node, "clocks")
+    wait_question(node, task_id)
+    node.process.terminate()
+    node.process.stop()
+    node.start()
+    call(node, tasks.reply, task_id, "yes", wait_s=WAIT_S)
+    assert result(node, task_id) == "yes True"
+
+
+def test_questions_of_coroutines_are_asked_in_turn(node):
+    task_id = sent(node, "two_questions")
+    for reply in ("one", "two"):
+        wait_question(node, task_id)
+        call(node, tasks.reply, task_id, reply, wait_s=WAIT_S)
+    assert result(node, task_id) == "one two"
+
+
+def test_a_parked_question_runs_out_and_then_takes_no_reply(node):
+    task_id = sent(node, "goes_on")
+    wait_question(node, task_id)
+    wait_until(lambda: "WORKING" in call(node, tasks.get, task_id)["state"].upper(), "the limit")
+    with pytest.raises(Exception, match="waits for no reply"):
+        call(node, tasks.reply, task_id, "yes")
+    call(node, tasks.cancel, task_id)
