@@ -7,6 +7,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.process.home import Home, did_of
 
@@ -81,8 +82,6 @@ def init(
 
 def ensure_node(session: Session, *, network: str = "") -> None:
     """Create a node as `init` does, if the home has none; `network` is for its configuration."""
-    from akshi_mesh.config.edit import ConfigEdit
-
     home = session.home
     if not has_node(home):
         is_new = not home.config_path.exists() and session.config_path is None
@@ -90,9 +89,8 @@ def ensure_node(session: Session, *, network: str = "") -> None:
         network = (is_new and network) or configured
         did = _create(home, network=network)
         if network != configured:
-            edit = ConfigEdit(home.config_path)
-            edit.set(("mesh", "network"), network)
-            edit.write()
+            with changing(home.config_path) as edit:
+                edit.set(("mesh", "network"), network)
         output.note(f"created the node {did} in {home.path}")
 
 

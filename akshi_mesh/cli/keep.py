@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 
 if TYPE_CHECKING:
@@ -79,21 +80,17 @@ def keep(session: Session, *, listen: str | None, peers: tuple[str, ...] = ()) -
     Raises:
         UsageError: the file cannot be changed, and is as it was.
     """
-    from akshi_mesh.config.edit import ConfigEdit
-
-    edit = ConfigEdit(session.config_path or session.home.config_path)
-    before = edit.text
-    if listen is not None and edit.get(("mesh", "listen")) != listen:
-        edit.set(("mesh", "listen"), listen)
-    for peer in peers:
-        known = [one.partition("@")[0] for one in edit.get(("mesh", "peers"), [])]
-        did, has_address, _ = peer.partition("@")
-        if did not in known:
-            edit.append(("mesh", "peers"), peer)
-        elif has_address:
-            edit.set(("mesh", "peers", known.index(did)), peer)
-    if edit.text != before:
-        edit.write()
+    with changing(session.config_path or session.home.config_path) as edit:
+        if listen is not None and edit.get(("mesh", "listen")) != listen:
+            edit.set(("mesh", "listen"), listen)
+        for peer in peers:
+            known = [one.partition("@")[0] for one in edit.get(("mesh", "peers"), [])]
+            did, has_address, _ = peer.partition("@")
+            if did not in known:
+                edit.append(("mesh", "peers"), peer)
+            elif has_address:
+                edit.set(("mesh", "peers", known.index(did)), peer)
+    if edit.is_changed:
         output.note(f"kept for later starts, under [mesh] in {edit.path}")
 
 

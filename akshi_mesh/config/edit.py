@@ -3,10 +3,11 @@
     edit = ConfigEdit(path)
     edit.set((*edit.agent("clerk"), "capabilities", "journal"), True)
     edit.append(("inference", "routes"), {"name": "home", "provider": "ollama"})
-    config = edit.write()
+    config = edit.check()
 
-tomlkit makes the new text. Each change is also made to the plain values, and the new text must
-parse to exactly these: nothing else in the file can get another meaning.
+`config_change.py` writes it. tomlkit makes the new text. Each change is also made to the plain
+values, and the new text must parse to exactly these: nothing else in the file can get another
+meaning.
 """
 
 import codecs
@@ -44,6 +45,7 @@ class ConfigEdit:
         self._data = self._original = self._read()
         text = decode_text(self._data, file=path.name)
         self.values: dict[str, Any] = parse_toml(text, file=path.name)[0]
+        self._values_read = self.values  # a change replaces `values`
         self._line_end = "\r\n" if "\r\n" in text else "\n"
         self._text = text.replace("\r\n", "\n")
 
@@ -91,6 +93,11 @@ class ConfigEdit:
         """The file with the changes so far, with its own line ends."""
         return self._text.replace("\n", self._line_end)
 
+    @property
+    def is_changed(self) -> bool:
+        """True if a value differs from that in the file as it was read."""
+        return self.values != self._values_read
+
     def check(self) -> Config:
         """Return the changed configuration.
 
@@ -129,9 +136,10 @@ class ConfigEdit:
             raise
 
     def undo(self) -> None:
-        """Put the file back as it was before `write`, if the disk allows it."""
-        with suppress(OSError):
-            replace_file(self.path.resolve(), self._original, like_old=True)
+        """Put the file back as it was before `write`, unless it has changed since then."""
+        with suppress(OSError, UsageError):
+            if self._read() == self._data:
+                replace_file(self.path.resolve(), self._original, like_old=True)
 
     def _read(self) -> bytes:
         try:

@@ -7,12 +7,15 @@ other calls ask as before.
 """
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from sandbox.capabilities import FUNCTIONS
@@ -52,7 +55,8 @@ class RuleFile:
         Raises:
             Denied: the program cannot make it.
         """
-        return self._change(agent, capability, scope)[0]
+        with _denying():
+            return _allow(ConfigEdit(self.path), agent, capability, scope)
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
         """Change the file, if the new line is still the one that a person has seen.
@@ -60,33 +64,34 @@ class RuleFile:
         Raises:
             Denied: as for `preview`, or the new line would be another one.
         """
-        rule, edit = self._change(agent, capability, scope)
-        if rule.after != shown:
-            raise Denied(f"{self.path.name} has changed; look at the rule again")
-        try:
-            edit.write()
-        except UsageError as failure:
-            raise Denied(str(failure)) from failure
+        with _denying(), changing(self.path) as edit:
+            if _allow(edit, agent, capability, scope).after != shown:
+                raise Denied(f"{self.path.name} has changed; look at the rule again")
 
-    def _change(self, agent: str, capability: str, scope: str) -> tuple[AlwaysRule, ConfigEdit]:
-        try:
-            edit = ConfigEdit(self.path)
-            edit.check()
-            place = (*edit.agent(agent), "approval", capability)
-            old = edit.get(place)
-            if not isinstance(old, dict):
-                when = {None: RULE_DEFAULT.when, True: "always", False: "never"}[old]
-                edit.set(place, {"when": when, "allow": [scope]}, inline=True)
-            elif scope not in old.get("allow", ()):
-                edit.append((*place, "allow"), scope)
-            edit.check()
-        except UsageError as wrong:
-            raise Denied(str(wrong), hint="akshi-node config check") from wrong
-        new = edit.get(place)
-        before = "" if old is None else f"{capability} = {_written(old)}"
-        asks_from = new.get("when", "always").replace("always", "low")
-        after = f"{capability} = {_written(new)}"
-        return AlwaysRule(str(self.path), agent, before, after, asks_from, scope), edit
+
+@contextmanager
+def _denying() -> Iterator[None]:
+    try:
+        yield
+    except UsageError as wrong:
+        raise Denied(str(wrong), hint="akshi-node config check") from wrong
+
+
+def _allow(edit: ConfigEdit, agent: str, capability: str, scope: str) -> AlwaysRule:
+    edit.check()
+    place = (*edit.agent(agent), "approval", capability)
+    old = edit.get(place)
+    if not isinstance(old, dict):
+        when = {None: RULE_DEFAULT.when, True: "always", False: "never"}[old]
+        edit.set(place, {"when": when, "allow": [scope]}, inline=True)
+    elif scope not in old.get("allow", ()):
+        edit.append((*place, "allow"), scope)
+    edit.check()
+    new = edit.get(place)
+    before = "" if old is None else f"{capability} = {_written(old)}"
+    asks_from = new.get("when", "always").replace("always", "low")
+    after = f"{capability} = {_written(new)}"
+    return AlwaysRule(str(edit.path), agent, before, after, asks_from, scope)
 
 
 def _written(rule: Any) -> str:

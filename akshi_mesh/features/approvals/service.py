@@ -10,13 +10,13 @@ from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
-from pathlib import Path
 from typing import NoReturn
 
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.config.model import ApprovalConfig
+from akshi_mesh.config_change import config_file
 from akshi_mesh.features.approvals.local import (
     ONLY_THE_OWNER,
     ApprovalStore,
@@ -514,7 +514,7 @@ def build(node: NodeContext) -> ApprovalService:
         client_of=node.tasks.sent.client_of,
         wake=node.tasks.parked.wake,
         lacks_long_tasks=lambda peer: node.mesh.support.lacks(peer, Feature.LONG_TASKS),
-        rules=RuleFile(Path(node.config.source or node.home.config_path)),
+        rules=RuleFile(config_file(node.config, node.home)),
     )
     node.hooks.waiting.fill(waiting)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)

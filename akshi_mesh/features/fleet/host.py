@@ -3,12 +3,12 @@
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import config_file, write_brokers
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.fleet.accounts import BrokerAccounts, credentials, login_key
 from akshi_mesh.features.fleet.line import RegistrarContact
@@ -117,19 +117,14 @@ class FleetHost:
         Raises:
             Denied: the node would have too many brokers, or the file cannot be changed.
         """
-        from akshi_mesh.config.edit import ConfigEdit
-
-        def changed(urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
-            return tuple(dict.fromkeys((*(url for url in urls if url not in drop), *add)))
-
         config = self.config()
-        wanted = changed(config.mesh.brokers)
+        wanted = tuple(
+            dict.fromkeys((*(url for url in config.mesh.brokers if url not in drop), *add))
+        )
         if set(wanted) == set(config.mesh.brokers):
             return
         try:
-            edit = ConfigEdit(Path(config.source or self.home.config_path))
-            edit.set(("mesh", "brokers"), list(map(str, changed(edit.check().mesh.brokers))))
-            edit.write()
+            write_brokers(config_file(config, self.home), add=add, drop=drop)
         except UsageError as failure:
             listed = ", ".join(f'"{url}"' for url in wanted)
             hint = f"write brokers = [{listed}] under [mesh], reload, and give this command again"

@@ -16,6 +16,8 @@ import trio
 from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.api.operation import OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import changing, reloading, undone_on_failure
 from akshi_mesh.errors import BadNews, OperatorError
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.operations import AddedRoute, RouteTest
@@ -55,19 +57,25 @@ class RouteEditor:
             raise BadRequest("the settings of a new route are texts and numbers")
         is_paid = read_route(route, key).price is not None
 
-        def with_route() -> ConfigEdit:
-            return _with_route(self.path, route, default=default, replace=replace)
+        def put(edit: ConfigEdit) -> None:
+            _put_route(edit, route, default=default, replace=replace)
+
+        def write() -> tuple[ConfigEdit, Config]:
+            with changing(self.path) as edit:
+                put(edit)
+            return edit, edit.check()
 
         tested = None
         if test:
-            await trio.to_thread.run_sync(with_route)  # a test may cost money
+            await trio.to_thread.run_sync(
+                lambda: put(ConfigEdit(self.path))
+            )  # a test may cost money
             tested = await self._tested(route, key)
-        edit = await trio.to_thread.run_sync(with_route)
         with trio.CancelScope(shield=True):
             # First the file, as a key that is replaced cannot be brought back.
-            config = await trio.to_thread.run_sync(edit.write)
+            edit, config = await trio.to_thread.run_sync(write)
             if key is not None and "api_key" not in route:
-                with edit.undone_on_failure():
+                with undone_on_failure(edit):
                     await _store(self.call, route, key)
         await self._reload()
         return AddedRoute(
@@ -104,12 +112,9 @@ class RouteEditor:
         return test
 
     async def _reload(self) -> None:
-        try:
-            if self.is_running:
+        if self.is_running:
+            with reloading():
                 await self.call(node_operations.reload)
-        except OperatorError as failure:
-            why = f"runtime.toml is written, but the running node does not use it: {failure}"
-            raise BadNews(why, hint=failure.hint or "akshi-node reload") from failure
 
 
 def _is_flat(table: object) -> bool:
@@ -118,10 +123,8 @@ def _is_flat(table: object) -> bool:
     )
 
 
-def _with_route(
-    path: Path, route: Mapping[str, Any], *, default: bool, replace: bool
-) -> ConfigEdit:
-    edit, name = ConfigEdit(path), route["name"]
+def _put_route(edit: ConfigEdit, route: Mapping[str, Any], *, default: bool, replace: bool) -> None:
+    name = route["name"]
     before = edit.check().section(RouterConfig).spec
     names = [one.name for one in before.routes]
     if name not in names:
@@ -133,27 +136,27 @@ def _with_route(
     if default or (before.default_route and name not in names):  # a single one was the default
         edit.set(DEFAULT, name if default else before.default_route)
     edit.check()
-    return edit
 
 
 def _remove(path: Path, name: str) -> str | None:
     """Remove the route from the file; if it was the default, return the one that takes over."""
-    edit = ConfigEdit(path)
-    config = edit.check()
-    names = [one.name for one in config.section(RouterConfig).routes]
-    if name not in names:
-        raise NotKnown(f"no model {name[:64]!r}", hint="akshi-node models list")
-    for agent, profile in config.of_agents(RouteProfile).items():
-        if name in {profile.prefer, profile.fallback}:
-            raise BadRequest(f"[agents.route_profile] of {agent} names {name}; change that first")
-    edit.remove((*ROUTES, names.index(name)))
-    names.remove(name)
-    heir = None
-    if edit.get(DEFAULT) == name:
-        edit.remove(DEFAULT)
-        if heir := next(iter(names), None):
-            edit.set(DEFAULT, heir)
-    edit.write()
+    with changing(path) as edit:
+        config = edit.check()
+        names = [one.name for one in config.section(RouterConfig).routes]
+        if name not in names:
+            raise NotKnown(f"no model {name[:64]!r}", hint="akshi-node models list")
+        for agent, profile in config.of_agents(RouteProfile).items():
+            if name in {profile.prefer, profile.fallback}:
+                raise BadRequest(
+                    f"[agents.route_profile] of {agent} names {name}; change that first"
+                )
+        edit.remove((*ROUTES, names.index(name)))
+        names.remove(name)
+        heir = None
+        if edit.get(DEFAULT) == name:
+            edit.remove(DEFAULT)
+            if heir := next(iter(names), None):
+                edit.set(DEFAULT, heir)
     return heir
 
 

@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import structlog
 
 from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import config_file
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.operations import ProposedRoute
@@ -45,7 +45,7 @@ class InferenceService:
     def editor(self) -> "RouteEditor":
         from akshi_mesh.features.inference.adding import RouteEditor  # loads tomlkit
 
-        path = Path(self.node.config.source or self.node.home.config_path).absolute()
+        path = config_file(self.node.config, self.node.home).absolute()
         return RouteEditor(path, self.trials, self.node.call, self.running_clients is not None)
 
     async def propose(

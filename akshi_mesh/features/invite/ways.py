@@ -3,10 +3,10 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.config_change import config_file, write_brokers
 from akshi_mesh.errors import UsageError
 from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
 
@@ -48,16 +48,9 @@ class Ways:
             self.node.links.use_brokers(self.brokers())
 
     def _write(self, new: Sequence[BrokerUrl]) -> None:
-        from akshi_mesh.config.edit import ConfigEdit
-
         config = self.node.config
         try:
-            edit = ConfigEdit(Path(config.source or self.node.home.config_path))
-            written = edit.check().mesh.brokers
-            for url in new:
-                if url not in written:
-                    edit.append(("mesh", "brokers"), str(url))
-            edit.write()
+            write_brokers(config_file(config, self.node.home), add=new)
         except UsageError as failure:
             hint = f'add "{new[0]}" to [mesh] brokers, reload, and join with the same line again'
             raise Denied(f"the broker cannot be stored: {failure}", hint=hint) from failure

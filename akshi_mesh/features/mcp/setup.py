@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 import trio
 
 from akshi_mesh.api.operation import Operation
+from akshi_mesh.config_change import config_file
 from akshi_mesh.features.mcp.operations import ServerTrial
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.home import Home
@@ -95,7 +96,7 @@ class NodeSetup:
         def call(operation: Operation[..., Any], /, *args: Any, **kwargs: Any) -> Any:
             return trio.from_thread.run(partial(node.call, operation, *args, **kwargs))
 
-        path = Path(node.config.source or node.home.config_path)
+        path = config_file(node.config, node.home)
         reload = partial(call, node_operations.reload)
         setup = ServerSetup(node.home, path, call, reload, trio.from_thread.run, Dialog())
         async with self._one_at_a_time:

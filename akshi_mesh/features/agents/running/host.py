@@ -14,6 +14,7 @@ from typing import Protocol
 import trio
 
 from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import config_file
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.rights import ConfiguredAgents
@@ -279,7 +280,7 @@ class AgentHost:
 
         return EditedNode(
             home=node.home,
-            path=lambda: Path(node.config.source or node.home.config_path),
+            path=lambda: config_file(node.config, node.home),
             me=lambda: node.me,
             is_running=True,
             owner_call=node.call,

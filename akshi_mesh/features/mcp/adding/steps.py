@@ -23,6 +23,7 @@ import click
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath
+from akshi_mesh.config_change import changing, undone_on_failure
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, wishes
@@ -83,10 +84,10 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
         edit = ConfigEdit(setup.config_path)
         entry.put(edit, table)
         tools, reading = entry.tried(edit)
-        edit = ConfigEdit(setup.config_path)  # others may have changed it during the questions
-        old = entry.put(edit, table)
-        edit.write()  # first, as a secret that is replaced cannot be brought back
-        with edit.undone_on_failure():
+        # The file first, as a secret that is replaced cannot be brought back.
+        with changing(setup.config_path) as edit:
+            old = entry.put(edit, table)
+        with undone_on_failure(edit):
             entry.store_secrets()
         undo.pop_all()
     if not recipe.url or recipe.url != old.get("url"):  # the same URL keeps its login
@@ -114,9 +115,9 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     with ExitStack() as undo:
         if data in table.get("write", ()):
             _made(Path(data), undo)
-        _append(edit, other, table)
-        _forget_rules(edit, other, name)
-        edit.write()
+        with changing(setup.config_path) as edit:
+            _append(edit, other, table)
+            _forget_rules(edit, other, name)
         undo.pop_all()
     definitions, reads = (
         [one.approved or "" for one in infos],
@@ -128,12 +129,11 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
 
 def remove(setup: ServerSetup, agent: str, name: str) -> Path | None:
     """Remove a server with its package, its pins and its secrets. Return its data, which stays."""
-    edit = ConfigEdit(setup.config_path)
-    place = _known_place(edit, agent, name)
-    old = edit.get(place)
-    edit.remove(place)
-    _forget_rules(edit, agent, name)
-    edit.write()
+    with changing(setup.config_path) as edit:
+        place = _known_place(edit, agent, name)
+        old = edit.get(place)
+        edit.remove(place)
+        _forget_rules(edit, agent, name)
     setup.reload()
     setup.call(operations.pin, agent, name, [], reads=[])
     _tidy(setup, agent, old, kept=())

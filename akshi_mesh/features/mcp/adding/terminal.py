@@ -13,9 +13,9 @@ from typing import Any, Final
 import structlog
 import trio
 
-from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.config_change import reloading
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import steps
@@ -123,16 +123,9 @@ def _run(trial: Callable[[], Awaitable[ServerTrial]]) -> ServerTrial:
 
 
 def _reload(session: Session) -> None:
-    with session.node_or_lock() as node:
-        if node is None:
-            return
-        try:
+    with session.node_or_lock() as node, reloading(Refused):
+        if node is not None:
             node.call(node_operations.reload)
-        except ControlError as refusal:
-            raise Refused(
-                f"runtime.toml is written, but the node has not taken it: {refusal}",
-                hint=refusal.hint,
-            ) from refusal
 
 
 def _recipe(name: str, words: Sequence[str]) -> Recipe:

@@ -1,0 +1,53 @@
+"""Changes of runtime.toml take turns, and none loses another."""
+
+import fcntl
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from akshi_mesh import config_change
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config_change import changing, undone_on_failure, write_brokers
+from akshi_mesh.transport.broker_url import BrokerUrl
+
+URLS = [BrokerUrl.parse(f"nats://127.0.0.1:{4000 + number}") for number in range(4)]
+
+
+@pytest.fixture
+def path(tmp_path):
+    path = tmp_path / "runtime.toml"
+    path.write_text("[mesh]  # mine\n")
+    path.chmod(0o600)
+    return path
+
+
+def brokers(path):
+    return set(ConfigEdit(path).check().mesh.brokers)
+
+
+def test_changes_at_the_same_time_are_all_kept(path, monkeypatch):
+    monkeypatch.setattr(config_change, "LOCK_WAIT_S_MAX", 300)
+    with ThreadPoolExecutor(len(URLS)) as threads:
+        list(threads.map(lambda url: write_brokers(path, add=[url]), URLS))
+    assert brokers(path) == set(URLS)
+    write_brokers(path, add=URLS[:1], drop=URLS[:3])
+    assert brokers(path) == {URLS[0], URLS[3]}
+    assert "# mine" in path.read_text()
+
+
+def test_a_reader_that_keeps_the_lock_stops_no_change(path, monkeypatch):
+    monkeypatch.setattr(config_change, "LOCK_WAIT_S_MAX", 0.02)
+    with path.open() as reader:
+        fcntl.flock(reader, fcntl.LOCK_EX)
+        write_brokers(path, add=URLS[:1])
+    assert brokers(path) == {URLS[0]}
+
+
+@pytest.mark.parametrize(("later", "left"), [([], set()), (URLS[1:2], set(URLS[:2]))])
+def test_a_failure_takes_its_change_back_but_never_a_later_one(path, later, left):
+    with changing(path) as edit:
+        edit.append(("mesh", "brokers"), str(URLS[0]))
+    write_brokers(path, add=later)
+    with pytest.raises(ZeroDivisionError), undone_on_failure(edit):
+        _ = 1 / 0
+    assert brokers(path) == left
