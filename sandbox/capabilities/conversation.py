@@ -57,7 +57,7 @@ class ConversationPort(Protocol):
         """Return a JSON array of the last A2A Messages before the task."""
 
     def keep_history(self, task_id: bytes) -> None:
-        """Keep the messages of the task for later ones, even if it has no context id."""
+        """Count the task as a conversation that goes on, even if it has no context id."""
 
     def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
         """Reply to the question of the subtask `to`, in the open transaction."""

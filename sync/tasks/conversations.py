@@ -263,22 +263,28 @@ class ConversationTable:
     def add(self, conversation: Conversation, messages: Sequence[StoredMessage]) -> None:
         """Append messages, and delete the oldest of the conversation and of its account."""
         key, at_ms = conversation.key, messages[-1].at_ms
+        account, before = conversation.account, 0
+        total, size = self._size_of(account), sum(len(one.message.encode()) for one in messages)
+        size += ROW_BYTES * len(messages)
         self._db.execute(
             f"INSERT INTO conversations ({_COLUMNS}, size_bytes, is_closed)"
-            " VALUES (?, ?, ?, ?, ?, ?, ?, 0, 0) ON CONFLICT DO NOTHING",
-            conversation,
+            " VALUES (?, ?, ?, ?, ?, ?, ?, ?, 0) ON CONFLICT DO NOTHING",
+            (*conversation._replace(updated_ms=at_ms), size),
         )
-        for message in messages:
+        is_new = bool(self._db.changes())
+        rows = ", ".join(["(NULL, ?, ?, ?, ?, ?)"] * len(messages))
+        values = [value for message in messages for value in (key, *message)]
+        self._db.execute(f"INSERT INTO conversation_messages VALUES {rows}", tuple(values))
+        if not is_new or size > CONVERSATION_BYTES_MAX or len(messages) > MESSAGES_MAX:
+            if not is_new:
+                sql = "SELECT account, size_bytes FROM conversations WHERE key = ?"
+                ((account, before),) = self._db.rows(sql, (key,))
+                total = self._size_of(account)
+            size = self._trim(key)
             self._db.execute(
-                "INSERT INTO conversation_messages VALUES (NULL, ?, ?, ?, ?, ?)", (key, *message)
+                "UPDATE conversations SET updated_ms = ?, size_bytes = ? WHERE key = ?",
+                (at_ms, size, key),
             )
-        sql = "SELECT account, size_bytes FROM conversations WHERE key = ?"
-        ((account, before),) = self._db.rows(sql, (key,))
-        total, size = self._size_of(account), self._trim(key)
-        self._db.execute(
-            "UPDATE conversations SET updated_ms = ?, size_bytes = ? WHERE key = ?",
-            (at_ms, size, key),
-        )
         self._sizes[account] = total + size - before
         while self._sizes[account] > ACCOUNT_BYTES_MAX:
             sql = "SELECT key FROM conversations WHERE account = ? ORDER BY updated_ms LIMIT 1"

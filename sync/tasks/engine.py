@@ -297,7 +297,7 @@ class TaskEngine:
         return self._receiver.asking.withdraw(task_id, call, now)
 
     def note_history_read(self, task_id: bytes) -> None:
-        """Keep the messages of a running task as a conversation, even if it has no context id."""
+        """Count a running task as a conversation that goes on, even if it has no context id."""
         self._receiver.asking.note_reader(task_id)
 
     def release(self, client: str, now: Moment) -> list[Effect]:

@@ -199,7 +199,7 @@ class Asking(_Half):
         return [one.message for one in kept]
 
     def note_reader(self, task_id: bytes) -> None:
-        """Keep the messages of a task without a context id, too: the next may name it by its id."""
+        """Count a task without a context id as a conversation that is likely to go on."""
         self._readers.add(task_id)
 
     def ended(self, task: ReceivedTask, result: str, now: Moment) -> None:
@@ -208,9 +208,9 @@ class Asking(_Half):
         if questions:
             self._withdraw(task)
             self._table.drop_from(task.id, 0)
-        is_kept = task.context_id is not None or task.id in self._readers
+        is_single = task.context_id is None and not questions and task.id not in self._readers
         self._readers.discard(task.id)
-        answer = dialogue.as_answer(result, task.id, task.context_id) if is_kept else None
+        answer = dialogue.as_answer(result, task.id, task.context_id)
         if answer is None:
             return
         message, _ = messages.split_traceparent(task.message)
@@ -220,7 +220,10 @@ class Asking(_Half):
                 said += ("question", question.message), ("reply", question.reply)
         said.append(("answer", answer))
         kept = [StoredMessage(task.id, kind, now.wall_ms, text) for kind, text in said]
-        self._store.conversations.add(self._conversation(task), kept)
+        conversation = self._conversation(task)
+        if is_single:  # most never go on, and must not push the other conversations out
+            conversation = conversation._replace(account=f"{conversation.account} single")
+        self._store.conversations.add(conversation, kept)
 
     def _conversation(self, task: ReceivedTask) -> Conversation:
         context_id = task.context_id or task.id.hex()

@@ -71,5 +71,5 @@ async def test_statements_and_commits_of_a_task(
                 patch.setattr(node.router.window, "_is_busy", lambda: True)
             together = min([await cost_of(16, a, b, mock_clock) for _ in range(ROUNDS)])
         mock_clock.rate = 1.0
-    assert alone == (28, 6)
-    assert together == (315, 8)  # 19.7 and 0.5 for each task
+    assert alone == (30, 6)
+    assert together == (347, 8)  # 21.7 and 0.5 for each task

@@ -241,12 +241,12 @@ def test_a_conversation_belongs_to_its_sender():
 
 
 @pytest.mark.parametrize("is_read", [True, False])
-def test_a_task_without_a_context_is_kept_only_for_an_agent_that_reads_history(is_read):
+def test_a_task_without_a_context_is_the_first_turn_of_a_conversation(is_read):
     ann, bob, task_id = begun()
     if is_read:
         bob.tasks.note_history_read(task_id)
     bob.finish(task_id)
-    assert history_of(ann, bob, context_id=task_id.hex()) == ["hello", "done"] * is_read
+    assert history_of(ann, bob, context_id=task_id.hex()) == ["hello", "done"]
 
 
 def test_old_messages_and_conversations_make_room(monkeypatch):
@@ -266,6 +266,19 @@ def test_old_messages_and_conversations_make_room(monkeypatch):
     assert not any(
         node.db.value("SELECT count(*) FROM conversation_messages") for node in (ann, bob)
     )
+
+
+def test_single_tasks_have_a_bound_and_push_no_conversation_out(monkeypatch):
+    monkeypatch.setattr(conversations, "ACCOUNT_BYTES_MAX", 4_000)
+    ann, bob = pair()
+    linked(ann, bob)
+    history_of(ann, bob, "a", context_id="c")
+    for _ in range(12):
+        task_id = ann.submit(bob)
+        pass_time(1, ann, bob)
+        bob.finish(task_id)
+    assert bob.db.value("SELECT sum(size_bytes) FROM conversations") <= 5_000
+    assert history_of(ann, bob, context_id="c") == ["a", "re: a"]
 
 
 def test_the_agent_gets_the_callers_own_id_metadata_and_history():
