@@ -5,6 +5,7 @@ The node answers each request as the document says, and never with an error of i
 
 import http.client
 import json
+import re
 import socket
 from collections.abc import Iterator
 from typing import Any, Final
@@ -51,6 +52,12 @@ class Socket(http.client.HTTPConnection):
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(self.timeout)
         self.sock.connect(self._path)
+
+
+def test_the_document_is_valid_and_has_each_schema_that_it_names() -> None:
+    SCHEMA.validate()
+    named = re.findall(r'"#/components/schemas/([^"]*)"', json.dumps(DOCUMENT))
+    assert set(named) == DOCUMENT["components"]["schemas"].keys()
 
 
 def answered(node: Node, name: str, body: bytes) -> schemathesis.Response | None:
