@@ -15,6 +15,7 @@ VERIFY_JS := .venv-agents/verify/.installed
 PROMTOOL := .venv-agents/promtool
 NATS_SERVER := .venv-agents/nats-server
 FRAMEWORKS := .venv-frameworks/.installed
+STRANDS := .venv-frameworks/strands/.installed
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
 # Long tests: the pages of the manual, and real machines, installers, compilers, browsers, brokers and models.
 STORIES := tests/stories tests/howto $(addprefix tests/test_,container.py install.py readme.py) \
@@ -92,9 +93,9 @@ night: $(DEV) ## kill and attack nodes, for 90 minutes
 bench: $(DEV) ## measure speed and memory
 	$(BIN)/python -m bench --json
 
-# Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2.
-frameworks: $(DEV) $(FRAMEWORKS) ## run other people's frameworks against a node
-	$(BIN)/python -m pytest tests/frameworks/unchanged.py
+# Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2; ADK and Strands as clients.
+frameworks: $(DEV) $(FRAMEWORKS) $(STRANDS) ## run other people's frameworks against a node
+	$(BIN)/python -m pytest tests/frameworks/unchanged.py tests/frameworks/a2a_clients.py
 
 # The client scenarios of MCP's conformance suite. `make test` does not collect this file.
 conformance: $(DEV) $(CLIENTS) ## run MCP's conformance suite
@@ -131,6 +132,11 @@ $(FRAMEWORKS): requirements-frameworks.lock | $(DEV)
 	$(BIN)/uv pip sync -q --python $(@D) --link-mode copy --require-hashes $<
 	touch $@
 
+$(STRANDS): requirements-strands.lock $(FRAMEWORKS)
+	$(PYTHON) -m venv --clear --without-pip $(@D)
+	$(BIN)/uv pip sync -q --python $(@D) --link-mode copy --require-hashes $<
+	touch $@
+
 coverage: $(DEV) ## require each branch of the code that decides about calls
 	$(BIN)/python -m tests.deciding
 
@@ -150,6 +156,7 @@ lock: $(DEV) ## write the lock files from pyproject.toml
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra keyring pyproject.toml -o requirements-dev.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o requirements-agents.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o requirements-frameworks.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group strands -o requirements-strands.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group a2a-0-3 -o requirements-a2a-0.3.lock
 
 # Needs no network.

@@ -141,7 +141,10 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
     """Return the unsigned card of the agent that answers at `url`, and in the mesh at `target`."""
     about = profile.description or f"The agent {name} of an Akshi node"
     skills = [skill.as_json() for skill in profile.skills or (Skill(name[:128], about, "task"),)]
-    interfaces = ((url, RPC, V1_0), (url, REST, V1_0), (target, MESH, V1_0), (url, RPC, V0_3))
+    interfaces = ((url, RPC, V1_0), (url, REST, V1_0), (url, RPC, V0_3))
+    extensions: list[Json] = [{"uri": uri, "description": text} for uri, text in EXTENSIONS.items()]
+    # Not an interface: Google's ADK refuses a card if one of these has another origin.
+    in_mesh = {"description": "the address of the agent in the mesh", "params": {"url": target}}
     return {
         "name": name,
         "description": about,
@@ -153,7 +156,7 @@ def agent_card(name: str, url: str, target: str, profile: Profile, *, release: s
         "capabilities": {
             "streaming": True,
             "pushNotifications": True,
-            "extensions": [{"uri": uri, "description": text} for uri, text in EXTENSIONS.items()],
+            "extensions": [*extensions, {"uri": MESH, **in_mesh}],
         },
         "securitySchemes": {
             "token": {

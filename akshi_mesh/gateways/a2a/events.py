@@ -1,7 +1,7 @@
 """Write tasks, and the events of their streams, for A2A clients.
 
 The text that an agent writes is the artifact `result` while it grows. The last update of that
-artifact appends the rest of the answer, or replaces the text if the answer is another one.
+artifact replaces the text by the whole answer: many clients take only that one.
 """
 
 import hashlib
@@ -71,7 +71,6 @@ class EventWriter:
     def __init__(self, task: TaskInfo, *, after: str) -> None:
         self._about = {"taskId": task["id"], "contextId": task["context_id"]}
         self._after = after
-        self._written: list[str] = []
 
     def events(self, step: TaskStep) -> list[tuple[str, Json]]:
         """Return the events of one step, each with its id.
@@ -87,23 +86,13 @@ class EventWriter:
 
     def _updates(self, event: TaskEvent, *, offset: int) -> list[Json]:
         if event["piece"]:
-            self._written.append(event["piece"])
             artifact = {"artifactId": WRITTEN, "parts": [{"text": event["piece"]}]}
             return [self._update(artifact, append=event["offset"] > 0)]
         artifacts = task_of(event["task"]).get("artifacts", []) if event["task"] else []
         updates = [self._update(artifact, lastChunk=True) for artifact in artifacts]
         if offset and artifacts:
-            updates[0] = self._closing(artifacts[0] | {"artifactId": WRITTEN}, offset=offset)
+            updates[0] = self._update(artifacts[0] | {"artifactId": WRITTEN}, lastChunk=True)
         return [*updates, status_update(event, self._about["contextId"])]
-
-    def _closing(self, artifact: Json, *, offset: int) -> Json:
-        """Return the update that turns `offset` written characters into the whole `artifact`."""
-        written, (first, *others) = "".join(self._written), artifact["parts"]
-        is_plain = first.keys() == {"text"} and artifact.keys() == {"artifactId", "parts"}
-        if not (is_plain and len(written) == offset and first["text"].startswith(written)):
-            return self._update(artifact, lastChunk=True)
-        rest = [{"text": first["text"][offset:]}, *others]
-        return self._update(artifact | {"parts": rest}, append=True, lastChunk=True)
 
     def _update(self, artifact: Json, **flags: bool) -> Json:
         true = {name: True for name, value in flags.items() if value}

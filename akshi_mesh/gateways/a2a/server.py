@@ -371,9 +371,13 @@ class A2AServer:
         if task["final"]:
             raise A2AError(errors.TASK_NOT_CANCELABLE, "the task has ended")
         await self._api.call(call.caller, operations.cancel, task["id"])
-        return task_of(
-            await self._api.call(call.caller, operations.wait, task["id"], wait_s=CANCEL_S)
-        )
+        # Not `wait`, which returns at once while the task has a question.
+        steps: Any = await self._api.call(call.caller, operations.watch, task["id"])
+        async with aclosing(steps):
+            with trio.move_on_after(CANCEL_S):
+                async for _ in steps:
+                    pass
+        return task_of(await self._api.call(call.caller, operations.get, task["id"]))
 
     async def _extended_card(self, call: "_Call") -> Json:  # noqa: ARG002 - as every method
         raise A2AError(errors.UNSUPPORTED, "the public card says everything")

@@ -570,7 +570,7 @@ def test_only_the_same_message_is_the_same_task(echo: Asking) -> None:
 
 def test_an_answer_names_the_extensions_that_were_wanted_and_are_there(echo: Asking) -> None:
     card = anonymous_get(f"{echo.url}/.well-known/agent-card.json").json()
-    first, _ = (one["uri"] for one in card["capabilities"]["extensions"])
+    first, *_ = (one["uri"] for one in card["capabilities"]["extensions"])
     reply = echo.http.get(f"{echo.url}/tasks", headers={"a2a-extensions": f"urn:other, {first}"})
     assert (reply.status_code, reply.headers["a2a-extensions"]) == (200, first)
     assert "a2a-extensions" not in echo.http.get(f"{echo.url}/tasks").headers
@@ -630,8 +630,10 @@ def test_the_card_says_what_the_agent_can(echo: Asking) -> None:
     assert anonymous_get(f"{top}/.well-known/other").status_code == 401
     served = {one.protocol_binding: one.url for one in card.supported_interfaces}
     assert served[echo.binding] == echo.url
-    assert served[MESH].startswith("did:key:")
-    assert served[MESH].endswith("/echo")
+    assert set(served.values()) == {echo.url}
+    (in_mesh,) = (one.params["url"] for one in card.capabilities.extensions if one.uri == MESH)
+    assert in_mesh.startswith("did:key:")
+    assert in_mesh.endswith("/echo")
     assert refused(lambda: echo("GetExtendedAgentCard")) == "UNSUPPORTED_OPERATION"
     assert "max-age" in reply.headers["cache-control"]
     assert reply.headers["last-modified"].endswith("GMT")
