@@ -30,10 +30,12 @@ from akshi_mesh.api.server import Api, read_bytes
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from akshi_mesh.gateways.a2a.card import described_agents
-from akshi_mesh.gateways.chat import AgentChat, Transcript
+from akshi_mesh.gateways.chat import AgentChat
+from akshi_mesh.gateways.transcript import Transcript
 from akshi_mesh.http.server import LateStream, Stream, while_connected
-from sandbox.capabilities.inference import TEXTS_MAX
+from sandbox.capabilities.inference import LONG_BYTES, TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput, ProviderRefusal
+from sandbox.formats import long_json
 from sandbox.models import anthropic, openai, responses
 from sandbox.models.protocol import (
     BODY_BYTES_MAX,
@@ -50,6 +52,7 @@ from sandbox.models.protocol import (
 )
 from sandbox.pacing.keep_alive import COMMENT, Ending, Write
 from sandbox.pacing.rate import settle
+from sandbox.pacing.threads import in_thread_if
 
 LONG_REQUESTS_MAX: Final = 4  # of one program in memory; further ones are not read meanwhile
 ID_BYTES: Final = 12
@@ -162,9 +165,27 @@ class ModelServer:
     async def _ask(self, caller: Caller, request: Request, protocol: ModelProtocol) -> Response:
         async with AsyncExitStack() as turn:
             data = await turn.enter_async_context(self._body(caller, request))
-            asked = await request_in(data, protocol.read)
+            asked, chat = await self._read(caller, data, protocol)
             data.clear()
-            return await self._respond(caller, request, protocol, asked, turn)
+            return await self._respond(caller, request, protocol, asked, chat=chat, turn=turn)
+
+    async def _read(
+        self, caller: Caller, data: bytearray, protocol: ModelProtocol
+    ) -> tuple[ModelRequest, AgentChat | None]:
+        """Return the request in a body, and its turn of a chat if it is for an agent."""
+        if not caller.agents:
+            return await request_in(data, protocol.read), None
+        body = await request_in(data, partial(_read_unless_for_agent, protocol))
+        if isinstance(body, ModelRequest):
+            return body, None
+        if target := await self._agent(caller, body["model"]):
+            read = partial(Transcript.read, body)
+            transcript = await in_thread_if(read, is_long=len(data) > LONG_BYTES)
+            if not (caller.titles and transcript.is_programs_own):
+                return _asked_of_agent(body), AgentChat(self._api, caller, target, transcript)
+            written = await long_json.write(body | {"model": caller.titles})
+            data[:] = written.encode(errors="replace")
+        return await request_in(data, protocol.read), None
 
     async def _respond(
         self,
@@ -172,12 +193,13 @@ class ModelServer:
         request: Request,
         protocol: ModelProtocol,
         asked: ModelRequest,
+        *,
+        chat: AgentChat | None,
         turn: AsyncExitStack,
     ) -> Response:
         writer = protocol.write(secrets.token_hex(ID_BYTES), int(time.time()), asked)
         parts: Any
-        if target := await self._agent(caller, asked.model):
-            chat = AgentChat(self._api, caller, target, Transcript.read(asked.prompt))
+        if chat is not None:
             parts = chat.parts(is_streamed=asked.is_streamed)
         elif caller.agents and not caller.models:
             raise _no_model(asked.model)
@@ -257,6 +279,21 @@ class ModelServer:
 
     def _json(self, value: object) -> Response:
         return Response(self._encoded(value), media_type="application/json")
+
+
+def _read_unless_for_agent(protocol: ModelProtocol, body: object) -> ModelRequest | Json:
+    """Return the request in `body`; or `body` itself if its model may be the name of an agent."""
+    if isinstance(body, dict) and isinstance(body.get("model"), str) and "/" in body["model"]:
+        return body
+    return protocol.read(body)
+
+
+def _asked_of_agent(body: Json) -> ModelRequest:
+    """Return what the writer of an agent's answer needs of its request."""
+    options = body.get("stream_options")
+    has_usage = isinstance(options, dict) and options.get("include_usage") is True
+    is_streamed = body.get("stream") is True
+    return ModelRequest({"model": body["model"]}, is_streamed=is_streamed, has_usage=has_usage)
 
 
 def _refusal_for(error: Exception) -> ModelRefusal:

@@ -32,7 +32,7 @@ def add(
         Option(
             metavar="RIGHT",
             help="a2a:AGENT, a2a:NODE/AGENT, inference:MODEL, journal:NAME (a name may be *);"
-            " metrics:read; repeatable.",
+            " titles:MODEL, for a chat program's own requests; metrics:read; repeatable.",
         ),
     ],
     cap: CapOption = None,
@@ -70,11 +70,16 @@ def add(
     for url in made.client.urls:
         output.note(f"A2A: {url}")
     kinds = {right.partition(":")[0] for right in made.client.allow}
-    if kinds & {"inference", "a2a"}:
+    if kinds & {"inference", "titles", "a2a"}:
         output.note(f"OpenAI: {made.mcp_url.removesuffix('mcp')}v1")
+    if "a2a" in kinds and "titles" not in kinds:
+        output.note(
+            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups;"
+            " else each of these is a task"
+        )
     if "metrics" in kinds:
         output.note(f"metrics: {made.mcp_url.removesuffix('mcp')}metrics")
-    if kinds - {"inference", "metrics"}:
+    if kinds - {"inference", "titles", "metrics"}:
         output.note(f"MCP: {made.mcp_url}")
     missing, options = needs.missing(cap or (), spend)
     if missing:

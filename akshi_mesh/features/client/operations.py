@@ -16,8 +16,9 @@ class ClientInfo:
     """A program that may use this node with its token.
 
     Attributes:
-        allow: `a2a:` with an agent that it may ask, `inference:` with a model, `journal:` with a
-            journal that it may read, `approvals:read`, `approvals:answer` or `metrics:read`.
+        allow: `a2a:` with an agent that it may ask, `inference:` with a model, `titles:` with the
+            model for a chat program's own requests, `journal:` with a journal that it may read,
+            `approvals:read`, `approvals:answer` or `metrics:read`.
         caps: what its tasks may use.
         urls: the A2A addresses of the agents that `allow` names, while the node serves them.
     """

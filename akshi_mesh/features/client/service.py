@@ -62,6 +62,7 @@ SCOPES: Final[Mapping[str, frozenset[str]]] = {
         {"task:read", "task:write", "client:read", "directory:read", "blob:read", "blob:write"}
     ),
     "inference": frozenset({"inference:read", "inference:write"}),
+    "titles": frozenset({"inference:read", "inference:write"}),
     "journal": frozenset({"journal:read"}),
     "approvals:read": frozenset({"approvals:read"}),
     "approvals:answer": frozenset({"approvals:read", "approvals:write"}),
@@ -293,6 +294,8 @@ class ClientService:
         if not 0 < len(allow) <= RIGHTS_MAX:
             raise BadRequest(f"want 1 to {RIGHTS_MAX} rights", hint="--allow a2a:AGENT")
         rights = sorted({self._right(text) for text in allow})
+        if sum(one.startswith("titles:") for one in rights) > 1:
+            raise BadRequest("only one model can write titles", hint="--allow titles:MODEL")
         scope = read_scope(caps, spend, self._trust.store)
         token = TOKEN_PREFIX + secrets.token_urlsafe(TOKEN_BYTES)
         client = _Client(
@@ -356,6 +359,10 @@ class ClientService:
             raise BadRequest(f"right {text[:80]!r}: want one of {kinds}")
         if act == "inference":
             return str(CapRight.parse(text))
+        if act == "titles":
+            if "*" in target:
+                raise BadRequest(f"right {text[:80]!r}: name one", hint="akshi-node models list")
+            return f"titles:{CapRight.parse(f'inference:{target}').scope}"
         if act != "a2a":
             return str(Right.parse(text))
         if target.startswith("@") and "/" not in target:
@@ -380,6 +387,8 @@ class ClientService:
         agents = [CapRight.parse(one) for one in client.rights if one.startswith("a2a:")]
         opened = (SCOPES.get(one) or SCOPES[one.partition(":")[0]] for one in client.rights)
         scope = read_scope(json.loads(client.caps), client.spend, self._trust.store)
+        named = [(one.partition(":")[0], one.partition(":")[2]) for one in client.rights]
+        models = [name for kind, name in named if kind in {"inference", "titles"}]
         return Caller(
             client.name,
             frozenset().union(*opened),
@@ -388,9 +397,8 @@ class ClientService:
             journals=tuple(
                 one.partition(":")[2] for one in client.rights if one.startswith("journal:")
             ),
-            models=frozenset(
-                CapRight.parse(one) for one in client.rights if one.startswith("inference:")
-            ),
+            models=frozenset(CapRight.parse(f"inference:{name}") for name in models),
+            titles=dict(named).get("titles"),
         )
 
     def _info(self, client: _Client) -> ClientInfo:

@@ -45,6 +45,10 @@ def answer(task):
         akshi.task.wait(600_000)
     if task.text == "fail":
         raise akshi.GiveUp("as you wish")
+    if task.text == "forgetful":
+        return "I read no history"
+    if "book" in task.text:
+        return task.ask("Which city?").text + " for " + task.text
     if task.text == "long":
         return "word " * 20_000
     if task.text == "leave":
@@ -172,6 +176,7 @@ def test_a_stream_ends_with_the_question_and_that_of_the_reply_with_the_answer(m
     events = send(mesh, agent, "Paris", streaming=True, task_id=first.task.id)
     assert text_in(events) == ANSWER
     assert events[-2].artifact_update.last_chunk
+    assert (text_in(events[-2:]), events[-2].artifact_update.append) == (ANSWER, False)
     assert events[-1].status_update.status.state == a2a.TASK_STATE_COMPLETED
 
 
@@ -200,6 +205,24 @@ def test_progress_and_text_arrive_while_the_agent_works_and_a_cancel_ends_it(mes
     assert asyncio.run(use()).status_update.status.state == a2a.TASK_STATE_CANCELED
     if agent == "server":
         world.wait_until(lambda: len(mesh.talker.cancelled) > before, "CancelTask at the server")
+
+
+def test_cancelling_a_task_that_asks_returns_its_end(mesh):
+    first, *_ = send(mesh, "python", "weather", streaming=True)
+    headers = {"authorization": f"Bearer {mesh.token}", "a2a-version": "1.0"}
+    url = f"{mesh.url}/a2a/ada/python/tasks/{first.task.id}:cancel"
+    ended = httpx.post(url, json={}, headers=headers, timeout=60).json()
+    assert ended["status"]["state"] == "TASK_STATE_CANCELED"
+
+
+@pytest.mark.parametrize("said", [["forgetful"], ["weather", "Paris"]])
+def test_a_conversation_whose_id_the_server_chose_has_its_first_turn(mesh, said):
+    (event,) = send(mesh, "python", said[0])
+    if said[1:]:
+        (event,) = send(mesh, "python", said[1], task_id=event.task.id)
+    history = about(mesh, "python", context_id=event.task.context_id)["history"]
+    assert [text for _, text in history[::2]] == said
+    assert len(history) == 2 * len(said)
 
 
 def test_an_agent_gets_the_ids_and_the_metadata_of_a_message(mesh):
@@ -321,6 +344,68 @@ def test_only_the_same_messages_of_the_same_program_continue_a_chat(mesh, progra
     assert context(program, "hello", answer, "more") == first
 
 
+OLD = ["one", "1", "two", "2", "three", "3"]
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        (["<context>notes</context> book 3"], ["book 3"]),
+        (["book 4"], ["<context>notes</context> book 4"]),
+        ([*OLD, "book 2"], [*OLD[2:], "book 2"]),
+        ([*OLD, "<context>notes</context> book 5"], ["book 5"]),
+    ],
+)
+def test_a_reply_finds_its_question_in_a_changed_history(program, first, second):
+    assert said(program, "python", *first) == "Which city?"
+    assert said(program, "python", *second, "Which city?", "Porto") == f"Porto for {first[-1]}"
+
+
+def test_a_reply_finds_its_question_behind_many_other_requests(program):
+    for number in range(102):
+        said(program, "python", "forgetful" if number else "book 6")
+    assert said(program, "python", "book 6", "Which city?", "Porto") == "Porto for book 6"
+
+
+def test_chats_that_wait_at_the_same_question_stay_apart(mesh, program):
+    chats = {"Ann": "<a/> book 7", "Bob": "<b/> book 7", "Cy": "book 70"}
+    for name, text in chats.items():
+        said(program, "python", "hi", "Hello", f"I am {name}", f"Hello {name}", text)
+
+    def replied(asking, name, text):
+        return said(asking, "python", f"I am {name}", f"Hello {name}", text, "Which city?", "Porto")
+
+    other = program.with_options(api_key=mesh.other)
+    for asking, name in ((other, "Ann"), (program, "Di"), (program, "Cy")):
+        assert "history" in json.loads(replied(asking, name, "book 7"))
+    for name, text in chats.items():
+        assert replied(program, name, text.split("> ")[-1]) == f"Porto for {text}"
+
+
+@pytest.mark.parametrize("size", [9, 90_000])
+@pytest.mark.parametrize("path", ["chat/completions", "responses", "messages"])
+def test_a_document_reaches_the_agent_and_the_chat_goes_on(mesh, path, size):
+    data = base64.b64encode(bytes(size)).decode()
+    file = {"filename": "a.pdf", "file_data": f"data:application/pdf;base64,{data}"}
+    source = {"type": "base64", "media_type": "application/pdf", "data": data}
+    part = {
+        "chat/completions": {"type": "file", "file": file},
+        "responses": {"type": "input_file", **file},
+        "messages": {"type": "document", "source": source},
+    }[path]
+
+    def answer(*messages):
+        body = {"model": "ada/python", "input" if path == "responses" else "messages": messages}
+        headers = {"authorization": f"Bearer {mesh.token}"}
+        reply = httpx.post(f"{mesh.url}/v1/{path}", json=body, headers=headers, timeout=60)
+        assert reply.status_code == 200, reply.text
+        return reply.text.replace("\\", "")
+
+    assert f'"files": [["application/pdf", {size}]]' in answer(*transcript([part]))
+    later = transcript([part, {"type": "hologram"}], "fine", "hello")
+    assert '"system": "Be brief."' in answer(*later, {"role": "system", "content": "Be brief."})
+
+
 def test_earlier_messages_are_history_and_images_are_files(program):
     urls = [f"data:image/png;base64,{base64.b64encode(bytes(n)).decode()}" for n in (9, 900_000)]
     content = [{"type": "image_url", "image_url": {"url": url}} for url in urls]
@@ -349,6 +434,7 @@ def test_a_failed_task_is_an_error_that_no_client_repeats(program):
         {"messages": []},
         {"messages": transcript("a", "b")},
         {"messages": [{"role": ["user"], "content": "a"}]},
+        {"messages": transcript([{"type": "file", "file": {"file_id": "file-1"}}])},
         {"response_format": {"type": "json_object"}},
         {"messages": transcript([{"type": "image_url", "image_url": {"url": "data:a;base64,?"}}])},
     ],

@@ -142,6 +142,7 @@ def served() -> Iterator[Served]:
     with serving(provider), world.directory() as parent, patch.dict("os.environ", MODEL_KEY=KEY):
         priced = 'price_in = "100.00USD"\nprice_out = "100.00USD"\nmax_tokens = 2000'
         config = route("small", provider.url) + route("big", provider.url, priced)
+        config += "\n" + world.agent("echo", "echo")
         node = world.node(parent, "ada", "[clients]\nport = 0\n" + config)
         with world.running(node), ExitStack() as ending:
             yield Served(node, provider, ending)
@@ -167,6 +168,24 @@ def test_the_official_client_asks_a_model_and_never_sees_its_key(served: Served)
     assert text == "why? My key is Bearer [redacted]."
     assert parts[-1].usage.total_tokens == 1_500
     assert served.audit("editor") == [("allowed", ""), ("done", "")] * 2
+
+
+def test_a_chat_programs_own_requests_go_to_the_model_for_titles(served: Served) -> None:
+    title = "### Task:\nName this chat.\n<chat_history>\nUSER: buy milk\n</chat_history>"
+    with_documents = "### Task:\nUse these.\n<context>\nnotes\n</context>\nbuy milk"
+    client = served.client("webui", "a2a:echo", "titles:small")
+
+    def answer(asking: OpenAI, text: str) -> str:
+        return ask(asking, "self/echo", text).choices[0].message.content
+
+    assert answer(client, title).startswith(f"{title}? My key")
+    assert answer(client, with_documents) == with_documents
+    assert answer(served.client("plain", "a2a:echo"), title) == title
+    assert len(served.node.must("task", "list", "--json").objects) == 2
+    with pytest.raises(openai.APIStatusError):
+        ask(client, "big", title)
+    for wrong in (["titles:*"], ["titles:small", "--allow", "titles:big"]):
+        assert served.node.type("client", "add", "wrong", "--allow", *wrong).code == 2
 
 
 class Weather(BaseModel):

@@ -1,0 +1,186 @@
+"""Read what a chat program sends to an agent, in any of the three APIs of models.
+
+No provider gets such a request, so the rules of providers do not hold. Only the new messages of the
+user can be refused; of the earlier ones, the agent gets the texts.
+"""
+
+import base64
+import hashlib
+import json
+import mimetypes
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from sandbox.errors import MalformedInput
+from sandbox.models.protocol import EMPTY, Json, list_of, refuse_keys, table_of
+
+EARLIER_CHARS_MAX: Final = 8_000  # of one message of the history
+SYSTEM_CHARS_MAX: Final = 4_000
+HISTORY_MAX: Final = 200
+_ROLES: Final = {"user": "ROLE_USER", "assistant": "ROLE_AGENT"}
+_DIGITS: Final = 24  # of a hash in an id
+_TEXTS: Final = ("text", "input_text", "output_text", "refusal")
+_DATA_URL: Final = re.compile(r"data:([^,]{0,200});base64,")
+# How the default prompts of Open WebUI 0.12 begin and end, when it asks for a title, tags,
+# suggestions, search queries, a completion or an emoji. Its prompt with documents ends otherwise.
+_OWN_PROMPTS: Final = (
+    ("### Task:\n", "</chat_history>"),
+    ("### Task:\n", "#### Output:"),
+    ("Your task is to reflect the speaker's likely facial expression", "```"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ChatMessage:
+    """One message. `files` are A2A parts; `unread` says why a part is missing, or is empty."""
+
+    role: object
+    text: str
+    files: tuple[Json, ...] = ()
+    unread: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Transcript:
+    """The messages of a request: the `new` ones of the user, and the `earlier` ones."""
+
+    system: str
+    earlier: list[ChatMessage]
+    new: list[ChatMessage]
+
+    @classmethod
+    def read(cls, body: Json) -> Self:
+        """Return the transcript in the body of a request, or raise MalformedInput."""
+        _refuse_demands(body)
+        messages = list(_messages(body))
+        system = "\n\n".join(one.text for one in messages if one.role in ("system", "developer"))
+        rest = [one for one in messages if one.role not in ("system", "developer")]
+        if not rest or rest[-1].role != "user":
+            raise MalformedInput("messages: the last one for an agent is the user's")
+        said = [one for one in rest if one.role in ("user", "assistant")]
+        cut = max((at for at, one in enumerate(said, 1) if one.role == "assistant"), default=0)
+        if said[-1].unread:  # programs repeat a refused message; it must not refuse the next one
+            raise MalformedInput(said[-1].unread)
+        return cls(system[:SYSTEM_CHARS_MAX], said[:cut], said[cut:])
+
+    @property
+    def text(self) -> str:
+        """The text of the new messages."""
+        texts = [one.text for one in self.new if one.text.strip()]
+        return "\n\n".join(
+            [*texts, *(f"(Left out: {one.unread})" for one in self.new if one.unread)]
+        )
+
+    @property
+    def history(self) -> list[Json]:
+        """The texts of the earlier messages as A2A Messages."""
+        return [
+            {
+                "messageId": f"earlier-{number}",
+                "role": _ROLES[str(one.role)],
+                "parts": [{"text": one.text[:EARLIER_CHARS_MAX]}],
+            }
+            for number, one in enumerate(self.earlier[-HISTORY_MAX:])
+        ]
+
+    @property
+    def is_programs_own(self) -> bool:
+        """True if the chat program asks this by itself, and no person has written it."""
+        text = self.text.strip()
+        is_known = any(text.startswith(start) and text.endswith(end) for start, end in _OWN_PROMPTS)
+        return is_known and not self.earlier
+
+
+def digest_of(messages: Sequence[ChatMessage]) -> str:
+    """Return a hash of messages; a file counts by its length and its end."""
+    digest = hashlib.sha256()
+    for one in messages:
+        contents = [str(file.get("raw", file.get("url"))) for file in one.files]
+        files = [(len(content), content[-64:]) for content in contents]
+        digest.update(json.dumps([one.role, one.text.strip(), files]).encode())
+    return digest.hexdigest()[:_DIGITS]
+
+
+def _refuse_demands(body: Json) -> None:
+    """Raise MalformedInput if the request demands what no agent gives."""
+    refuse_keys(body, "previous_response_id", "conversation", "background", "prompt")
+    if body.get("n") not in (None, 1):
+        raise MalformedInput("n: this node gives one answer")
+    forms = [body.get("response_format"), body.get("output_format")]
+    forms += [table_of(body.get(key) or {}, key).get("format") for key in ("text", "output_config")]
+    if any(table_of(form, "response_format").get("type") != "text" for form in forms if form):
+        raise MalformedInput("response_format: an agent chooses the form of its answer")
+    choice = body.get("tool_choice") if body.get("tools") else None
+    if (choice.get("type") if isinstance(choice, dict) else choice) not in (None, "auto", "none"):
+        raise MalformedInput("tool_choice: an agent uses only its own tools")
+
+
+def _messages(body: Json) -> Iterator[ChatMessage]:
+    if system := body.get("instructions") or body.get("system"):
+        yield _message("system", system)
+    key = "messages" if "messages" in body else "input"
+    if isinstance(body.get(key), str):
+        yield _message("user", body[key])
+        return
+    for item in (table_of(one, key) for one in list_of(body, key)):
+        message = _message(item.get("role"), item.get("content") or item.get("refusal"))
+        if message.role != "assistant" or message.text != EMPTY:
+            yield message
+
+
+def _message(role: object, content: object) -> ChatMessage:
+    if content is None or isinstance(content, str):
+        return ChatMessage(role, content or EMPTY)
+    if not isinstance(content, list):
+        raise MalformedInput("content: want a text, or an array of parts")
+    texts, files, unread = [], [], ""
+    parts = [one for one in content if table_of(one, "content").get("type") != "tool_result"]
+    for part in parts:
+        text = part.get("text", part.get("refusal"))
+        if part.get("type") in _TEXTS and isinstance(text, str):
+            texts.append(text)
+            continue
+        try:
+            files.append(_file(part))
+        except MalformedInput as malformed:
+            unread = malformed.why
+    role = role if parts or not content else "tool"
+    return ChatMessage(role, "\n\n".join(texts) or EMPTY, tuple(files), unread)
+
+
+def _file(part: Json) -> Json:
+    """Return an image, a sound or a document as an A2A part, or raise MalformedInput."""
+    match part:
+        case {"type": "image_url", "image_url": {"url": str(url)} | str(url)}:
+            return _part(url)
+        case {"type": "input_image", "image_url": str(url)}:
+            return _part(url)
+        case {"type": "file", "file": {"file_data": str(data)} as file}:
+            return _part(data, name=file.get("filename"))
+        case {"type": "input_file"} if isinstance(
+            content := part.get("file_data") or part.get("file_url"), str
+        ):
+            return _part(content, name=part.get("filename"))
+        case {"type": "input_audio", "input_audio": {"data": str(data), "format": str(form)}}:
+            return _part(data, media="audio/mpeg" if form == "mp3" else f"audio/{form}")
+        case {"type": "document", "source": {"type": "text", "data": str(text)}}:
+            data = base64.b64encode(text.encode(errors="replace")).decode()
+            return _part(data, media="text/plain", name=part.get("title"))
+        case {"type": "image" | "document", "source": {"data": str(data)} | {"url": str(data)}}:
+            return _part(data, media=part["source"].get("media_type"), name=part.get("title"))
+    kind = str(part.get("type"))[:40]
+    raise MalformedInput(f"content: the part {kind} has neither a text nor the data of a file")
+
+
+def _part(content: str, *, media: Any = None, name: Any = None) -> Json:
+    """Return the part for a `data:` URL, a link or base64. The node follows no link."""
+    named = {"filename": name} if name and isinstance(name, str) else {}
+    if content.startswith(("http://", "https://")):
+        return {"url": content, **named}
+    if found := _DATA_URL.match(content):
+        content, media = content[found.end() :], found[1]
+    if not media or not isinstance(media, str):
+        media = mimetypes.guess_type(named.get("filename", ""))[0] or "application/octet-stream"
+    return {"raw": content, "mediaType": media, **named}
