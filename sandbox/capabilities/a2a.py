@@ -195,6 +195,9 @@ class TaskPort(Protocol):
         The sandbox passes only ids that this task got from `send`.
         """
 
+    def is_at_work(self, id: str) -> bool:
+        """Return True if the agent of an outgoing task has begun it, on a node with a link."""
+
     def cancel(self, *, task_id: bytes, id: str) -> None:
         """Cancel an outgoing task of `task_id`, in the open transaction."""
 
@@ -324,7 +327,10 @@ class ReplyToTask(CallWithoutTarget):
 
 @dataclass(frozen=True, slots=True)
 class WaitForTasks(CallWithoutTarget):
-    """Return the A2A Task that first ended or asks, or `null` after the timeout."""
+    """Return the A2A Task that first ended or asks, or `null` after the timeout.
+
+    With `{"at_work": ids}`, return at once `true` if one of the tasks is at work, else `null`.
+    """
 
     name = "a2a.wait"
     past_tense = "waited for answers"
@@ -334,9 +340,12 @@ class WaitForTasks(CallWithoutTarget):
 
     ids: tuple[str, ...]
     timeout_ms: int
+    only_looks: bool = False
 
     @classmethod
     def read(cls, ids: object, timeout_ms: int) -> Self:
+        if isinstance(ids, dict) and ids.keys() == {"at_work"}:
+            return cls(guest_json.check_ids(ids["at_work"]), 0, only_looks=True)
         return cls(guest_json.check_ids(ids), min(timeout_ms, WAIT_MS_MAX))
 
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
@@ -364,6 +373,8 @@ class WaitForTasks(CallWithoutTarget):
             if context.sent[id] in chain:
                 why = f"{context.sent[id]} waits for this task itself"
                 raise ActFailed(FaultCode.NOT_ALLOWED, why)
+        if self.only_looks:
+            return "true" if any(map(context.ports.tasks.is_at_work, self.ids)) else "null"
         if not self.ids:
             return "null"
         timeout_s = context.remaining_s(self.timeout_ms)

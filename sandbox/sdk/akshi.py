@@ -465,6 +465,11 @@ class a2a:
         return _call(_a2a.send, target, _written(_parts(message)))
 
     @staticmethod
+    def is_at_work(task_id: str) -> bool:
+        """Return True if the agent has begun this task, and its node can be reached."""
+        return _call(_a2a.wait, json.dumps({"at_work": [task_id]}), 0) == "true"
+
+    @staticmethod
     def wait(ids: Sequence[str], timeout_ms: int) -> Ended | None:
         """Return the first of these tasks that has ended or asks, or None after the timeout."""
         task = json.loads(_call(_a2a.wait, json.dumps(list(ids)), timeout_ms))

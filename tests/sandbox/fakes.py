@@ -137,6 +137,9 @@ class FakeNode:
                 await trio.sleep(0.01)
         return None
 
+    def is_at_work(self, id: str) -> bool:
+        return id not in self.ended
+
     def cancel(self, *, task_id: bytes, id: str) -> None:
         self._act()
         self.state.cancelled.append(id)

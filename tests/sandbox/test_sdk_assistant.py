@@ -29,6 +29,7 @@ class Model:
     script: list[Answer]
     prompts: list[Any] = field(default_factory=list)
     cost: str | None = None
+    tokens_in: int = 10
 
     def prompt(self, request: str) -> str:
         read_prompt(arrived(request))  # the node would refuse what this refuses
@@ -40,7 +41,7 @@ class Model:
                 "text": said if isinstance(said, str) else "",
                 "model": "small",
                 "finish": "stop",
-                "usage": {"tokens_in": 10, "tokens_out": 10},
+                "usage": {"tokens_in": self.tokens_in, "tokens_out": 10},
                 "cost": self.cost,
                 "tool_calls": [
                     {
@@ -148,6 +149,38 @@ def test_turns_are_limited(akshi: Any, play: Any) -> None:
     assert made == [0, 1, 2, 3]
     assert "Answer now" in model.prompts[-1]["messages"][-1]["content"]
     assert "Answer now" not in model.prompts[-2]["messages"][-1]["content"]
+
+
+def test_only_stalled_turns_end_a_long_run(akshi: Any, play: Any) -> None:
+    clerk = akshi.Assistant("You count.", tools=[add], max_turns=99, max_stalled_turns=3)
+    play(*([("add", {"a": number})] for number in range(20)), "done")
+    assert clerk.run("go") == "done"
+    model = play([("add", {"a": 1})])
+    with pytest.raises(akshi.Unfinished, match="after 4 turns"):
+        clerk.run("go")
+    assert "Answer now" in model.prompts[-1]["messages"][-1]["content"]
+
+
+def test_the_default_limit_counts_only_paid_tokens(akshi: Any, play: Any) -> None:
+    clerk = akshi.Assistant("You count.", tools=[add])
+    play([("add", {"a": 1})], "done").tokens_in = 200_000
+    assert clerk.run("go") == "done"
+    play([("add", {"a": 1})], "done", cost="0.3USD").tokens_in = 200_000
+    with pytest.raises(akshi.Unfinished, match="200010 tokens"):
+        clerk.run("go")
+
+
+@pytest.mark.parametrize(("at_work", "result"), [("true", "yes"), ("null", "did not answer")])
+def test_an_agent_is_waited_for_while_it_is_at_work(akshi, play, at_work, result) -> None:
+    status = {"state": "TASK_STATE_COMPLETED"}
+    ended = json.dumps({"id": "1", "status": status, "artifacts": [{"parts": [{"text": "yes"}]}]})
+    answers, cancelled = ["null", at_work, ended], []
+    host = {"a2a__send": lambda *_: "1", "a2a__wait": lambda *_: answers.pop(0)}
+    host["a2a__cancel"] = lambda id: cancelled.append(id) or ""
+    model = play([("ask_bob_reader", {"message": "a"})], "done", **host)
+    akshi.Assistant("You ask.", tools=[akshi.agents("bob/reader")]).run("go")
+    assert result in model.results[0]
+    assert cancelled == ([] if at_work == "true" else ["1"])
 
 
 def test_repeated_tool_call_is_made_three_times_at_most(akshi: Any, play: Any) -> None:

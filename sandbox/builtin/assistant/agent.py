@@ -18,7 +18,9 @@ def answer(task: akshi.Task) -> str:
             if fault.code == "cancelled":
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"
-    text = str(akshi.Assistant(INSTRUCTIONS, tools=tools).run(task))
+    # A job may take hundreds of steps; a model that only repeats itself is stopped early.
+    assistant = akshi.Assistant(INSTRUCTIONS, tools=tools, max_turns=250, max_stalled_turns=10)
+    text = str(assistant.run(task))
     if notes:
         akshi.task.write(notes)
     return text + notes

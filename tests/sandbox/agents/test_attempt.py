@@ -280,6 +280,13 @@ async def test_circular_wait_is_refused(target: str, chain: tuple[str, ...]) -> 
     assert fault.code is FaultCode.NOT_ALLOWED
 
 
+async def test_a_task_may_look_only_at_the_tasks_that_it_sent() -> None:
+    call = guest(FakeNode())
+    id = await call(*SEND)
+    assert await call("a2a.wait", json.dumps({"at_work": [id]}), 0) == "true"
+    assert isinstance(await call("a2a.wait", json.dumps({"at_work": ["f" * 64]}), 0), Fault)
+
+
 async def test_time_limit_pauses_while_waiting_for_another_agent(
     autojump_clock: trio.testing.MockClock,
 ) -> None:

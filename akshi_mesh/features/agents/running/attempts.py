@@ -89,6 +89,7 @@ from sync.tasks.pools import key_of
 from sync.tasks.receiver import sendable
 from sync.tasks.running import Recordings, RunningTasks
 from sync.tasks.sender import NewTask, Origin
+from sync.tasks.states import TaskState
 from sync.tasks.store import TaskStore
 
 log = structlog.get_logger()
@@ -607,6 +608,8 @@ class ParkingAdapter:
 class TaskChanges(Protocol):
     """A source of events about changed tasks."""
 
+    is_linked: set[bytes]
+
     async def wait_changed(self, task_ids: Iterable[bytes]) -> None:
         """Wait for the next change of any of these tasks."""
 
@@ -681,6 +684,14 @@ class TaskAdapter:
                     return EndedTask(ended.id.hex(), ended.report)
                 await self.router.wait_changed(wanted)
         return None
+
+    def is_at_work(self, id: str) -> bool:
+        task = self.tables.sent.get(bytes.fromhex(id))
+        if task is None or task.state is TaskState.SUBMITTED:
+            return False
+        # One that has just ended counts, too: the next wait returns its answer.
+        is_reachable = task.peer == self.mesh.me or task.peer in self.router.is_linked
+        return is_reachable or task.ended_ms is not None
 
     def _who_waits(self, task_id: bytes, ids: Sequence[bytes]) -> tuple[str, frozenset[str]]:
         """Return the waiting agent and the local agents that it waits for.

@@ -26,7 +26,7 @@ from sync.storage.database import Database
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.running import CALLS_MAX
 from sync.tasks.schema import SCHEMA
-from sync.tasks.states import SenderPhase
+from sync.tasks.states import SenderPhase, TaskState
 from sync.tasks.store import SentTable, TaskStore
 from tests.sync.journal_mesh import Mesh
 
@@ -187,3 +187,20 @@ async def test_a_journal_is_read_beside_the_loop(monkeypatch: pytest.MonkeyPatch
     assert json.loads(page) == {"entries": [], "next": None}
     assert threads
     assert threading.get_ident() not in threads
+
+
+@pytest.mark.parametrize(
+    ("state", "is_local", "is_linked", "is_at_work"),
+    [
+        (TaskState.WORKING, True, False, True),
+        (TaskState.WORKING, False, True, True),
+        (TaskState.WORKING, False, False, False),
+        (TaskState.SUBMITTED, True, True, False),
+    ],
+)
+def test_a_sent_task_is_at_work_on_a_node_with_a_link(state, is_local, is_linked, is_at_work):
+    task = SimpleNamespace(state=state, peer=AUTHOR if is_local else b"far", ended_ms=None)
+    tables = SimpleNamespace(sent={b"\x01": task})
+    router = SimpleNamespace(is_linked={b"far"} if is_linked else set())
+    port = TaskAdapter(SimpleNamespace(me=AUTHOR), tables, router, None, None, scope_of=None)
+    assert port.is_at_work("01") is is_at_work

@@ -1,0 +1,26 @@
+"""Which calls renew the default limits of a task."""
+
+import pytest
+
+from sandbox.errors import Fault, FaultCode
+from sandbox.rules.headway import Headway
+
+
+@pytest.mark.parametrize(
+    ("function", "arguments", "answer", "first", "again"),
+    [
+        ("task.ask", ("[]",), "{}", True, True),
+        ("task.take", (1,), "{}", True, True),
+        ("mcp.call-tool", ("files", "read", "{}"), "{}", True, True),
+        ("task.wait", (5_000,), "", True, True),
+        ("a2a.wait", ("[]", 0), '{"id":"1"}', True, False),
+        ("database.query", ("SELECT 1", "[]"), "{}", True, False),
+        ("a2a.wait", ("[]", 0), "null", False, False),
+        ("task.wait", (4_999,), "", False, False),
+        ("task.progress", ("half",), "", False, False),
+        ("http-fetch.fetch", ("{}",), Fault(FaultCode.UNAVAILABLE, "refused"), False, False),
+    ],
+)
+def test_headway_of_a_call_and_of_its_repetition(function, arguments, answer, first, again):
+    headway = Headway()
+    assert [headway.is_made(function, arguments, answer) for _ in range(2)] == [first, again]
