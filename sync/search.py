@@ -334,7 +334,7 @@ class SearchIndex:
         )
         params = (matching, part.below)
         with self._reading(source) as index:
-            if not index.value("SELECT 1 FROM sqlite_schema WHERE name = ?", (table,)):
+            if not index.has_table(table):
                 return Ranking([])
             ranked = partial(index.rows, sql)
             hits = _best(source, ranked, (*params, part.depth), limit, now_ms)

@@ -85,6 +85,8 @@ def check_journals(
 
     Cost: about 3 µs for each entry, 60 µs for each checkpoint.
     """
+    if not database.has_table("journal_logs"):
+        return JournalCheck(())
     store = JournalStore(database, network=network)
     logs = [log for log in _logs(database, store) if journal in (None, log.name.journal)]
     return JournalCheck(tuple(_check(database, store, log, network)[0] for log in logs))
@@ -96,6 +98,8 @@ def repair_journals(database: SqlConnection, *, network: str) -> JournalCheck:
     Returns:
         The results of the check before the repair; `lost` entries are now deleted.
     """
+    if not database.has_table("journal_logs"):
+        return JournalCheck(())
     store = JournalStore(database, network=network)
     checks = []
     for log in _logs(database, store):

@@ -930,14 +930,14 @@ def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple
 
 def has_forked(database: SqlConnection, author: bytes) -> bool:
     """Return whether the database has a proof that `author` forked a log."""
-    if not database.value("SELECT 1 FROM sqlite_master WHERE name = 'journal_forks'"):
+    if not database.has_table("journal_forks"):
         return False  # no node has used this database yet
     return bool(database.value("SELECT 1 FROM journal_forks WHERE author = ?", (author,)))
 
 
 def has_memberships(database: SqlConnection) -> bool:
     """Return False for a database that only a node of an earlier release has written to."""
-    return bool(database.value("SELECT 1 FROM sqlite_master WHERE name = 'journal_members'"))
+    return database.has_table("journal_members")
 
 
 def _insert(rows: int) -> str:

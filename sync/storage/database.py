@@ -312,6 +312,13 @@ class Database:
         found = self.row(sql, params)
         return None if found is None else found[0]
 
+    def has_table(self, name: str) -> bool:
+        """Return False for a table that nobody has created yet; it counts as empty.
+
+        Only a running node creates all tables. A lost one is damage, which `open` finds.
+        """
+        return self.row("SELECT 1 FROM sqlite_schema WHERE name = ?", (name,)) is not None
+
     @property
     def written(self) -> int:
         """The number of rows that this connection has changed."""

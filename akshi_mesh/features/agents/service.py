@@ -119,7 +119,7 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
     if path.exists():
         database = Database.read_only(str(path))
         try:
-            if database.value("SELECT 1 FROM sqlite_master WHERE name = 'agent_modules'"):
+            if database.has_table("agent_modules"):
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
         finally:
             database.close()

@@ -246,8 +246,7 @@ class ApprovalStore:
     def check(self) -> list[str]:
         """Return one line for every row that cannot be decoded or contradicts its columns."""
         wrong: list[str] = []
-        known = self._database.value("SELECT 1 FROM sqlite_schema WHERE name = 'approvals'")
-        if known is None:  # the database is from an older release
+        if not self._database.has_table("approvals"):
             return wrong
         for id, state, data in self._database.execute(
             "SELECT id, standing, record FROM approvals ORDER BY id"

@@ -278,8 +278,7 @@ class AuditReader:
     @property
     def is_there(self) -> bool:
         """Return True if the database has a log; before the first run of a node, it has none."""
-        found = self.database.rows("SELECT name FROM sqlite_schema WHERE type = 'table'")
-        return {name for (name,) in found} >= TABLES
+        return all(map(self.database.has_table, TABLES))
 
     @property
     def size(self) -> int:
@@ -294,7 +293,7 @@ class AuditReader:
     @property
     def dropped_through(self) -> int:
         """Return the number of the last record that is removed with its leaf hash, or 0."""
-        if not self.database.value("SELECT 1 FROM sqlite_schema WHERE name = 'audit_dropped'"):
+        if not self.database.has_table("audit_dropped"):
             return 0  # only an earlier release has run here
         return self.database.value("SELECT through FROM audit_dropped") or 0
 

@@ -46,7 +46,7 @@ def end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
         with database.transaction(fsync=True):
             database.execute("DELETE FROM deploy_rights WHERE key = ?", (peer,))
 
-    if not database.value("SELECT 1 FROM sqlite_master WHERE name = ?", (RIGHTS,)):
+    if not database.has_table(RIGHTS):
         return  # this release has never run here
     try:
         if database.value("SELECT 1 FROM deploy_rights WHERE key = ?", (peer,)):

@@ -83,7 +83,7 @@ class _Stored:
 
 def forget_peer(database: Database, peer: bytes, reserve: DiskReserve) -> None:
     """Delete the invitations that `peer` used, before it is removed: none lets it in again."""
-    if not database.value("SELECT 1 FROM sqlite_master WHERE name = 'invitations'"):
+    if not database.has_table("invitations"):
         return  # this release has never run here
     if not database.value("SELECT 1 FROM invitations WHERE peer = ?", (peer,)):
         return

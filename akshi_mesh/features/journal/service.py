@@ -466,7 +466,7 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
 def build_offline(node: "StoppedNode") -> JournalService:
     """Construct the service of a stopped node; it finds by meaning only what was embedded."""
     database, cache = node.database, node.home.cache_path
-    if not database.value("SELECT 1 FROM sqlite_master WHERE name = 'journal_names'"):
+    if not database.has_table("journal_names"):
         # No node ever ran here. A reader must not create tables, so use an empty database.
         database = Database.open(MEMORY, schemas=TABLES)
     trusted = lru_cache(partial(load_trust, node.home.path))

@@ -209,7 +209,8 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
 def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
     """Return the files of the kept code if a task may need them; they have 10 MB or more."""
     unfinished = "SELECT 1 FROM tasks_received WHERE finished_ms IS NULL LIMIT 1"
-    is_needed = home.code_path.is_dir() and database.row(unfinished)
+    is_needed = home.code_path.is_dir() and database.has_table("tasks_received")
+    is_needed = is_needed and database.row(unfinished) is not None
     return sorted(home.code_path.iterdir()) if is_needed else []
 
 

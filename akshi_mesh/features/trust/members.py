@@ -403,7 +403,7 @@ class MemberBook:
 
     @cached_property
     def _has_tables(self) -> bool:
-        return bool(self._database.value("SELECT 1 FROM sqlite_master WHERE name = 'fleet_papers'"))
+        return self._database.has_table("fleet_papers")
 
     def _writing(self, *, fsync: bool = False) -> AbstractContextManager[None]:
         if not self._has_tables:
