@@ -4,7 +4,7 @@ import json
 import os
 import sys
 from collections.abc import Sequence
-from contextlib import redirect_stdout
+from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -20,6 +20,7 @@ from akshi_mesh.features.mcp import assistant, operations
 from akshi_mesh.features.mcp.assistant import NAME, PROGRAMS, TOKEN_VARIABLE, entry
 from akshi_mesh.features.mcp.login.command import login
 from akshi_mesh.features.mcp.operations import McpServerInfo, McpToolInfo
+from identity.trust import Capability
 from sandbox.errors import MalformedInput
 from sandbox.formats.guest_json import check_depth
 
@@ -201,6 +202,7 @@ def approve(
     elif yes:  # nobody has read the definition, so the output must say what was approved
         with redirect_stdout(sys.stderr):
             _print(info)
+    _note_always(session, info)
     if pin is None and not yes:
         if not sys.stdin.isatty():
             raise UsageError("there is no terminal to ask", hint=_approval(info))
@@ -210,6 +212,19 @@ def approve(
         raise Refused("not approved: the definition has another hash now; read it again")
     approved = session.call(operations.approve, agent, name, tool, info.pin)
     session.answer(approved, text=f"{agent}/{name} {tool} is approved as shown")
+
+
+def _note_always(session: Session, info: McpToolInfo) -> None:
+    """Say if a rule of `approvals always` would let the new definition run unasked, too."""
+    scope = f"call-tool {info.server}/{info.tool}"
+    with suppress(UsageError):  # the node runs with an earlier file
+        for spec in session.last_config().agents:
+            rule = spec.approval.get(Capability.MCP)
+            if spec.name == info.agent and rule and scope in rule.allow:
+                output.note(
+                    "you have allowed this tool always, so it runs unasked with this definition,"
+                    f" too; to be asked, take {scope!r} out of [agents.approval] in runtime.toml"
+                )
 
 
 def install(

@@ -180,7 +180,7 @@ def _state(trusted: TrustedInfo) -> str:
 
 
 def _show_removed(session: Session, done: Done, given: Given) -> None:
-    who, right = given["who"], given["right"] or given["tag"]
+    who, right = given["who"], given["right"] or given["tag"] or given["cap"]
     if right is None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
     else:
