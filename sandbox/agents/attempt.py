@@ -75,6 +75,7 @@ from sandbox.gate import (
     Script,
     Settle,
     Step,
+    WaitForDisk,
     function_of,
     holds,
     host_call,
@@ -96,6 +97,7 @@ from sandbox.hostcall import (
 from sandbox.hostcall import (
     Answer as AnswerFrame,
 )
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.spans import SpanKind
 from sandbox.pacing.threads import in_thread
 from sandbox.ports import (
@@ -115,6 +117,8 @@ log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
 KEPT_BYTES_MAX = 16 << 20  # stored answers of one task
 _EXPIRY_SLACK_S = 2.0  # a question expires with its task, and says so itself
+DISK_TRIES_MAX = 1_000  # to store an answer: about an hour, for which the task keeps its worker
+_DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
 _TOO_MUCH = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
@@ -361,6 +365,8 @@ class Attempt:
                 try:
                     if isinstance(step, Ask):
                         reply = await self._ask(step, call)
+                    elif isinstance(step, WaitForDisk):
+                        reply = await call.wait_with_clock_paused(_wait_for_disk(step.failures))
                     elif step.request.function.is_at_once:
                         with share:
                             reply = await call.perform(step.target)
@@ -397,7 +403,7 @@ class Attempt:
 
     def _advance(
         self, script: Script, reply: object, refused: PortRefused | AuditUnavailable | None
-    ) -> Perform | Ask:
+    ) -> Perform | Ask | WaitForDisk:
         """Perform the steps that never wait, and return the next one that may.
 
         Raises:
@@ -406,7 +412,7 @@ class Attempt:
         while True:
             step = script.throw(refused) if refused else script.send(reply)
             reply = refused = None
-            if isinstance(step, Perform | Ask):
+            if isinstance(step, Perform | Ask | WaitForDisk):
                 return step
             try:
                 reply = self._take(step)
@@ -803,3 +809,11 @@ def task_json(task: TaskRun) -> str:
 def limits_of(spec: AgentSpec) -> AttemptLimits:
     """Return the limits for one attempt of the agent."""
     return AttemptLimits(spec.fuel, memory_bytes=spec.memory_mb << 20, renews_fuel=spec.renews_fuel)
+
+
+async def _wait_for_disk(failures: int) -> bool:
+    """Pause before the next try to store an answer; return False instead after the last one."""
+    if failures > DISK_TRIES_MAX:
+        return False
+    await trio.sleep(_DISK_BACKOFF.pause_s(failures))
+    return True

@@ -33,6 +33,7 @@ from sandbox.gate import (
     Script,
     Settle,
     Step,
+    WaitForDisk,
     host_call,
     read_request,
 )
@@ -271,6 +272,8 @@ class SimulatedAttempt:
                 memory.begin(durable=False)
             case Commit():
                 memory.commit()
+            case WaitForDisk():  # the simulated call does not pause
+                return False
             case RollBack():
                 memory.roll_back()
             case _:

@@ -25,6 +25,7 @@ from sandbox.gate import (
     Reserve,
     RollBack,
     Settle,
+    WaitForDisk,
     host_call,
 )
 from sandbox.ports import RememberedAnswer
@@ -120,18 +121,18 @@ def test_failed_outside_call_is_concluded_with_its_fault(
 
 
 @pytest.mark.parametrize("failure", [FULL, PortRefused(FaultCode.UNAVAILABLE, "disk full")])
-def test_unrecorded_outcome_is_unknown_to_the_guest(failure: Exception) -> None:
-    heard = answer(
-        FETCH,
-        [
-            *begun(FETCH),
-            (Perform(FETCH, URL), "{}"),
-            (Begin(), None),
-            (Settle(FETCH, None), None),
-            (Audit(AuditEvent.DONE, FETCH), failure),
-            (RollBack(), None),
-        ],
-    )
+def test_an_outcome_waits_for_the_disk_and_is_unknown_if_that_stays_full(failure) -> None:
+    storing = [(Begin(), None), (Settle(FETCH, None), None)]
+    failed = [*storing, (Audit(AuditEvent.DONE, FETCH), failure), (RollBack(), None)]
+    stored = [
+        *storing,
+        (Audit(AuditEvent.DONE, FETCH), True),
+        (Conclude(FETCH, b"o{}"), None),
+        (Commit(), None),
+    ]
+    waited = [*begun(FETCH), (Perform(FETCH, URL), "{}"), *failed, (WaitForDisk(FETCH, 1), True)]
+    assert answer(FETCH, [*waited, *stored]) == "{}"
+    heard = answer(FETCH, [*waited, *failed, (WaitForDisk(FETCH, 2), False)])
     assert heard == LOST
 
 
