@@ -143,6 +143,8 @@ class NodeHooks:
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
         # The state of each agent of this node.
         self.agent_infos: Hook[[], Sequence[AgentInfo]] = Hook()
+        # Whether an agent with this name was installed here, and is not purged.
+        self.has_agent_records: Hook[[str], bool] = Hook()
         # The state that a peer has lately told of this agent of it, or an empty text.
         self.state_there: Hook[[bytes, str], str] = Hook(lambda _peer, _agent: "")
         # Asks a peer for the state of its agents, and waits briefly.
@@ -207,6 +209,8 @@ class HomeHooks:
         # The faults in the audit log, and in the stored approvals, for `fsck`.
         self.check_audit: Hook[[Database], list[str]] = Hook()
         self.check_approvals: Hook[[Database], list[str]] = Hook()
+        # The records of agents that cannot be read, each with its remedy.
+        self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
         # `join` with a line and `--name`; False if it is not the line of a fleet.
         self.join_fleet: Hook[[Session, str, str | None], bool] = Hook(lambda *_: False)
         # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
@@ -217,6 +221,9 @@ class HomeHooks:
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
+        # Called with a repaired database and the tables that have lost rows. Returns what it has
+        # closed instead, for people; or an empty text.
+        self.on_loss: list[Callable[[Database, frozenset[str]], str]] = []
         # Called with the database of a backup before it becomes that of a node.
         self.on_restore: list[Callable[[Database], None]] = []
 

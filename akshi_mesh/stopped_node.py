@@ -6,6 +6,7 @@ Imports stand inside functions, so that a command loads only the modules that it
 
 import secrets
 from collections.abc import Callable, Mapping
+from contextlib import closing, nullcontext
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
@@ -116,16 +117,21 @@ def call_offline(
     import trio
 
     assert operation.offline, f"{operation.name} needs a running node"
-    path = str(home.database_path)
-    if operation.changes:
-        database = Database.open(path, schemas=(), durability="power")
-    elif home.database_path.exists():
-        database = Database.read_only(path)
-    else:
-        database = Database.open(MEMORY, schemas=())
-    try:
+    # Even a reader needs room, for the files beside the database. Nothing else writes meanwhile.
+    may_use_reserve = operation.urgent or not operation.changes
+    room = DiskReserve(home.reserve_path).lent_if_full() if may_use_reserve else nullcontext()
+    with room, closing(_open_database(home, writes=operation.changes)) as database:
         service = StoppedNode(home, read_config, database).service(operation.feature)
         result: ResultT = trio.run(operation.run, service, OWNER, arguments)
         return result
-    finally:
-        database.close()
+
+
+def _open_database(home: Home, *, writes: bool) -> Database:
+    path = str(home.database_path)
+    if writes:
+        database = Database.open(path, schemas=(), durability="power")
+        home.mark_database()
+        return database
+    if home.database_path.exists():
+        return Database.read_only(path)
+    return Database.open(MEMORY, schemas=())

@@ -36,6 +36,7 @@ from identity.errors import (
 )
 from identity.keys import SEED_BYTES, SigningKey
 from identity.trust import JSON_LENGTH_MAX, TrustStore
+from identity.urgent_writes import room
 
 SECURITY: Final = "security"
 NODE_KEY: Final = "node_key.pem"
@@ -190,7 +191,7 @@ def replacing(
     """
     beside = path.with_name(f".{path.name[:48]}.{secrets.token_hex(8)}")
     try:
-        with open(beside, "xb", opener=partial(os.open, mode=mode)) as file:
+        with room(), open(beside, "xb", opener=partial(os.open, mode=mode)) as file:
             if like_old and path.exists():
                 old = path.stat()
                 if os.geteuid() == 0:

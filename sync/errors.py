@@ -53,7 +53,7 @@ class StorageUnavailable(StoreError):
 class StoreFull(StorageUnavailable):
     """The disk is full. Acknowledged data is safe; nothing new is accepted.
 
-    An urgent write, such as a removal of trust, catches it and tries again with the disk reserve.
+    A write that a peer's revocation causes catches it, and tries again with the disk reserve.
     Other callers catch `StorageUnavailable`.
     """
 

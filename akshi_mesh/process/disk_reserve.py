@@ -1,19 +1,24 @@
-"""Reserve disk space for urgent writes: a stop, a revocation, and removed trust.
+"""Reserve disk space for urgent writes: all that stops work or takes a right away.
 
 The reserve is a file of 16 MiB without content. If the disk is full, the node shortens this file
-for the duration of one urgent write. The write happens on the event loop, so no other part of the
-node can take the space. Afterwards the node reserves the remaining space again at once, and the
-rest when the disk has space again.
+for the duration of one urgent write. That write does not wait in between, so the rest of the node
+has next to no time to take the space. Afterwards the node reserves the remaining space again at
+once, and the rest when the disk has space again.
 """
 
 import contextlib
 import os
+import threading
 from collections.abc import Iterator
 from pathlib import Path
+
+from identity import urgent_writes
 
 RESERVED_BYTES = 16 << 20
 _STEP_BYTES = 1 << 20
 _PAGE_BYTES = 4_096
+_ENOUGH_BYTES = 4 << 20  # for the largest urgent write: `stop` holds 50,000 tasks
+_LENDING = threading.RLock()  # runtime.toml is written in a thread
 
 
 class DiskReserve:
@@ -50,13 +55,40 @@ class DiskReserve:
     @contextlib.contextmanager
     def lent(self) -> Iterator[None]:
         """Free the space for the block, then reserve the remaining space again."""
-        held = self.held_bytes
-        with contextlib.suppress(OSError):
-            os.truncate(self._path, 0)
-        try:
-            yield
-        finally:
-            self._take(held)
+        with _LENDING:
+            held = self.held_bytes
+            with contextlib.suppress(OSError):
+                os.truncate(self._path, 0)
+            try:
+                yield
+            finally:
+                self._take(held)
+
+    def lent_if_full(self) -> contextlib.AbstractContextManager[None]:
+        """Do the same as `lent` if the disk, or the quota of this user, is nearly full."""
+        return contextlib.nullcontext() if self._has_room() else self.lent()
+
+    def urgent(self) -> contextlib.AbstractContextManager[None]:
+        """Lend the space to each commit and each replaced file of the block, which may await."""
+        return urgent_writes.urgent(self.lent_if_full)
+
+    def _has_room(self) -> bool:
+        """Try to allocate, since `statvfs` knows no quota. True, too, if there is no reserve."""
+        with _LENDING:
+            try:
+                descriptor = os.open(self._path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
+            except OSError:
+                return True
+            held = os.fstat(descriptor).st_size
+            try:
+                _allocate(descriptor, held, _ENOUGH_BYTES)
+            except OSError:
+                return False
+            finally:
+                with contextlib.suppress(OSError):
+                    os.ftruncate(descriptor, held)
+                os.close(descriptor)
+        return True
 
     def _take(self, size: int) -> None:
         """Reserve `size` bytes, or as many as the disk has."""

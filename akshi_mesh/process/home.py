@@ -7,6 +7,8 @@ $AKSHI_HOME_DIR, else $XDG_DATA_HOME/akshi, else ~/.local/share/akshi        070
   kept-code/    the code with which agents run, and with which unfinished tasks began
   packages/     the agents that came as packages
   node.db       tasks, journals, audit
+  node.kept     empty; says that there was a node.db
+  node.lost     empty; says that node.db was gone, until the owner has answered
   agents/       NAME.db, the database of each agent that has one             0700, files 0600
   reserve       space for urgent writes on a full disk
   runtime.toml  the configuration, unless -c names another
@@ -44,6 +46,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Self
 
 from akshi_mesh.errors import Refused, Unreachable, UsageError
+from akshi_mesh.process.disk_reserve import DiskReserve
 from identity.file_format import HOME_FORMAT, check_format
 from identity.files import make_private_directory, move_away
 
@@ -64,6 +67,11 @@ TOKEN_BYTES_MAX = 1_024
 _TOKEN = re.compile(rb"[A-Za-z0-9_-]{43,}")
 _PRIVATE_DIRECTORY = 0o700
 _OF_ANOTHER_KIND = {errno.EISDIR, errno.ENOTDIR, errno.EEXIST, errno.ENOTEMPTY, errno.ELOOP}
+DATABASE_LOST = (
+    "node.db was missing or empty: the tasks, audit log, spending, denials and revocations in it"
+    " are forgotten, and nothing is paid"
+)
+LOSS_REMEDY = "restore a backup, or go on without them: akshi-node spend resume"
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +306,14 @@ class Home:
         return self.path / "node.db"
 
     @property
+    def kept_path(self) -> Path:
+        return self.path / "node.kept"
+
+    @property
+    def lost_path(self) -> Path:
+        return self.path / "node.lost"
+
+    @property
     def databases_path(self) -> Path:
         return self.path / "agents"
 
@@ -445,6 +461,28 @@ class Home:
             except OSError as failure:
                 raise _misplaced(path, failure) from failure
             _check_private(path, state)
+        self.mark_database()  # before any command can create another
+
+    @property
+    def has_lost_database(self) -> bool:
+        """Return True if node.db is gone or empty, or was so and the owner has not answered."""
+        # A home of an earlier release has no `kept_path`, but a reserve if its node has run.
+        had_one = self.kept_path.exists() or self.reserve_path.exists()
+        return self.lost_path.exists() or (had_one and not self._has_database())
+
+    def mark_database(self) -> None:
+        """Record that the home has a database, or that it has lost it."""
+        is_lost = self.has_lost_database
+        mark = self.lost_path if is_lost else self.kept_path
+        if (is_lost or self._has_database()) and not mark.exists():
+            with suppress(OSError):  # then nobody can create a database here either
+                mark.touch(mode=0o600)
+
+    def _has_database(self) -> bool:
+        try:
+            return self.database_path.stat().st_size > 0
+        except OSError as failure:  # other faults are reported by who opens it
+            return not isinstance(failure, FileNotFoundError)
 
     def mark_format(self) -> None:
         """Give a home of the first release its format number. The caller holds the lock."""
@@ -521,7 +559,12 @@ class Home:
         try:
             self._flock(descriptor, give_up_at)
             os.truncate(descriptor, 0)
-            os.pwrite(descriptor, f"{LockHolder.here(work)}\n".encode(), 0)
+            record = f"{LockHolder.here(work)}\n".encode()
+            try:
+                os.pwrite(descriptor, record, 0)
+            except OSError:  # the command may take a right away
+                with DiskReserve(self.reserve_path).lent():
+                    os.pwrite(descriptor, record, 0)
             try:
                 yield
             finally:

@@ -24,6 +24,7 @@ import apsw.sqlite_extra
 
 from identity.file_format import check_format
 from identity.files import flush_to_disk
+from identity.urgent_writes import MakeRoom, room_maker
 from sync.errors import (
     DatabaseDamaged,
     MakeStoreError,
@@ -116,6 +117,7 @@ class Database:
         self._depth = 0
         self._has_begun = False  # whether SQLite's transaction has begun within our outermost block
         self._sync_wanted = False
+        self._make_room: MakeRoom | None = None  # for the commit, if an urgent act is part of it
         self._failure: Exception | None = None
         self._knows_vectors = False
         self._log: int | None = None  # descriptor of the write-ahead log, after its first fsync
@@ -215,7 +217,7 @@ class Database:
                 if self.value("PRAGMA schema_version") != before:
                     migrations.remember_tables(self)
         except StoreReadOnly:
-            if not self._connection.readonly("main"):
+            if not self.is_read_only:
                 raise
             type(self).open(self._path, schemas=schemas).close()
 
@@ -226,6 +228,10 @@ class Database:
     @property
     def in_memory(self) -> bool:
         return self._path == MEMORY
+
+    @property
+    def is_read_only(self) -> bool:
+        return self._connection.readonly("main")
 
     @property
     def in_transaction(self) -> bool:
@@ -245,7 +251,9 @@ class Database:
         depth = self._depth
         if depth == 0:
             self._sync_wanted, self._failure, self._has_begun = False, None, False
+            self._make_room = None
         self._sync_wanted |= fsync
+        self._make_room = self._make_room or room_maker()
         if depth:
             _call_all(self.before_commit)
             self.execute(f"SAVEPOINT nested{depth}")
@@ -255,6 +263,9 @@ class Database:
             _call_all(self.before_commit)
             if depth:
                 self.execute(f"RELEASE nested{depth}")
+            elif self._has_begun and self._make_room:
+                with self._make_room():  # SQLite writes the pages of a small transaction only now
+                    self.execute("COMMIT")
             elif self._has_begun:
                 self.execute("COMMIT")
         except BaseException:

@@ -1,16 +1,22 @@
 """A full disk: one clear error, nothing acknowledged is lost, all goes on when there is room."""
 
+import queue
 import shutil
+import threading
 import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
 
 from akshi_mesh.api.errors import ControlError
+from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.audit.reader import AuditReader
+from akshi_mesh.features.deploy import operations as deploy
 from akshi_mesh.features.grant import operations as grants
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.node import operations as node_api
+from akshi_mesh.features.pool import operations as pool
 from akshi_mesh.features.secrets import operations as secrets
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.features.trust import operations as trust
@@ -23,6 +29,23 @@ from tests.forks import ForkedNode
 from tests.testnet.pair import conserved, is_linked, wait_until
 
 SCRIBE = mesh_journal("scribe") + mesh_journal("notes") + agent("scribe", capabilities=["journal"])
+WALKER = """import time, urllib.request
+def answer(task):
+    size = len(urllib.request.urlopen("URL/first", timeout=100).read())
+    urllib.request.urlopen(f"URL/{size}")
+    time.sleep(600)
+"""
+WALKER_TABLE = (
+    mesh_journal("notes")
+    + """
+[[agents]]
+name = "walker"
+source = "SOURCE"
+capabilities = { http_fetch = true }
+endpoints = { allowed = ["private GET URL"] }
+approval = { http_fetch = false }
+"""
+)
 DISK_KIB = 12 * 1024
 LIMIT_S = 120.0
 MANY = 2_000
@@ -208,3 +231,87 @@ def test_a_secret_that_is_revoked_on_a_full_disk_stays_so_after_a_crash() -> Non
         node.launch()
         node.wait_ready()
         assert [one.state for one in node.client.call(secrets.list_)] == ["revoked"]
+
+
+def _typed(node: OnDisk, *words: str) -> str:
+    ran = forks.run([*node.command, *words, "--home", str(node.home.path)], timeout=LIMIT_S)
+    assert ran.returncode == 0, ran
+    return ran.stdout
+
+
+def test_rights_are_taken_on_a_full_disk_whether_the_node_runs_or_not() -> None:
+    with node_on_a_disk(SCRIBE + agent("echo"), kib=DISK_KIB) as (node, disk):
+        node.launch()
+        node.wait_ready()
+        for name in ("ann", "cy"):
+            did = str(SigningKey.from_seed(name[0].encode() * 32).did)
+            node.client.call(trust.add, did, name=name)
+            node.client.call(deploy.allow, name, agents=["*"])
+        node.client.call(agents.stop, "scribe")
+        task = node.client.call(task_operations.send, "self/scribe", "never")
+        wait_until((disk.outside / "reserve").exists, LIMIT_S, "reserve")
+        _write_until_full(node, disk)
+
+        node.client.call(task_operations.cancel, task["id"])
+        node.client.call(deploy.deny, "ann")
+        node.client.call(agents.deny, "scribe", ["journal"])
+        node.client.call(pool.drain, wait=False)
+        disk.fill()
+        with pytest.raises(ControlError):
+            node.client.call(agents.allow, "scribe", ["database"])
+        _typed(node, "stop")
+        node.stop()
+        for words in ("deploy deny cy", "agents remove echo --yes", "spend kill"):
+            disk.fill()
+            _typed(node, *words.split())
+
+        disk.free()
+        node.launch()
+        node.wait_ready()
+        assert [one["capabilities"] for one in node.client.call(agents.list_)] == [[]]
+        assert node.client.call(deploy.rights) == []
+        ended = node.client.call(task_operations.wait, task["id"], wait_s=LIMIT_S)
+        assert ended["state"] == "TASK_STATE_CANCELED"
+
+
+def test_an_answer_waits_for_room_and_stop_holds_its_task_on_a_full_disk(tmp_path: Path) -> None:
+    arrived, answer = queue.Queue(), threading.Event()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            arrived.put(self.path)
+            answer.wait(LIMIT_S)
+            self.send_response(200)
+            self.send_header("Content-Length", "60000")
+            self.end_headers()
+            self.wfile.write(b"x" * 60_000)
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        (source := tmp_path / "walker.py").write_text(WALKER.replace("URL", url))
+        config = WALKER_TABLE.replace("URL", url).replace("SOURCE", str(source))
+        try:
+            with node_on_a_disk(config, kib=96 * 1024) as (node, disk):
+                node.launch()
+                node.wait_ready()
+                node.client.call(task_operations.send, "self/walker", "go")
+                assert arrived.get(timeout=LIMIT_S) == "/first"
+                _write_until_full(node, disk)
+                node.stderr_lines.clear()
+                answer.set()
+                wait_until(lambda: "store.trouble" in str(node.stderr_lines), LIMIT_S, "trouble")
+                disk.free()
+                assert arrived.get(timeout=LIMIT_S) == "/60000"
+
+                _write_until_full(node, disk)
+                _typed(node, "stop")
+                node.stop()
+                disk.free()
+                node.launch()
+                node.wait_ready()
+                assert node.client.call(node_api.status)["tasks_held"] == 1
+                assert arrived.empty()
+        finally:
+            answer.set()
+            server.shutdown()

@@ -52,7 +52,7 @@ NUMBERED: dict[str, Callable[[Path], None]] = {
 }
 # Standard, trivial or derived; `format` speaks for them.
 BY_THE_HOME = (
-    *(".gitignore", "runtime.toml", "reserve", "node.db-wal", "node.db-shm"),
+    *(".gitignore", "runtime.toml", "reserve", "node.kept", "node.db-wal", "node.db-shm"),
     *("security/node_key.pem", "security/revocation.cbor", "security/api.token"),
     *("security/secrets.key", "run/lock", "run/config", "cache/*"),
 )

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
-    from pathlib import Path
 
     from akshi_mesh.cli.session import Session
     from akshi_mesh.hooks import AgentProblem, HomeHooks
     from sandbox.agent_spec import AgentSpec
+    from sync.storage.database import Database
 
 
 def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
     hooks.agent_problems.fill(_problems)
+    hooks.check_agent_records.fill(_check_records)
     hooks.print_agent_log.fill(_print_log)
     hooks.note_changed_agents.fill(_note_changed)
 
@@ -24,6 +26,14 @@ def _problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, Agent
     from akshi_mesh.features.agents.service import problems_offline
 
     return problems_offline(database, agents)
+
+
+def _check_records(database: Database) -> list[tuple[str, str]]:
+    from akshi_mesh.features.agents.packages.records import AgentRecords
+    from akshi_mesh.process.home import Home
+
+    records = AgentRecords(database, Home(Path(database.path).parent))
+    return [(str(one), one.hint or "") for one in records.unreadable()]
 
 
 def _print_log(session: Session, agent: str, follow: bool) -> None:

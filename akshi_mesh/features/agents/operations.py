@@ -307,7 +307,7 @@ async def start(agents: "AgentService", agent: str) -> AgentInfo:
     return agents.start(agent)
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def stop(agents: "AgentService", agent: str) -> AgentInfo:
     """Stop an agent at once. Its tasks wait until it is started again.
 
@@ -346,7 +346,7 @@ async def develop(
     return await agents.develop(agent, source, allow=allow or [])
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def forget(agents: "AgentService", agent: str) -> Done:
     """End an agent that `develop` has started. One that is in runtime.toml goes on."""
     return agents.forget(agent)
@@ -547,7 +547,7 @@ async def allow(
     return await agents.local.run(allow, agent, rights, budget)
 
 
-@operations.changes(offline=True, timeout_s=INSTALL_S)
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def deny(
     agents: "StoppedAgents",
     agent: str,
@@ -577,7 +577,7 @@ async def references(
     return await agents.local.run(remove.references, agent, purges=purge)
 
 
-@operations.changes(offline=True, timeout_s=INSTALL_S)
+@operations.changes(offline=True, timeout_s=INSTALL_S, urgent=True)
 async def remove(
     agents: "StoppedAgents", agent: str, *, purge: bool = False, deployer: str = ""
 ) -> RemovedAgent:
@@ -590,7 +590,7 @@ async def remove(
     return await agents.local.run(remove.remove, agent, purges=purge, deployer=deployer)
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def purge(agents: "StoppedAgents", agent: str) -> list[str]:
     """Delete the database and the packages of a removed agent, and say which of them it had."""
     return agents.purge(agent)

@@ -7,9 +7,10 @@ the node: nobody approves them, and their change is an audit record.
 """
 
 import os
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -19,7 +20,10 @@ from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
+from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
+from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import read_allowed, spec_of
+from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
 from identity.keys import Did
 from identity.trust import Capability
@@ -54,6 +58,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     "CREATE TABLE IF NOT EXISTS agent_paths (agent TEXT PRIMARY KEY, path BLOB NOT NULL) STRICT",
     # The `shared_digest` of the Python runtime with which agents ran last.
     "CREATE TABLE IF NOT EXISTS python_runtimes (digest BLOB PRIMARY KEY) STRICT",
+    RECORDS,
 )
 LINES_A_TURN: Final = 16
 
@@ -121,6 +126,11 @@ def problems_offline(path: Path, agents: Sequence[AgentSpec]) -> dict[str, Modul
         try:
             if database.has_table("agent_modules"):
                 approved = dict(database.rows("SELECT agent, cid FROM agent_modules"))
+            paths = {spec.name: spec.path for spec in agents}
+            for name, change in AgentRecords(database, Home(path.parent)).changes().items():
+                for version in (change.old, change.new):  # the next start approves it
+                    if version and version.path == paths.get(name):
+                        approved[name] = version.cid
         finally:
             database.close()
     found = {
@@ -163,6 +173,15 @@ class ApprovedComponents:
                 row = (spec.name, os.fsencode(spec.path))
                 self.database.execute("INSERT OR REPLACE INTO agent_paths VALUES (?, ?)", row)
         return problem
+
+    def settle(self, records: AgentRecords, specs: Iterable[AgentSpec]) -> None:
+        """Approve the versions that `specs` name of those agents whose change was interrupted."""
+
+        def approve(agent: str, cid: str) -> None:
+            if self.approved(agent) != cid:
+                self.approve(agent, cid)
+
+        records.settle(specs, approve)
 
     def was_another(self, agent: str, path: str) -> bool:
         """Return whether the last agent with this name ran from another place than `path`."""
@@ -248,7 +267,9 @@ class StoppedAgents:
             raise BadRequest(f"{name[:80]!r} is not the name of a removed agent")
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="purged")
         assert self.files is not None
-        return self.files.purge(name)
+        found = self.files.purge(name)
+        self.local.records.purge(name)
+        return found
 
     async def approve(self, name: str, cid: str) -> None:
         """Approve the file of an agent.
@@ -538,12 +559,17 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
     specs = {spec.name: spec for spec in node.config.agents}
     components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
     agents = StoppedAgents(specs, components, files=files_offline(node))
+    records = AgentRecords(node.database, node.home)
+    if not node.database.is_read_only:
+        components.settle(records, specs.values())
     agents.local = EditedNode(
         home=node.home,
         path=lambda: Path(node.config.source or node.home.config_path),
         me=lambda: node.me,
         is_running=False,
         owner_call=node.call,
+        records=records,
+        settle=partial(components.settle, records),
         approve=agents.approve_code,
         trial=trial,
         forget=lambda name: specs.pop(name, None),

@@ -143,7 +143,7 @@ async def show(approvals: "ApprovalService", id: str) -> ApprovalInfo:
     return approvals.views.find(id)
 
 
-@operations.changes(for_clients=True)
+@operations.changes(for_clients=True, urgent=True)
 async def answer(
     approvals: "ApprovalService",
     caller: Caller,

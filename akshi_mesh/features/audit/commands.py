@@ -21,6 +21,7 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import BadNews, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine, ReconcileReport
+from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY
 
 if TYPE_CHECKING:
     from akshi_mesh.features.audit.reader import AuditReader
@@ -89,6 +90,8 @@ def verify(
 
     if did is not None:
         raise UsageError("--did is for an export or a bundle", hint="akshi-node audit verify PATH")
+    if session.home.has_lost_database:
+        raise BadNews(DATABASE_LOST, hint=LOSS_REMEDY)
     with _reader(session) as reader:
         wrong = reader.check(did_of(session.home).public_key, against=_kept(checkpoint))
         why = f"{reader.size} records, {len(reader.checkpoints())} checkpoints"

@@ -73,7 +73,7 @@ async def agents(client: "ClientService", caller: Caller) -> list[str]:
     return client.agents(caller)
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def remove(client: "ClientService", name: Annotated[str, "Name of the client."]) -> Done:
     """Take the token of a program back, and cancel its tasks.
 

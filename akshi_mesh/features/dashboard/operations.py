@@ -33,7 +33,7 @@ async def open_(dashboard: "DashboardService") -> DashboardLink:
     return await dashboard.open()
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def close(dashboard: "DashboardService") -> Done:
     """Log all browsers out, and stop serving the dashboard.
 

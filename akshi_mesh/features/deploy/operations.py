@@ -102,7 +102,7 @@ async def rollback(deploy: "DeployService", agent: str, *, to: Sequence[str] = (
     return await deploy.rollback(agent, to)
 
 
-@operations.changes(timeout_s=COMMAND_S)
+@operations.changes(timeout_s=COMMAND_S, urgent=True)
 async def remove(deploy: "DeployService", agent: str, *, to: Sequence[str] = ()) -> Deployment:
     """Remove a deployed agent from these nodes; by default from all. Its data stays there."""
     return await deploy.remove(agent, to)
@@ -174,7 +174,7 @@ async def allow(
     return given
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def deny(deploy: "StoppedDeploy", who: Who, *, tag: FleetTag = None) -> DeployRight:
     """Take the right to deploy away. The agents that came by it stay.
 

@@ -120,7 +120,7 @@ class DeployService(StoppedDeploy):
     def _cause(self, row: HeldOrder) -> str:
         agent = row.order.agent
         is_gone = row.state == OrderState.REMOVED and agent not in self.node.agents
-        if is_gone and (self.node.home.packages_path / agent).exists():  # a purge deletes it
+        if is_gone and self.node.hooks.has_agent_records(agent):  # a purge deletes them
             return f"its data stays; to delete that: {purge_line(agent)}"
         return row.cause
 

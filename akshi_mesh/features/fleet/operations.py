@@ -215,7 +215,7 @@ async def lines(fleet: "FleetService") -> list[LineInfo]:
     return fleet.lines()
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def end(
     fleet: "FleetService", line: Annotated[str, "The line, its id, or the first digits of that."]
 ) -> Done:
@@ -226,7 +226,7 @@ async def end(
     return {"note": await fleet.end_line(line)}
 
 
-@operations.changes(timeout_s=ASKING_S)
+@operations.changes(timeout_s=ASKING_S, urgent=True)
 async def revoke(
     fleet: "FleetService",
     node: Annotated[str | None, Argument("NODE", help="Name or DID of a member.")] = None,
@@ -242,7 +242,7 @@ async def revoke(
     return await fleet.revoke(node, joined_by=joined_by)
 
 
-@operations.changes(offline=True, timeout_s=ASKING_S)
+@operations.changes(offline=True, timeout_s=ASKING_S, urgent=True)
 async def leave(
     fleet: "FleetService",
     *,

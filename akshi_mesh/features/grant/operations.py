@@ -83,7 +83,7 @@ async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
     return grants.show(grant_id)
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def drop(grants: "StoredGrants", grant_id: GrantId) -> Done:
     """Withdraw a grant that was given or shown, or delete a held one.
 

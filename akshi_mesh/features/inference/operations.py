@@ -236,7 +236,7 @@ async def add(
     return await inference.editor.add(route, key, default=default, replace=replace, test=test)
 
 
-@operations.changes(offline=True, timeout_s=TIMEOUT_S)
+@operations.changes(offline=True, timeout_s=TIMEOUT_S, urgent=True)
 async def remove(inference: "InferenceService", name: Annotated[str, "Name of the model."]) -> Done:
     """Remove a model, and delete its API key.
 

@@ -109,7 +109,7 @@ async def list_(invite: "InviteService") -> list[InvitationInfo]:
     return invite.listed()
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def undo(
     invite: "InviteService", invitation_id: Annotated[str, "Id, or its first digits."]
 ) -> Done:

@@ -145,7 +145,7 @@ async def accept(
     return journals.accept(journal, peer)
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def unshare(journals: "JournalService", journal: str, peer: With) -> Done:
     """Stop sharing a journal with a node. Both keep the entries that they have.
 
@@ -156,7 +156,7 @@ async def unshare(journals: "JournalService", journal: str, peer: With) -> Done:
     return {"note": journals.unshare(journal, peer)}
 
 
-@operations.changes(timeout_s=PATIENT_S)
+@operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
     """Remove all entries of a journal from this node, for good. Peers keep theirs."""
     return await journals.drop(journal)

@@ -232,7 +232,7 @@ async def give(mcp: "McpService", agent: str, server: str, other: str) -> Done:
     return {"note": f"{other} has the tools of {server}, too"}
 
 
-@operations.changes(timeout_s=PATIENT_S)
+@operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def remove(mcp: "McpService", agent: str, server: str) -> Done:
     """Take a server from its agent; delete its package and secrets."""
     from akshi_mesh.features.mcp.adding import steps

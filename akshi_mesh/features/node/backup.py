@@ -201,7 +201,7 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
                 add(path, f"security/{path.name}")
         for name in secret_files:
             add(copies / name, f"security/{name}")
-    for path in filter(Path.exists, (home.format_path, home.advisories_path)):
+    for path in filter(Path.exists, (home.format_path, home.advisories_path, home.lost_path)):
         add(path, path.name)
     return busy
 
@@ -215,9 +215,13 @@ def _code_of_tasks(home: Home, database: "Database") -> list[Path]:
 
 
 def _packages(home: Home, config: "Config") -> list[Path]:
-    """Return the packages that it has deployed, and those of its agents with their signers."""
+    """Return the packages that it has deployed, and those of its agents with their signers.
+
+    Release 0.2 kept its records of agents there, also of removed ones.
+    """
     folders = (home.sent_packages_path, *(home.packages_path / one.name for one in config.agents))
-    return [path for folder in folders for path in sorted(folder.glob("*"))]
+    found = {path for folder in folders for path in folder.glob("*")}
+    return sorted(found.union(home.packages_path.glob("*/*.json")))
 
 
 def _private(member: tarfile.TarInfo) -> tarfile.TarInfo | None:

@@ -31,6 +31,7 @@ from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from akshi_mesh.hooks import home_hooks
+from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import LINUX, Home, HomeBusy
 
 if TYPE_CHECKING:
@@ -293,7 +294,7 @@ def _hold_interrupted_tasks(home: Home) -> None:
 
     path = home.database_path
     try:
-        with home.lock(patience_s=LOCK_PATIENCE_S):
+        with home.lock(patience_s=LOCK_PATIENCE_S), DiskReserve(home.reserve_path).lent_if_full():
             if path.exists():
                 with contextlib.closing(Database.open(str(path), schemas=SCHEMA)) as database:
                     RunningTasks(database).interrupt(by_owner=True)
@@ -376,6 +377,7 @@ def fsck(
 
     Example: akshi-node fsck
     """
+    from akshi_mesh.features.node.disk import check_presence
     from akshi_mesh.features.node.fsck import (
         check_databases_offline,
         check_store,
@@ -397,7 +399,7 @@ def fsck(
             else:
                 report = check_store(session.home.database_path, network=network)
             found = check_databases_offline(session.home, minimum=config.sandbox.for_workers)
-            report = report_of([*report["findings"], *found])
+            report = report_of([*check_presence(session.home), *report["findings"], *found])
     print_report(session, report, what="fsck")
 
 

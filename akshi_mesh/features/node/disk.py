@@ -1,4 +1,4 @@
-"""Measure what takes the disk in the home of a node, and warn before the disk is full."""
+"""Measure what takes the disk in the home of a node, and warn of a full disk or a lost file."""
 
 import math
 import os
@@ -11,9 +11,9 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.shapes import DiskInfo
+from akshi_mesh.api.shapes import DiskInfo, Finding
 from akshi_mesh.cli.output import size
-from akshi_mesh.process.home import Home
+from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, Home
 from sync.errors import StoreError
 from sync.storage.database import Database
 
@@ -38,6 +38,12 @@ _REMEDIES: Final = {
     "copy before an upgrade": "; delete node.db.format-* once the upgrade works",
 }
 _REUSABLE: Final = "free in node.db"
+
+
+def check_presence(home: Home) -> list[Finding]:
+    """Return a finding if the home has lost its database, and its owner has not answered."""
+    lost: Finding = {"what": "database", "ok": False, "why": DATABASE_LOST, "remedy": LOSS_REMEDY}
+    return [lost] if home.has_lost_database else []
 
 
 class DiskUse:

@@ -21,7 +21,7 @@ from akshi_mesh.cli.session import Session, print_report
 from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.features.node import network_checks, operations
 from akshi_mesh.hooks import home_hooks
-from akshi_mesh.process.home import shared_cache
+from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
@@ -153,6 +153,8 @@ def _home(home: "Home") -> "Iterator[Finding]":
     yield _try("key", lambda: str(did_of(home)))
     yield _try("trust", lambda: f"{len(load_trust(home.path))} trusted")
     yield _try("api token", lambda: "there" if home.api_token() else "")
+    if home.has_lost_database:
+        yield _bad("database", DATABASE_LOST, LOSS_REMEDY)
     free = shutil.disk_usage(home.path).free
     enough = free >= DISK_FREE_BYTES_MIN
     text = f"{free >> 20} MiB free"

@@ -74,6 +74,8 @@ def find_in_store(reader: Database, *, network: str) -> Iterator[Finding]:
     # An unreadable row approves nothing; the agent asks again.
     lost = home_hooks().check_approvals(reader)
     yield from (_bad("approvals", why, remedy="") for why in lost[:PAGES_SHOWN_MAX])
+    for why, remedy in home_hooks().check_agent_records(reader):
+        yield _bad("records of agents", why, remedy=remedy)
 
 
 def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
@@ -107,14 +109,20 @@ def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
         stale.unlink(missing_ok=True)
     findings: list[Finding] = []
     with _opened(fresh_path, TABLES) as fresh, fresh.transaction(fsync=True):
+        incomplete = set(_tables(fresh))
         try:
             with _as_found(path) as damaged:
-                findings += [_copied(damaged, fresh, table) for table in _tables(fresh)]
+                for table in _tables(fresh):
+                    is_whole, why = _copied(damaged, fresh, table)
+                    findings.append(_passed(f"table {table}", why))
+                    incomplete -= {table} if is_whole else set()
                 _refuse_cut_journals(damaged, fresh)
                 found = salvage_journals(damaged, fresh, network=network)
                 findings += [_finding_of(log) for log in found.logs]
         except DatabaseDamaged as damage:
             findings.append(_passed("rest of the store", f"lost: {damage.why}"))
+        closed = (on_loss(fresh, frozenset(incomplete)) for on_loss in home_hooks().on_loss)
+        findings += [_passed("because of the loss", why) for why in closed if why]
     aside = path.with_name(f"{path.name}.damaged-{now_ms}")
     for old, kept in zip(_with_logs(path), _with_logs(aside), strict=True):
         if old.exists():
@@ -132,13 +140,17 @@ def _tables(database: Database) -> list[str]:
     return [name for (name,) in names if not name.startswith(("journal_", "sqlite_", "store_"))]
 
 
-def _copied(damaged: Database, fresh: Database, table: str) -> Finding:
-    """Copy the rows of one table that can be read: from the front, and then from the end."""
+def _copied(damaged: Database, fresh: Database, table: str) -> tuple[bool, str]:
+    """Copy the rows of one table that can be read: from the front, and then from the end.
+
+    Returns:
+        True if these are all, and the same for people.
+    """
     quoted = f'"{table}"'
     there = {column[1] for column in damaged.rows(f"PRAGMA table_info({quoted})")}
     columns = [one for one in fresh.rows(f"PRAGMA table_info({quoted})") if one[1] in there]
     if not columns:
-        return _passed(f"table {table}", "lost")
+        return False, "lost"
     key = [f'"{column[1]}"' for column in sorted(columns, key=lambda one: one[5]) if column[5]]
     names = ", ".join(f'"{column[1]}"' for column in columns)
     marks = ", ".join("?" * len(columns))
@@ -156,9 +168,7 @@ def _copied(damaged: Database, fresh: Database, table: str) -> Finding:
     kept = fresh.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
     if is_whole:  # skip a row that violates a constraint
         is_whole = kept >= damaged.value(f"SELECT count(*) FROM {quoted}")  # noqa: S608
-    return _passed(
-        f"table {table}", f"{kept} rows kept" + ("" if is_whole else ", others are lost")
-    )
+    return is_whole, f"{kept} rows kept" + ("" if is_whole else ", others are lost")
 
 
 def _refuse_cut_journals(damaged: Database, fresh: Database) -> None:

@@ -73,7 +73,7 @@ async def status(node: "NodeService") -> NodeStatus:
     return node.status()
 
 
-@operations.changes()
+@operations.changes(urgent=True)
 async def stop(node: "NodeService") -> Done:
     """Kill every agent, then end the node. Nothing in flight is waited for."""
     return await node.stop()
@@ -106,7 +106,7 @@ async def add_peer(node: "NodeService", peer: str) -> PeerAdded:
     return await node.peers.dial(peer)
 
 
-@operations.changes(timeout_s=RELOAD_S)
+@operations.changes(timeout_s=RELOAD_S, urgent=True)
 async def reload(node: "NodeService") -> Reloaded:
     """Apply all changes of runtime.toml, or none, to the node.
 

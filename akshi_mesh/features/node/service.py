@@ -25,11 +25,12 @@ from akshi_mesh.api.shapes import (
     TaskCounts,
 )
 from akshi_mesh.config.model import Config
-from akshi_mesh.features.node.disk import DiskUse
+from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.reload import ConfigReload
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import dropped_lines
 from akshi_mesh.process.loop_monitor import HeldTurns
@@ -289,6 +290,7 @@ class NodeService:
         self._clock = clock
         self._stopping = stopping
         self._is_ending = False
+        self._not_held = ""  # for the answer to `stop`, if even the reserve has no room
         self._examined: MachineReport | None = None
         self._version = metadata.version("akshi-mesh")  # reads and parses files
 
@@ -329,6 +331,7 @@ class NodeService:
 
     def _own_warnings(self) -> Iterator[str]:
         yield from self._disk.warnings()
+        yield from (f"{one['why']}: {one['remedy']}" for one in check_presence(self._home))
         for agent, why in self._databases.troubles().items():
             yield f"the database of agent {agent}: {why}: akshi-node fsck"
         for task_id in self._running.waiting():
@@ -371,14 +374,16 @@ class NodeService:
         with trio.move_on_after(STOPPED_S) as late:
             await self._supervisor.wait_stopped()
         agents = "every agent was killed" if late.cancelled_caught else "every agent has ended"
-        return {"note": f"{agents}; the node ends now"}
+        return {"note": f"{agents}; the node ends now{self._not_held * by_owner}"}
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:
         """Record that no task ends this node; if `by_owner`, the running ones wait for a person."""
         try:
-            self._running.interrupt(by_owner=by_owner, not_begun=self._not_begun())
+            with DiskReserve(self._home.reserve_path).urgent():
+                self._running.interrupt(by_owner=by_owner, not_begun=self._not_begun())
         except StorageUnavailable as trouble:  # the next start counts one crash
             log.error("store.trouble", why=str(trouble), hint=trouble.hint)
+            self._not_held = f"; its tasks are not held ({trouble.why}): start it with --hold"
 
     async def examine(self, *, again: bool) -> MachineReport:
         """Return the check of the machine; without `again`, the last one if there is one."""
@@ -397,7 +402,8 @@ class NodeService:
             DatabaseDamaged: a part of the store cannot be read. The node must end.
         """
         findings = await trio.to_thread.run_sync(self._check_store)
-        return report_of([*findings, *await check_databases(self._databases, self._home)])
+        findings += await check_databases(self._databases, self._home)
+        return report_of([*check_presence(self._home), *findings])
 
     def _check_store(self) -> list[Finding]:
         reader = self._database.reader()

@@ -29,7 +29,7 @@ class DrainState:
 operations = Operations("pool")
 
 
-@operations.changes(timeout_s=2 * DRAIN_S_MAX)
+@operations.changes(timeout_s=2 * DRAIN_S_MAX, urgent=True)
 async def drain(
     pools: "PoolService",
     *,

@@ -82,7 +82,7 @@ async def rotate(secrets: "SecretsService", name: str, value: str) -> list[Secre
     return secrets.rotate(name, value)
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def remove(secrets: "SecretsService", name: Annotated[str, "Name of the secret."]) -> None:
     """Delete a secret. Answers are searched for it for 24 hours more, or until the node stops.
 
@@ -100,7 +100,7 @@ async def list_(secrets: "SecretsService") -> list[SecretInfo]:
     return secrets.listed()
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def revoke(
     secrets: "SecretsService", name: str, *, agent: Agent = None, endpoint: Endpoint = None
 ) -> list[SecretInfo]:

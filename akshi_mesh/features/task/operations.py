@@ -381,7 +381,7 @@ async def today(tasks: "TaskService") -> list[AgentDay]:
     return await tasks.listing.today()
 
 
-@operations.changes(for_clients=True)
+@operations.changes(for_clients=True, urgent=True)
 async def cancel(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskInfo:
     """Cancel a task.
 

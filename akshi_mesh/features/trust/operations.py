@@ -109,7 +109,7 @@ async def name_of(trust: "TrustService", did: str) -> str:
     return trust.name_of(trust.find(did))
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def remove(
     trust: "TrustService",
     who: Annotated[str, "A DID, or the name given with --name."],
@@ -142,7 +142,7 @@ async def remove(
     return {"note": f"it has no longer the right {right}"}
 
 
-@operations.changes(offline=True)
+@operations.changes(offline=True, urgent=True)
 async def revoked(trust: "TrustService", revocation: bytes) -> TrustedInfo:
     """Import a node's revocation of its own key.
 

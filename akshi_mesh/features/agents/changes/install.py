@@ -31,7 +31,12 @@ from akshi_mesh.features.agents.operations import (
     InstalledAgent,
 )
 from akshi_mesh.features.agents.packages.format import AgentPackage, Manifest, table_of
-from akshi_mesh.features.agents.packages.store import AgentVersion, PackageStore
+from akshi_mesh.features.agents.packages.records import (
+    AgentVersion,
+    RecordUnreadable,
+    VersionChange,
+)
+from akshi_mesh.features.agents.packages.store import PackageStore
 from akshi_mesh.features.agents.rights import (
     COMPILED,
     entry,
@@ -71,7 +76,6 @@ def add(
     store, edit = PackageStore(node.home, name), node.edit()
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
-    store.set_previous(None)  # of an earlier agent with this name
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     return _install(node, edit, name, package, terms, old=None)
 
@@ -114,7 +118,7 @@ def refuse_taken(node: EditedNode, name: str) -> None:
 
 def run_new(node: EditedNode, edit: ConfigEdit, name: str, cid: str) -> None:
     """Write the file with a new agent, and run its code `cid`; or leave all as it was."""
-    _switch(node, edit, name, cid, back=None, must_run=False)
+    _switch(node, edit, name, cid, back=None)
 
 
 def refuse_other_kind(spec: AgentSpec) -> None:
@@ -129,14 +133,12 @@ def rollback(node: EditedNode, name: str) -> InstalledAgent:
     """Run the agent with its code from before the last update or rollback. Raises UsageError."""
     spec = node.spec(name)
     store, edit = PackageStore(node.home, name), node.edit()
-    previous = store.previous()
+    previous = node.on_loop(node.records.previous, name)
     if previous is None:
         raise UsageError(f"{name} has no earlier version: it was not updated here")
     current = _current(node, spec)
     _write_version(edit, name, previous, spec)
-    _switch(node, edit, name, previous.cid, back=current, must_run=False)
-    store.set_previous(current)
-    store.set_deployer("", "")
+    _switch(node, edit, name, previous.cid, back=current)
     return _installed(node, name, previous.cid, spec, store.manifest(previous.path))
 
 
@@ -150,7 +152,7 @@ def _install(
     old: AgentSpec | None,
 ) -> InstalledAgent:
     manifest, store, agent = package.manifest, PackageStore(node.home, name), edit.agent(name)
-    denied = denied_wishes(manifest, store) if terms.deployer else AgentWishes()
+    denied = denied_wishes(node, manifest, name) if terms.deployer else AgentWishes()
     if {*denied.rights} & {*terms.allow} or (denied.daily and terms.budget):
         raise UsageError(f"a right of {name} was denied meanwhile; deploy the package again")
     add_rights(node, edit, name, terms.allow)
@@ -169,10 +171,7 @@ def _install(
         _write_version(edit, name, new, old)
         spec = next(spec for spec in edit.check().agents if spec.name == name)
         note = _try(node, spec) if terms.trial else ""
-        _switch(node, edit, name, new.cid, back=current, must_run=bool(terms.deployer))
-        if old and (current is None or current.path != new.path):
-            store.set_previous(current)
-        store.set_deployer(terms.deployer, node.spec(name).path)
+        _switch(node, edit, name, new.cid, back=current, deployer=terms.deployer)
     return _installed(node, name, new.cid, old, manifest, note=note)
 
 
@@ -204,7 +203,9 @@ def _unpacked(
             raise DoesNotStart(manifest.name, manifest.version, why=unfit.why) from unfit
         yield AgentVersion(source, cid, manifest.version, manifest.description)
     finally:
-        store.prune(spec.path for spec in node.last_config().agents)
+        with suppress(RecordUnreadable):  # then any of them may be the previous version
+            previous = node.on_loop(node.records.previous, store.path.name)
+            store.prune(one.path for one in (*node.last_config().agents, previous) if one)
 
 
 def _try(node: EditedNode, spec: AgentSpec) -> str:
@@ -253,14 +254,30 @@ def _switch(
     cid: str,
     *,
     back: AgentVersion | None,
-    must_run: bool,
+    deployer: str = "",
 ) -> None:
-    """Write the file, and run its agent; if that fails, go `back`."""
-    section = node.written(name)
-    edit.write()
+    """Write the file, and run its agent; if that fails, go `back`. A crash leaves one of them."""
+    spec = next(spec for spec in edit.check().agents if spec.name == name)
+    new = AgentVersion(spec.path, cid, spec.version, spec.description)
+    change, section = VersionChange(new, back, deployer), node.written(name)
+    node.on_loop(node.records.begin, name, change)
     try:
-        _run(node, name, cid)
-        if must_run and node.is_running:
+        edit.write()
+        _run_or_undo(node, edit, name, change, section)
+    except (OperatorError, AkshiError, OSError):
+        with suppress(OperatorError, AkshiError):  # or at the next start
+            node.on_loop(node.settle, node.last_config().agents)
+        raise
+    node.on_loop(node.records.finish, name, change)
+
+
+def _run_or_undo(
+    node: EditedNode, edit: ConfigEdit, name: str, change: VersionChange, section: dict[str, Any]
+) -> None:
+    """Run the agent of the written file; if that fails, give it its old `section` and code."""
+    try:
+        _run(node, name, change.new.cid)
+        if change.deployer and node.is_running:
             _wait_ready(node, node.spec(name))
     except BaseException as failure:
         with suppress(OperatorError):
@@ -268,8 +285,8 @@ def _switch(
         if not isinstance(failure, OperatorError | AkshiError | OSError):
             raise
         with suppress(OperatorError, AkshiError, OSError):  # the first failure says more
-            if back is not None:
-                trio.from_thread.run(node.approve, node.spec(name), back.cid)
+            if change.old is not None:
+                trio.from_thread.run(node.approve, node.spec(name), change.old.cid)
         with suppress(OperatorError, AkshiError):
             node.reload()
         raise

@@ -1,6 +1,6 @@
 """Let a change of runtime.toml, which blocks, use its node from a thread."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -13,6 +13,7 @@ from akshi_mesh.api.operation import Operation, OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import BadNews, OperatorError
+from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
@@ -29,6 +30,8 @@ class EditedNode:
     Attributes:
         path: returns the file of its configuration.
         me: returns its public key.
+        records: of its agents; a change calls their methods through `on_loop`.
+        settle: finishes or drops interrupted changes, as these agents of the file say.
         approve: approves this CID for an agent, whose files must have it.
         trial: returns why the code of an agent cannot start, or an empty text. Raises JailMissing.
         forget: drops a removed agent from a stopped node, which has read the file only once.
@@ -39,6 +42,8 @@ class EditedNode:
     me: Callable[[], bytes]
     is_running: bool
     owner_call: OwnerCall
+    records: AgentRecords
+    settle: Callable[[Iterable[AgentSpec]], None]
     approve: Callable[[AgentSpec, str], Awaitable[None]]
     trial: Callable[[AgentSpec], Awaitable[str]]
     forget: Callable[[str], object] = bool
@@ -64,6 +69,12 @@ class EditedNode:
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
         return trio.from_thread.run(partial(self.owner_call, operation, *args, **kwargs))
+
+    def on_loop(
+        self, function: Callable[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
+    ) -> ResultT:
+        """Call a function that uses the node's database, which belongs to the loop."""
+        return trio.from_thread.run_sync(partial(function, *args, **kwargs))
 
     def edit(self) -> ConfigEdit:
         return ConfigEdit(self.path())

@@ -55,7 +55,7 @@ def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePrevi
     new, spec, store = package.manifest, node.find(name), PackageStore(node.home, name)
     old = store.manifest(spec.path) if spec else None
     wanted = _wants(old) if old else rights_of(spec) if spec else ()
-    deployer, deployed = store.deployer()
+    deployer, deployed = node.on_loop(node.records.deployer, name)
     is_deployed = (
         spec.path == deployed if spec else not node.call(operations.was_another, name, deployed)
     )
@@ -81,13 +81,13 @@ def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePrevi
         unused=sorted(rights_of(spec) - new.wants) if spec else [],
         files=_changed_files(old, new) if old else [],
         libraries=_changed(old.libraries if old else (), new.libraries),
-        denied=denied_wishes(new, store),
+        denied=denied_wishes(node, new, name),
     )
 
 
-def denied_wishes(manifest: Manifest, store: PackageStore) -> AgentWishes:
+def denied_wishes(node: EditedNode, manifest: Manifest, name: str) -> AgentWishes:
     """Return what a package wants of that which the owner has taken from its agent."""
-    denied = store.denied()
+    denied = node.on_loop(node.records.denied, name)
     rights = sorted(one for one in manifest.wants if is_denied(one, denied))
     return AgentWishes(tuple(rights), manifest.daily if BUDGET in denied else "")
 

@@ -30,16 +30,17 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
     """
     edit, spec = node.edit(), node.find(name)
     found = _without(node, edit, name, purges=purges)
-    if deployer and (not spec or PackageStore(node.home, name).deployer() != (deployer, spec.path)):
+    if deployer and (
+        not spec or node.on_loop(node.records.deployer, name) != (deployer, spec.path)
+    ):
         raise UsageError(f"{deployer[:80]} has not deployed {name}")
     if spec:
         edit.write()
         node.reload()
         node.forget(name)
     if deployer:  # or it could fill the disk with the code of ever new names
-        store = PackageStore(node.home, name)
-        store.set_previous(None)
-        store.prune(one.path for one in node.last_config().agents)
+        node.on_loop(node.records.forget_previous, name)
+        PackageStore(node.home, name).prune(one.path for one in node.last_config().agents)
     purged, note = _purge(node, edit, name) if purges else ([], "")
     return RemovedAgent(name, tuple(found), tuple(purged), note)
 

@@ -1,6 +1,7 @@
 """Give an agent of runtime.toml further capabilities and a budget, or take them away."""
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final
@@ -13,7 +14,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import RightsGiven, RightsTaken
 from akshi_mesh.features.agents.packages.denials import BUDGET, spelled
-from akshi_mesh.features.agents.packages.store import PackageStore
+from akshi_mesh.features.agents.packages.records import AgentRecords, RecordUnreadable
 from akshi_mesh.features.agents.rights import (
     from_here,
     read_allowed,
@@ -40,8 +41,7 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
     daily = None if budget is None else set_budget(edit, name, budget)
     edit.write()
     node.reload()
-    store = PackageStore(node.home, name)
-    store.set_denied(store.denied() - spelled([*texts, *[BUDGET] * bool(daily)]))
+    node.on_loop(_forget_denials, node.records, name, spelled([*texts, *[BUDGET] * bool(daily)]))
     return RightsGiven(name, tuple(texts), daily, str(edit.path))
 
 
@@ -109,11 +109,25 @@ def deny(
     spec = next(spec for spec in edit.check().agents if spec.name == name)
     if kept := [text for text in texts if text in spec.capabilities]:
         raise UsageError(f"{name} has {kept[0]} by another key of {edit.path}; change it by hand")
-    if (store := PackageStore(node.home, name)).deployer()[0]:  # first: a crash must not forget it
-        store.set_denied(store.denied() | spelled([*texts, *[BUDGET] * budget]))
+    # First, so that no crash forgets it.
+    node.on_loop(_keep_denials, node.records, name, spelled([*texts, *[BUDGET] * budget]))
     edit.write()
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
+
+
+def _keep_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
+    """Record the denials of an agent that is deployed, or may be."""
+    with suppress(RecordUnreadable):
+        if not records.deployer(name)[0]:
+            return
+    with suppress(RecordUnreadable):  # then no deployment of this name is taken at all
+        records.set_denied(name, records.denied(name) | rights)
+
+
+def _forget_denials(records: AgentRecords, name: str, rights: set[str]) -> None:
+    with suppress(RecordUnreadable):
+        records.set_denied(name, records.denied(name) - rights)
 
 
 def _remove_capability(edit: ConfigEdit, agent: KeyPath, capability: Capability) -> None:

@@ -23,6 +23,12 @@ def spelled(rights: Iterable[str]) -> set[str]:
     return found
 
 
+def is_spelled(right: str) -> bool:
+    """Return True if `spelled` could have returned `right`. Raises MalformedInput."""
+    is_known = right == BUDGET or right.partition(":")[0] in set(Capability)
+    return is_known and bool(spelled([right]))
+
+
 def is_denied(right: str, denied: Iterable[str]) -> bool:
     """Return True if `right` would allow any part of what is `denied`.
 

@@ -7,16 +7,19 @@ import hashlib
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from secrets import token_bytes
 from typing import Protocol
 
 import trio
 
+from akshi_mesh.audit_log import as_store_error
 from akshi_mesh.config.model import Config
 from akshi_mesh.config_change import config_file
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.packages.files import AgentFiles
+from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import ConfiguredAgents
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.running.attempts import (
@@ -110,6 +113,7 @@ class AgentHost:
         self._adding = trio.Lock()  # one agent at a time
         self._log = AgentLog()
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
+        self._records = self._open_records()
         self.databases = Databases(
             node.home.databases_path,
             zygote,
@@ -145,6 +149,17 @@ class AgentHost:
         node.early_runs += self.supervisor.run, self.attempts.run
         self.service = self._service(refusal)
         node.hooks.agent_infos.fill(self.service.all)
+
+    def _open_records(self) -> AgentRecords:
+        """Return the records of agents, with the changes ended that a crash has interrupted."""
+        node = self._node
+        records = AgentRecords(node.database, node.home)
+        with as_store_error():
+            records.import_files()
+            self._components.settle(records, node.config.agents)
+        node.warnings.append(lambda: (f"{one}; {one.hint}" for one in records.unreadable()))
+        node.hooks.has_agent_records.fill(records.has)
+        return records
 
     def _ports(
         self, permissions: TaskPermissions, search: EntrySearch, approvals: ApprovalPort
@@ -284,6 +299,8 @@ class AgentHost:
             me=lambda: node.me,
             is_running=True,
             owner_call=node.call,
+            records=self._records,
+            settle=partial(self._components.settle, self._records),
             approve=service.approve_code,
             trial=trial,
         )

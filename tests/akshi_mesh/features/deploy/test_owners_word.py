@@ -1,5 +1,6 @@
 """What the owner takes from a deployed agent stays away, and no other sender gets its data."""
 
+import shutil
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -11,11 +12,12 @@ from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.deploy.review import Surroundings, request_text, review
 from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
-from tests.akshi_mesh.features.deploy.packing import package
+from tests.akshi_mesh.features.deploy.packing import AUTHOR, package
 from tests.promises import world
 
 WANTS = ("a2a:self/reader", "http_fetch:a.example", "http_fetch:b.example", "journal")
@@ -100,3 +102,63 @@ def test_the_data_of_a_removed_agent_is_only_for_its_sender_until_it_is_purged(b
     bob.node.must("agents", "remove", "clerk", "--purge", "--yes")
     assert not database.exists()
     assert bob.deploy("database", sender="cy") == {"database"}
+
+
+def test_a_denial_for_a_removed_agent_is_in_the_backup(bob, tmp_path, monkeypatch):
+    """One denial is a row, and one is still the file of release 0.2."""
+    bob.deploy(*WANTS)
+    bob.node.must("agents", "deny", "clerk", "http_fetch")
+    bob.remove()
+    (old := bob.node.home / "packages/older/denied.json").parent.mkdir()
+    old.write_text('["journal"]')
+    monkeypatch.setattr("akshi_mesh.features.node.backup._key", lambda *_: bytes(32))
+    for asking in ("ask_new", "ask_backup"):
+        monkeypatch.setattr(f"akshi_mesh.features.node.backup.{asking}", lambda: "word")
+    bob.node.must("backup", str(tmp_path / "copy"))
+    shutil.rmtree(bob.node.home)
+    bob.node.must("restore", str(tmp_path / "copy"))
+    assert bob.deploy(*WANTS) == {"a2a:self/reader", "journal"}
+    assert old.read_text() == '["journal"]'
+
+
+def test_the_denials_of_release_0_2_count_and_are_imported(bob):
+    (file := bob.node.home / "packages/clerk/denied.json").parent.mkdir(parents=True)
+    file.write_text('["a2a", "http_fetch"]')
+    assert bob.deploy(*WANTS) == {"journal"}
+    bob.remove()
+    home = bob.node.process.home
+    with closing(Database.open(str(home.database_path), schemas=())) as database:
+        AgentRecords(database, home).import_files()
+    file.write_text("")
+    assert bob.deploy(*WANTS) == {"journal"}
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        *(("denied.json", text) for text in ("", "null", '"journal"', "{}", '["jour"]', "[1]")),
+        *(("deployer.json", text) for text in ("", '"ab"')),
+    ],
+)
+def test_a_record_that_cannot_be_read_refuses_and_is_named(bob, name, text):
+    bob.node.must("spend", "resume")  # creates node.db
+    (file := bob.node.home / "packages/clerk" / name).parent.mkdir(parents=True)
+    file.write_text(text)
+    with pytest.raises(Refused, match=f"{name} cannot be read"):
+        bob.deploy(*WANTS)
+    checked = bob.node.type("fsck")
+    assert checked.code
+    assert str(file) in checked.out
+
+
+def test_a_repair_that_loses_guards_closes_what_they_have_guarded(bob):
+    bob.deploy(*WANTS)
+    bob.node.must("trust", "add", str(AUTHOR.did), "--name", "ann")
+    bob.node.must("deploy", "allow", "ann", "--agent", "clerk")
+    bob.node.must("spend", "kill")
+    with closing(Database.open(str(bob.node.home / "node.db"), schemas=())) as database:
+        database.execute("DROP TABLE agent_records")
+        database.execute("DROP TABLE spend_switch")
+    assert "nobody may deploy unasked" in bob.node.must("fsck", "--repair").out
+    assert bob.node.must("deploy", "rights", "--json").objects == []
+    assert bob.node.must("spend", "show").out.startswith("halted")

@@ -1,0 +1,26 @@
+"""Halt payments after a repair that has lost the kill switch or the counts of the day."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Set
+
+    from akshi_mesh.hooks import HomeHooks
+    from sync.storage.database import Database
+
+
+def fill(hooks: HomeHooks) -> None:
+    """Offer the function below."""
+    hooks.on_loss.append(_halt)
+
+
+def _halt(database: Database, tables: Set[str]) -> str:
+    from akshi_mesh.features.spend.store import SpendStore
+    from akshi_mesh.process.machine_clock import wall_ms
+
+    if tables.isdisjoint({"spend_switch", "spend_counts"}):
+        return ""
+    SpendStore(database).switch(is_on=True, at_ms=wall_ms())
+    return "paid actions are halted, until: akshi-node spend resume"

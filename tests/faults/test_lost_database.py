@@ -1,0 +1,80 @@
+"""A home knows whether it never had a database, or has lost it."""
+
+from contextlib import suppress
+from functools import partial
+
+import pytest
+
+from akshi_mesh.config.load import load_config
+from akshi_mesh.errors import OperatorError
+from akshi_mesh.feature import each
+from akshi_mesh.features.spend import operations as spend
+from akshi_mesh.stopped_node import call_offline
+from identity.errors import AkshiError
+from sync.storage.database import Database
+from tests.promises import world
+
+
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_a_home_whose_database_is_gone_says_so_and_pays_nothing_until_it_is_told(is_emptied):
+    with world.directory() as parent:
+        node = world.node(parent, "bob")
+        node.must("spend", "kill")
+        database = node.home / "node.db"
+        database.write_bytes(b"") if is_emptied else database.unlink()
+        node.must("spend", "days")  # may create another
+        for command in ("fsck", "doctor", "audit verify"):
+            told = node.type(*command.split())
+            assert told.code
+            assert "node.db was missing or empty" in told.out + told.err
+        with world.running(node):
+            assert "node.db was missing or empty" in str(node.type("status"))
+            assert node.process.client.call(spend.show).halted
+            assert node.type("fsck").code
+            node.must("spend", "resume")
+            assert not node.process.client.call(spend.show).halted
+        assert node.must("spend", "show").out.startswith("not halted")
+        node.must("fsck")
+
+
+def test_a_home_of_an_earlier_release_is_known_by_its_reserve():
+    with world.directory() as parent:
+        node = world.node(parent, "bob")
+        assert node.must("spend", "show").out.startswith("not halted")
+        (node.home / "reserve").touch()
+        assert node.must("spend", "show").out.startswith("halted: node.db was missing")
+
+
+# They ask a model or a registrar, or need more than a word.
+NOT_ASKED = ("inference_", "mcp_try_url", "fleet_init", "fleet_join", "agents_add_")
+WORDS = {str: "x", bytes: b"x", int: 1}
+
+
+def test_every_operation_and_check_works_on_a_database_with_few_tables():
+    """A command on a node that has never run creates only the tables that it needs."""
+    with world.directory() as parent:
+        node = world.node(parent, "bob")
+        home = node.process.home
+        config = partial(load_config, home.config_path, home=home.path)
+
+        def begin_anew():
+            for path in home.path.glob("node.*"):
+                path.unlink()
+            Database.open(str(home.database_path), schemas=()).close()
+
+        offline = [one for module in each("operations") for one in module.operations if one.offline]
+        for operation in (one for one in offline if not one.name.startswith(NOT_ASKED)):
+            needed = (one for one in operation.parameters.values() if one.default is one.empty)
+            kinds = {
+                one.name: getattr(one.annotation, "__origin__", one.annotation) for one in needed
+            }
+            begin_anew()
+            with suppress(OperatorError, AkshiError):  # a missing table is an error of apsw
+                arguments = {name: WORDS.get(kind, []) for name, kind in kinds.items()}
+                call_offline(home, config, operation, arguments)
+        for command in ("fsck", "fsck --repair", "config check", "models list", "journal verify"):
+            begin_anew()
+            node.must(*command.split())
+        for command in ("audit verify", "audit checkpoint", "status", "approvals list", "stop"):
+            begin_anew()
+            assert "bug" not in node.type(*command.split()).err
