@@ -65,7 +65,7 @@ class NodeServices(NodeContext):
         refusal: the reason why no agent may start here, or None.
         zygote: the process that starts workers.
         start_zygote: starts it if it does not run.
-        stopping: called when the node must end, even if its loop hangs.
+        stopping: called with the seconds after which the node must end, even if its loop hangs.
     """
 
     trust: trust.TrustService
@@ -83,7 +83,7 @@ class NodeServices(NodeContext):
         refusal: str | None,
         zygote: Zygote,
         start_zygote: Callable[[], Awaitable[object]],
-        stopping: Callable[[], None],
+        stopping: Callable[[float], None],
     ) -> None:
         super().__init__(home, config, database, key)
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it

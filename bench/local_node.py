@@ -65,7 +65,7 @@ async def local_node(node: NodeProcess) -> AsyncIterator[NodeServices]:
                 refusal=None,
                 zygote=zygote,
                 start_zygote=partial(nursery.start, zygote.run),
-                stopping=lambda: None,
+                stopping=lambda _: None,
             )
             for run in services.connect():
                 await nursery.start(run)

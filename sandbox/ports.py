@@ -30,6 +30,7 @@ from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.spend import SpendPort
 from sandbox.errors import Fault
+from sandbox.pacing.drain import OpenActs
 from sandbox.pacing.spans import OFF, Tracer
 from sandbox.rules.approvals import Decision, Question
 from sandbox.rules.budget import Money
@@ -305,3 +306,4 @@ class Ports:
     parking: ParkingPort | None = None
     on_cancel: OnCancelPort | None = None
     tracer: Tracer = OFF
+    acts: OpenActs = field(default_factory=OpenActs)

@@ -8,10 +8,11 @@
         ▼                                       ▼ broke the jail       ▼
      stopped (why)  ◀───────────────────────────┴──────────────────────┘ ── `start` ──▶ starting
 
-An error of a guest ends its task, not the agent. Repeated failures of workers stop the agent; a
-violation of the jail stops it immediately. While an agent is held, its tasks wait. After it has
-stopped by itself, its tasks fail with the reason. A task that has begun keeps its code, and so it
-also runs while the agent's files are not approved or cannot be used.
+An error of a guest ends its task, not the agent. A task whose worker is killed from outside runs
+again. Repeated failures of workers stop the agent; a violation of the jail stops it immediately.
+While an agent is held, its tasks wait. After it has stopped by itself, its tasks fail with the
+reason. A task that has begun keeps its code, and so it also runs while the agent's files are not
+approved or cannot be used.
 """
 
 import contextlib
@@ -45,6 +46,7 @@ from sandbox.errors import (
     first_of,
 )
 from sandbox.jail.memory import TreeMemory
+from sandbox.pacing import drain
 from sandbox.ports import (
     AttemptCancelled,
     AttemptCompleted,
@@ -62,6 +64,7 @@ from sandbox.runtimes.base import CodePort, Image, Runtime, StartFailed
 # that lost its trust must end within a second, so this must be shorter.
 CANCEL_GRACE_S = 0.5
 ATTEMPTS_MAX = 3  # attempts of one task if its workers are lost
+_KILLED_OFTEN = f"it was lost {ATTEMPTS_MAX} times, so the machine may lack memory"
 # The pause after a start that could not be recorded. It doubles, since a start may need a compiler.
 RETRY_S = 5.0
 RETRY_S_MAX = 120.0
@@ -135,6 +138,9 @@ class AgentRecords:
 
     def worker_lost(self, why: str) -> None:
         self._ports.log.note("agent.worker_lost", agent=self._name, why=why)
+
+    def draining(self, what: str) -> None:
+        self._ports.log.note("agent.draining", agent=self._name, waits_for=what)
 
     def admitted(self, contents: str) -> None:
         """Record that an image with these contents may run. Raises AuditUnavailable."""
@@ -416,6 +422,19 @@ class Agent:
         self._pool.dismiss_all()
         self._end_sessions(Ending.RESTARTED)
 
+    async def restart_in_order(self, on_restart: Callable[[], None]) -> None:
+        """Let the open acts arrive; then restart and start, unless the agent stopped meanwhile."""
+        acts, was_paused = self._agent_context.host_context.ports.acts, self._is_paused
+        with acts.draining(self.spec.name):
+            if what := acts.describe(self.spec.name):
+                self._records.draining(what)
+            with trio.move_on_after(drain.DRAIN_S):
+                await acts.wait_arrived(self.spec.name)
+            if was_paused or not self._is_paused:
+                on_restart()
+                self.restart()
+                self.start()
+
     async def reload(self, *, approved: str | None = None) -> str:
         """Load the current files and return their CID; running tasks finish in the old worker.
 
@@ -555,19 +574,35 @@ class Agent:
                 self._expected_s += _WEIGHT * (seat.computed_s - self._expected_s)
                 self._usage.run_s += trio.current_time() - began_s
                 self._usage.add_fuel(session.fuel_used)
-            if session.ending is Ending.RESTARTED and isinstance(
-                outcome, WorkerBroken | AttemptInterrupted
-            ):
-                continue
+            if isinstance(outcome, WorkerBroken | AttemptInterrupted):
+                session.attempt.drop_staged_sql()
+                if session.ending is Ending.RESTARTED:
+                    continue
             if not isinstance(outcome, WorkerBroken):
                 self._close(session, outcome, task)
                 return _traced(outcome, session.attempt)
-            if self._broken(outcome, task):
-                return AttemptFailed("violation", outcome.why)
-            if not outcome.may_retry:
-                return AttemptFailed("worker-fault", outcome.why)
             left -= 1
+            if outcome.was_killed and left:
+                await self._pause_after_kill(task.id, outcome.why)
+            elif self._broken(outcome, task):
+                return AttemptFailed("violation", outcome.why)
+            elif outcome.was_killed:
+                return AttemptFailed("worker-fault", f"{outcome.why}; {_KILLED_OFTEN}")
+            elif not outcome.may_retry:
+                return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "its process ended too often")
+
+    async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
+        """Give the machine time to free memory.
+
+        The kill is no failure of the agent: one shortage may take the workers of all its tasks.
+        """
+        self._records.worker_lost(why)
+        self._pool.restarts += 1
+        self._pool.dismiss_all()  # the idle workers may be dead, too
+        with trio.move_on_after(self.spec.restart_backoff_s):
+            while not (self._admitted[task_id] or self._is_paused):
+                await self._changed.wait()
 
     def _seat(self, task: TaskRun, lease: Lease) -> Seat:
         return Seat(
@@ -774,6 +809,11 @@ class Supervisor:
         self._held_why = ""
         self.on_room: Callable[[str], None] = lambda _agent: None  # `places` of it has grown
         self._ran = trio.Event()  # set if a task has run since the last write of audit records
+
+    @property
+    def acts(self) -> drain.OpenActs:
+        """The acts outside the node that an orderly end waits for."""
+        return self._host_context.ports.acts
 
     def hold_all(self, why: str) -> None:
         """Start no agent until its owner does; `why` is for the status. Call this before `run`."""

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from sandbox.errors import SandboxError
-from sandbox.gate import Request, whole
+from sandbox.gate import AGAIN, BEGUN, Request, whole
 from sandbox.hostcall import STARTED_MAX
 from sandbox.ports import CallMemory, RememberedAnswer
 
@@ -77,6 +77,8 @@ class AnswerMemory:
         elif found.answer[:1] == _MARK and found.request_hash == request.hash:
             self._marked.add(request.number)
             return WaitMark.decode(found.answer)
+        elif request.function.is_repeatable and found.answer in (BEGUN, AGAIN):
+            self._marked.add(request.number)
         return found
 
     def earlier_calls(self) -> dict[int, bytes | None]:
@@ -101,6 +103,8 @@ class AnswerMemory:
 
     def conclude(self, request: Request, answer: bytes) -> None:
         """Replace the mark of a call that had begun by its answer."""
+        if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
+            answer = AGAIN
         self._store.conclude(self._task_id, request.number, answer)
 
     def store_some(self) -> bool:

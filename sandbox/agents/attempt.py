@@ -22,6 +22,7 @@ only its own session, until the deadline.
 
 import contextlib
 import math
+import signal
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import partial
@@ -57,6 +58,7 @@ from sandbox.errors import (
 from sandbox.formats import guest_json
 from sandbox.formats.json_cbor import VALUES_MAX
 from sandbox.gate import (
+    AGAIN,
     BEGUN,
     Answer,
     Ask,
@@ -177,6 +179,11 @@ class Attempt:
         """Cancel the open calls, because their answers are not needed any more."""
         self.context.abandon()
 
+    def drop_staged_sql(self) -> None:
+        """Roll back the statements of this attempt, because the next one runs them again."""
+        if self.has_staged_sql and self._ports.databases is not None:
+            self._ports.databases.roll_back(self.task.id)
+
     def accept(self, call: Call) -> None:
         """Take `call` in its order; `answer` may follow later ones. Raises ProtocolBroken."""
         # The node numbers the calls of a native program, by those of its earlier attempts.
@@ -233,11 +240,12 @@ class Attempt:
             return _TOO_MUCH
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
-        if _uses_data(request) and self.context.seat is not None:
-            try:
+        try:
+            if _uses_data(request) and self.context.seat is not None:
                 await self.context.seat.take_turn()
-            except ActFailed as cancelled:
-                return cancelled.fault
+            await opened.wait_admitted()
+        except ActFailed as cancelled:
+            return cancelled.fault
         answer = await self._play_in_span(request)
         self.context.note_answer(call, answer)
         self._trace(request, answer)
@@ -365,6 +373,7 @@ class Attempt:
                 try:
                     if isinstance(step, Ask):
                         reply = await self._ask(step, call)
+                        await call.wait_admitted()
                     elif isinstance(step, WaitForDisk):
                         reply = await call.wait_with_clock_paused(_wait_for_disk(step.failures))
                     elif step.request.function.is_at_once:
@@ -439,6 +448,8 @@ class Attempt:
                 self._answers.roll_back()
             case Conclude(request, answer):
                 self._answers.conclude(request, answer)
+                if answer == AGAIN:  # the next prompt may be free
+                    self._priced.discard(request.number)
             case Consume():
                 self._consume(step)
             case Reserve():
@@ -600,6 +611,7 @@ CallerT = TypeVar("CallerT", bound=CallAnswerer)
 
 @dataclass(slots=True)
 class _StartedCall:
+    is_outside: bool
     has_ended: trio.Event = field(default_factory=trio.Event)
     answer: Answer = ""
 
@@ -634,6 +646,10 @@ class WorkerSession(Generic[CallerT]):
     def deadline_s(self) -> float:
         return self.attempt.deadline_s
 
+    @property
+    def _is_native(self) -> bool:
+        return bool(self.attempt.agent_context.spec.command)
+
     def expire(self) -> None:
         """Kill the worker at its deadline, without using the loop; `abandon` follows."""
         if self.ending is None:
@@ -659,7 +675,10 @@ class WorkerSession(Generic[CallerT]):
             self.worker.kill()
             how = await self.worker.wait()
             return self._explained() or WorkerBroken(
-                f"{lost}: {how}", is_violation=how.violation, may_retry=how.was_lost
+                f"{lost}: {how}",
+                is_violation=how.violation,
+                may_retry=how.was_lost,
+                was_killed=how.signal == signal.SIGKILL and not self._is_native,
             )
 
     async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
@@ -668,19 +687,27 @@ class WorkerSession(Generic[CallerT]):
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
         outcome: Outcome | WorkerBroken = AttemptParked()
-        if self.attempt.agent_context.spec.command:
+        if self._is_native:
             self._sending = trio.Lock()
         async with trio.open_nursery() as self.nursery:
             try:
                 outcome = self._outcome_of(await self._serve_calls(frame))
             except Exception as failure:  # raised when the started calls are settled
                 self._failure = self._failure or failure
+            if isinstance(self._failure, WorkerLost) and not self._is_native:
+                await self._wait_acts_ended()
             if self._started:
                 self.attempt.abandon()
         self.nursery = None
         if self._failure is not None:
             raise self._failure
         return outcome
+
+    async def _wait_acts_ended(self) -> None:
+        """Let the started acts of a lost worker arrive, for the next attempt. `end` cuts them."""
+        for started in self._started.values():
+            if started.is_outside:
+                await started.has_ended.wait()
 
     async def _serve_calls(self, frame: Frame) -> Frame:
         """Answer the calls from `frame` on, and return the first frame that is no call."""
@@ -718,7 +745,9 @@ class WorkerSession(Generic[CallerT]):
         if len(self._started) >= STARTED_MAX:
             raise ProtocolBroken("worker", why=f"more than {STARTED_MAX} started calls")
         self.attempt.accept(call)
-        self._started[call.number] = started = _StartedCall()
+        function = function_of(call)
+        is_outside = function is not None and function.effect is Effect.OUTSIDE
+        self._started[call.number] = started = _StartedCall(is_outside)
         self.nursery.start_soon(self._answer_started, call, started)
 
     async def _answer_started(self, call: Call, started: _StartedCall) -> None:
@@ -790,6 +819,7 @@ class WorkerBroken:
     why: str
     is_violation: bool = False
     may_retry: bool = False  # the worker was lost together with the zygote, which is not its fault
+    was_killed: bool = False  # from outside, as the kernel does when the machine lacks memory
 
 
 def _completed(text: str) -> Outcome:

@@ -65,9 +65,10 @@ class OpenHostCall:
             PortRefused: it did not happen; with the code `unknown`, it may have happened.
         """
         request, self.spent = self.request, None
-        await self._refuse_leak()
-        with self._shared.performing(self):
-            answer = await request.call.perform(self, target)
+        with self._counted(target):
+            await self._refuse_leak()
+            with self._shared.performing(self):
+                answer = await request.call.perform(self, target)
         # Escaping makes an answer longer than the limit that it was checked with before. An answer
         # that no frame can hold must not reach the worker's channel.
         bytes_max = answer_bytes_max(request.function.name)
@@ -76,6 +77,18 @@ class OpenHostCall:
             code = FaultCode.UNKNOWN if is_done else FaultCode.INVALID
             raise ActFailed(code, f"the answer is over {bytes_max} bytes")
         return answer
+
+    async def wait_admitted(self) -> None:
+        """Keep an act outside from beginning while its agent or the node ends. Raises ActFailed."""
+        acts, agent = self.ports.acts, self.task.agent
+        while self.request.function.effect is Effect.OUTSIDE and acts.is_draining(agent):
+            await self.wait_with_clock_paused(self.waited(acts.wait_admitted(agent)))
+
+    def _counted(self, target: str) -> AbstractContextManager[None]:
+        """Let an orderly end wait for the block, if the call is an act outside."""
+        if self.request.function.effect is not Effect.OUTSIDE:
+            return nullcontext()
+        return self.ports.acts.act(self.task.agent, self.request.call.scope(target))
 
     async def _refuse_leak(self) -> None:
         """Raise ActFailed if the guest's text contains a secret that would be stored or sent.
@@ -210,7 +223,7 @@ class OpenHostCall:
         return found.reason if isinstance(found, Deny) else None
 
     def still_wanted(self) -> str | None:
-        return "the task is being cancelled" if self._shared.is_abandoned else self.still_allowed()
+        return self._shared.why_abandoned if self._shared.is_abandoned else self.still_allowed()
 
     def still_paying(self) -> str | None:
         return KILL_SWITCH if self._node.spend_halted else None

@@ -592,20 +592,26 @@ class TaskContext:
         for scope in self._scopes:
             scope.cancel()
 
+    @property
+    def why_abandoned(self) -> str:
+        """The reason why the open calls were cut off."""
+        if self.is_cancelled:
+            return "the task is being cancelled"
+        return self._node.stopped or "the agent's work on the task has ended"
+
     async def waited(
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
-        """Wait for `answer`, and cancel it if the task is being cancelled.
+        """Wait for `answer`, and cancel it if the attempt is abandoned.
 
         Args:
             answer: the coroutine to wait for.
             leaves: whether a cancelled request may have left the node, with an unknown outcome;
-                then it
-                does not start if the task is being cancelled.
+                then it does not start if the attempt is abandoned.
         """
         if leaves and self.is_abandoned:
             answer.close()
-            raise ActFailed(FaultCode.CANCELLED, "the task is being cancelled")
+            raise ActFailed(FaultCode.CANCELLED, self.why_abandoned)
         with trio.CancelScope() as scope:
             if self.is_abandoned:
                 scope.cancel()
@@ -615,8 +621,8 @@ class TaskContext:
             finally:
                 self._scopes.remove(scope)
         if leaves:
-            raise ActFailed(FaultCode.UNKNOWN, "it was cut off: the task is being cancelled")
-        raise ActFailed(FaultCode.CANCELLED, "the task is being cancelled")
+            raise ActFailed(FaultCode.UNKNOWN, f"it was cut off: {self.why_abandoned}")
+        raise ActFailed(FaultCode.CANCELLED, self.why_abandoned)
 
     def log(self, level: str, text: str) -> None:
         """Write a line into the node's log, or only count it if the agent exceeded its limit."""

@@ -43,7 +43,7 @@ class Effect(StrEnum):
     NONE only affects the task. READ changes nothing. LOCAL changes the node's database, in the
     transaction that also stores the answer. STAGED makes changes that only the task sees until it
     ends; a later attempt repeats them. OUTSIDE leaves the node and cannot be undone, so it happens
-    at most once.
+    at most once, unless the function `is_repeatable`.
     """
 
     NONE = "none"
@@ -340,6 +340,7 @@ class HostCall:
         capability: that the agent needs; None: the function only affects the task.
         effect: the kind of effect of a call.
         is_payment: every call costs money.
+        is_repeatable: its only effect is its cost, so a call whose answer is lost is made again.
         is_at_once: `perform` never yields to the loop, so its whole time can be measured.
         is_kept: the guest's text is stored or read by others, so it may contain no secret.
         has_other_targets: the node chooses the target, and another one if the first is unavailable.
@@ -354,6 +355,7 @@ class HostCall:
     capability: ClassVar[Capability | None]
     effect: ClassVar[Effect]
     is_payment: ClassVar[bool] = False
+    is_repeatable: ClassVar[bool] = False
     is_at_once: ClassVar[bool] = False
     is_kept: ClassVar[bool] = False
     has_other_targets: ClassVar[bool] = False

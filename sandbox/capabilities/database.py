@@ -30,6 +30,9 @@ class DatabasePort(Protocol):
     async def execute(self, agent: str, task_id: bytes, statement: Statement) -> str:
         """Stage a change; return the number of changed rows as JSON. Cancelled as `query`."""
 
+    def roll_back(self, task_id: bytes) -> None:
+        """Drop the staged changes of a task."""
+
 
 @dataclass(frozen=True, slots=True)
 class _RunSql(CallWithoutTarget):

@@ -800,6 +800,7 @@ class AskModel(CallWithoutTarget):
     past_tense = "asked a model"
     capability = Capability.INFERENCE
     effect = Effect.OUTSIDE
+    is_repeatable = True
     has_other_targets = True
     json_bytes_max = PROMPT_BYTES_MAX
 

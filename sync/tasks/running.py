@@ -195,12 +195,14 @@ class RunningTasks:
         """Return the reason why the task is held, or an empty string."""
         return self._held.get(task_id, "")
 
-    def waiting(self) -> list[bytes]:
-        """Return the held tasks, which wait for a person."""
+    def waiting(self, agent: str | None = None) -> list[bytes]:
+        """Return the held tasks, which wait for a person; of one agent, or of all."""
         # CROSS: SQLite would begin with the other table, and read every task.
         rows = self._db.rows(
             "SELECT task_id FROM tasks_running CROSS JOIN tasks_received ON id = task_id"
-            " WHERE held <> '' AND finished_ms IS NULL ORDER BY number"
+            " WHERE held <> '' AND finished_ms IS NULL AND agent = coalesce(?, agent)"
+            " ORDER BY number",
+            (agent,),
         )
         return [task_id for (task_id,) in rows]
 

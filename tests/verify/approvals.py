@@ -56,8 +56,8 @@ class Guest:
 
     pid = 0
 
-    def __init__(self, ready, calls):
-        self._ready, self._calls, self._task = ready, calls, None
+    def __init__(self, ready, calls, answers):
+        self._ready, self._calls, self._answers, self._task = ready, calls, answers, None
         self.frames, self._inbox = trio.open_memory_channel(math.inf)
 
     async def send(self, frame):
@@ -68,6 +68,7 @@ class Guest:
             else:
                 self._ready[self._task] = self
         else:
+            self._answers[self._task] = frame.result
             self.frames.send_nowait(GuestReturned(True, '[{"text":"done"}]', 0))
 
     async def receive(self):
@@ -91,6 +92,7 @@ class Outside:
 
     def __init__(self):
         self.ready, self.calls, self.paying, self.watched = {}, {}, {}, set()
+        self.answers = {}
 
     async def cid(self, _agent):
         return "cid"
@@ -99,9 +101,11 @@ class Outside:
         return SimpleNamespace(cid="cid", contents="a guest", close=lambda: None)
 
     async def start(self, _image, _limits):
-        return Guest(self.ready, self.calls)
+        return Guest(self.ready, self.calls, self.answers)
 
     def kill_all(self): ...
+
+    async def wait_killed(self): ...
 
     def moved(self, _deadline_s): ...
 
@@ -207,7 +211,7 @@ class PayingNode(Node):
             forced=forced,
             **clocks,
         )
-        ports = Ports(
+        self.ports = ports = Ports(
             *(CallLog(self.engine, self.store.running), others, others, audit, others, others),
             approvals=self._approvals,
             spend=self._wallet,
@@ -238,6 +242,7 @@ class PayingNode(Node):
 
     async def _run(self, task_status):
         async with trio.open_nursery() as process:
+            self._services = process
             for service in (self._supervisor, self._attempts, self._approvals):
                 await process.start(service.run)
             task_status.started(process.cancel_scope)

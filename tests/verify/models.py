@@ -5,13 +5,13 @@ from functools import cache
 import pytest
 from structlog.testing import capture_logs
 
-from tests.verify import allowlist, approvals, delivery, envelopes, journals, placing
+from tests.verify import allowlist, approvals, delivery, ends, envelopes, journals, placing
 from tests.verify.tlc import HOLDS, MODELS, VIOLATED, Graph, Instance, states_found
 from tests.verify.walk import Differs, planted, walk
 
 ALL = {
     one.MODEL.name: one.MODEL
-    for one in (allowlist, approvals, delivery, envelopes, journals, placing)
+    for one in (allowlist, approvals, delivery, ends, envelopes, journals, placing)
 }
 
 

@@ -316,13 +316,15 @@ async def stop(agents: "AgentService", agent: str) -> AgentInfo:
     return agents.stop(agent)
 
 
-@operations.changes()
+@operations.changes(timeout_s=RELOAD_S)
 async def restart(agents: "AgentService", agent: str) -> AgentInfo:
-    """Restart an agent at once, and run its interrupted tasks again.
+    """Restart an agent, and run its interrupted tasks again.
+
+    Its open prompts, requests and tools get up to 30 s to arrive first.
 
     Example: akshi-node agents restart reader
     """
-    return agents.restart(agent)
+    return await agents.restart(agent)
 
 
 @operations.changes(timeout_s=RELOAD_S)

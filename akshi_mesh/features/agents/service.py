@@ -363,13 +363,11 @@ class AgentService(StoppedAgents):
         self._note(name, "stopped")
         return self._info(runner.status)
 
-    def restart(self, name: str) -> AgentInfo:
-        """Replace the workers of an agent at once, and run its interrupted tasks again."""
+    async def restart(self, name: str) -> AgentInfo:
+        """Replace the workers of an agent in order, and run its interrupted tasks again."""
         runner = self.supervisor.agent(name)
         self._note(name, "restarted")
-        self.on_stop(name)
-        runner.restart()
-        runner.start()
+        await runner.restart_in_order(lambda: self.on_stop(name))
         return self._info(runner.status)
 
     async def reload(self, name: str, *, cid: str | None) -> AgentInfo:

@@ -21,6 +21,7 @@ import trio
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.approvals import queue
+from identity.trust import Capability
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (
     ApprovalClosed,
@@ -482,7 +483,7 @@ class LocalApprovals:
                 last = self.table.last_of_call(question.task_id, question.number)
             except MalformedApproval as malformed:
                 raise _denied(f"what was asked before cannot be read: {malformed.why}") from None
-            if last is not None and last.state is not ApprovalState.WITHDRAWN:
+            if last is not None and not _is_void(last):
                 if last.subject.hash == question.subject.hash:
                     return last.id
                 if last.is_open:
@@ -595,6 +596,13 @@ class LocalApprovals:
         if next_ms is None:
             return PAUSE_S_MAX if self.queue.askers() else float("inf")
         return min(max(0.0, (next_ms - self.clock.ms()) / 1_000), PAUSE_S_MAX)
+
+
+def _is_void(approval: Approval) -> bool:
+    """Return whether the call of `approval` needs a new question, as a lost prompt does."""
+    is_prompt = approval.subject.capability is Capability.INFERENCE
+    is_used = approval.state is ApprovalState.USED
+    return approval.state is ApprovalState.WITHDRAWN or (is_prompt and is_used)
 
 
 def _is_ahead(approval: Approval, now_ms: int) -> bool:

@@ -57,6 +57,7 @@ from sandbox.models.provider_answers import PartialAnswer
 from sandbox.models.provider_bodies import NONCE_BYTES, without_images
 from sandbox.models.provider_refusals import AnswerFailed, ErrorBody, ProviderRefused
 from sandbox.pacing import alarm
+from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
@@ -276,7 +277,7 @@ class Router:
         sent, halt = RequestContext(allowed), _Halt(allowed)
         received = None
         if halt.why is None:
-            async with halt.watched(), state.turns:
+            async with halt.watched(), queued_for(state.turns):
                 with share.charged():
                     inquiry = self._inquiry(agent, state.spec, route, prompt, sent)
                     attempts = _Attempts(inquiry, state, self.side, clean)

@@ -569,7 +569,11 @@ def build(node: NodeContext) -> McpService:
         environ=os.environ,  # of which a server gets what its configuration names
         secrets=node.secrets,
         logins=Logins(
-            node.database, secrets=node.secrets, keeper=node.hooks.secret_keeper, wall_ms=wall_ms
+            node.database,
+            secrets=node.secrets,
+            keeper=node.hooks.secret_keeper,
+            wall_ms=wall_ms,
+            acts=node.ports.acts,
         ),
     )
     service.changing = NodeSetup(node)

@@ -25,6 +25,7 @@ from akshi_mesh.cli.session import (
     command,
     print_report,
 )
+from akshi_mesh.cli.under_way import note_under_way
 from akshi_mesh.errors import Refused, Unreachable, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.node import operations
@@ -50,6 +51,7 @@ STOP_ANSWER_S = 1.0
 STOP_END_S = 1.0
 GIVE_UP_S = 10.0  # even SIGKILL does not end a process that waits for its disk
 POLL_S = 0.005
+SECOND_SIGNAL_S = 0.02  # two signals that wait together count as one
 RESTART_S = 300.0  # as for systemd; a person may have to type a passphrase
 _RUN = "to see why: akshi-node run"
 LINES_SHOWN = 200  # of the node's log, before those that follow
@@ -215,6 +217,8 @@ def stop(session: Session) -> None:
     except (NoNode, BadToken):  # the file of the token may be damaged
         note = ""
         _end(busy, signal.SIGTERM)  # the watchdog gets it even if the loop hangs
+        time.sleep(SECOND_SIGNAL_S)
+        _end(busy, signal.SIGTERM)  # so that it waits for no open request
     killed = False
     while (busy := _busy(session.home)) is not None:
         waited_s = time.monotonic() - began
@@ -249,6 +253,7 @@ def restart(session: Session) -> None:
     home_hooks().note_changed_agents(session, True)
     node, began_s = session.node(), time.monotonic()
     holder = session.home.lock_holder()
+    note_under_way(lambda: node.call(operations.under_way))
     try:
         node.call(operations.restart)
     except NotKnown as unknown:

@@ -79,10 +79,19 @@ async def stop(node: "NodeService") -> Done:
     return await node.stop()
 
 
-@operations.changes(timeout_s=RELOAD_S)
+@operations.changes(timeout_s=2 * RELOAD_S)
 async def restart(node: "NodeService") -> Done:
-    """End the node, and start it again with its runtime.toml as it is. Running tasks go on then."""
+    """End the node, and start it again with its runtime.toml as it is. Running tasks go on then.
+
+    Open prompts, requests and tools get up to 30 s to arrive first.
+    """
     return await node.restart()
+
+
+@operations.reads()
+async def under_way(node: "NodeService", agent: str | None = None) -> str:
+    """Return the open prompts, requests and tools that a restart would wait for, in words."""
+    return node.under_way(agent)
 
 
 @operations.reads()

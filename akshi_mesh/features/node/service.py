@@ -26,6 +26,7 @@ from akshi_mesh.api.shapes import (
 )
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.node.disk import DiskUse, check_presence
+from akshi_mesh.features.node.ending import NodeEnding
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.reload import ConfigReload
@@ -61,6 +62,7 @@ _STATES: Final[dict[LinkState, Literal["linked", "dialling", "down"]]] = {
 }
 FOUND_BY: Final[tuple[Literal["lan", "peers"], ...]] = ("lan", "peers")
 REACH_S: Final = 15.0  # the local network and common peers are asked every 10 s
+HELD_SHOWN_MAX: Final = 20  # tasks that the status names
 TABLES = ()
 log = structlog.get_logger()
 STOPPED_S = 0.5  # the kernel needs some ms to take 20 processes down; `stop` waits 1 s for us
@@ -231,12 +233,13 @@ class NodeService:
         reload: applies a changed configuration.
         started: when the node began to start.
         clock: of the node.
-        stopping: called when the node must end, whatever its loop does.
+        stopping: called with the seconds after which the node must end, whatever its loop does.
 
     Attributes:
         turns: of the node's event loop.
         bound: the address at which the node listens, if it does.
         ready_s: how long the start took.
+        ending: ends the node.
         new_start: tells the process to start again after its end.
     """
 
@@ -262,7 +265,7 @@ class NodeService:
         reload: ConfigReload,
         started: Moment,
         clock: Callable[[], Moment],
-        stopping: Callable[[], None],
+        stopping: Callable[[float], None],
     ) -> None:
         self.did = did
         self.peers = peers
@@ -288,9 +291,13 @@ class NodeService:
         self._warnings = warnings
         self._started = started
         self._clock = clock
-        self._stopping = stopping
-        self._is_ending = False
         self._not_held = ""  # for the answer to `stop`, if even the reserve has no room
+        self.ending = NodeEnding(
+            supervisor,
+            interrupt_tasks=lambda by_owner: self.interrupt_tasks(by_owner=by_owner),
+            stopping=stopping,
+            stopped_s=STOPPED_S,
+        )
         self._examined: MachineReport | None = None
         self._version = metadata.version("akshi-mesh")  # reads and parses files
 
@@ -334,7 +341,11 @@ class NodeService:
         yield from (f"{one['why']}: {one['remedy']}" for one in check_presence(self._home))
         for agent, why in self._databases.troubles().items():
             yield f"the database of agent {agent}: {why}: akshi-node fsck"
-        for task_id in self._running.waiting():
+        yield from self.ending.warnings()
+        held = self._running.waiting()
+        if len(held) > 1:
+            yield f"{len(held)} tasks were interrupted; to run all: akshi-node task resume --all"
+        for task_id in held[:HELD_SHOWN_MAX]:
             task = task_id.hex()[:8]
             yield (
                 f"task {task} waits for a person: {self._running.why_held(task_id)}; to run it:"
@@ -344,10 +355,11 @@ class NodeService:
     async def stop(self) -> Done:
         """Kill every agent; the node ends when the answer is out."""
         self.new_start.is_wanted = False
-        return await self._end(by_owner=True)
+        done = await self.ending.at_once()
+        return {"note": done["note"] + self._not_held}
 
     async def restart(self) -> Done:
-        """Do the same as `stop`, but hold no task, and start again.
+        """End in order, and start again.
 
         Raises:
             BadRequest, Denied: the start would fail; the node goes on.
@@ -362,19 +374,13 @@ class NodeService:
         if why := self.new_start.refusal():
             remedy = restart_by_hand(self._home, os.getpid())
             raise Denied(f"the node cannot start itself again: {why}", hint=remedy)
-        if not self._is_ending:  # `stop` wins
+        if not self.ending.has_begun:  # `stop` and a signal win
             self.new_start.is_wanted = True
-        return await self._end(by_owner=False)
+        return await self.ending.in_order()
 
-    async def _end(self, *, by_owner: bool) -> Done:
-        self._is_ending = True
-        self._stopping()
-        self._supervisor.stop_now()
-        self.interrupt_tasks(by_owner=by_owner)
-        with trio.move_on_after(STOPPED_S) as late:
-            await self._supervisor.wait_stopped()
-        agents = "every agent was killed" if late.cancelled_caught else "every agent has ended"
-        return {"note": f"{agents}; the node ends now{self._not_held * by_owner}"}
+    def under_way(self, agent: str | None) -> str:
+        """Return the acts that an orderly end would wait for, in words; None: of all agents."""
+        return self._supervisor.acts.describe(agent)
 
     def interrupt_tasks(self, *, by_owner: bool) -> None:
         """Record that no task ends this node; if `by_owner`, the running ones wait for a person."""
@@ -439,7 +445,7 @@ def build(
     approvals_waiting: Callable[[], int],
     read_config: Callable[[], Config],
     check_config: Callable[[Config], None],
-    stopping: Callable[[], None],
+    stopping: Callable[[float], None],
 ) -> NodeService:
     """Construct the service of a running node, after all other features."""
 

@@ -47,7 +47,8 @@ KillMode=mixed
 # If the kernel kills an agent for lack of memory, the node goes on.
 OOMPolicy=continue
 TimeoutStartSec=300
-TimeoutStopSec=15
+# Open prompts and requests get 30 s to arrive.
+TimeoutStopSec=45
 PassEnvironment=AKSHI_SPEND_KILL_SWITCH AKSHI_PASSPHRASE_FILE
 UMask=0077
 LimitCORE=0

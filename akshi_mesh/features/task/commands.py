@@ -68,7 +68,7 @@ def register(app: click.Group) -> None:
     command(app, "conversations")(conversations)
     command(app, "turns")(turns)
     operation_command(app, operations.cancel, _print_cancelled)
-    operation_command(app, operations.resume, _print_state)
+    command(app, "resume")(resume)
     derived_command(app, operations.replay, _show_replayed)
 
 
@@ -307,6 +307,35 @@ def _show_replayed(session: Session, replayed: operations.TaskReplayed, _: Given
 def _agreement(replayed: TaskReplayed) -> str:
     calls = output.plural(replayed["calls"], "call")
     return f"the same: {calls}, and the same answer, in a fresh worker of {replayed['agent']}"
+
+
+def resume(
+    session: Session,
+    task_id: Annotated[
+        str | None, Argument("ID", help="Id of the task, or its first 8 digits.")
+    ] = None,
+    *,
+    every: Annotated[bool, Option("--all", help="Resume all interrupted tasks.")] = False,
+    agent: Annotated[
+        str | None, Option(metavar="NAME", help="Resume all interrupted tasks of this agent.")
+    ] = None,
+) -> None:
+    """Run a task again that was interrupted when the node stopped or crashed.
+
+    Example: akshi-node task resume 9b1c02de
+    """
+    if (task_id is None) != (every or agent is not None):
+        raise UsageError("name one task by its ID, or several by --all or --agent NAME")
+    if task_id is None:
+        ids = session.call(operations.resume_all, agent)
+        text = (
+            f"resumed {output.plural(len(ids), 'task')}" if ids else "no task waits to be resumed"
+        )
+        session.answer({"resumed": ids}, text=text)
+    elif session.as_json:
+        output.print_json(session.call(operations.resume, task_id))
+    else:
+        _print_state(session.call(operations.resume, task_id))
 
 
 def _print_state(task: TaskInfo) -> None:

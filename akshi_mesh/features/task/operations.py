@@ -400,6 +400,12 @@ async def resume(tasks: "TaskService", task_id: TaskId) -> TaskInfo:
 
 
 @operations.changes(timeout_s=PATIENT_S)
+async def resume_all(tasks: "TaskService", agent: str | None = None) -> list[str]:
+    """Run all interrupted tasks again, or those of one agent, and return their ids."""
+    return await tasks.resume_all(agent)
+
+
+@operations.changes(timeout_s=PATIENT_S)
 async def replay(tasks: "TaskService", task_id: TaskId) -> TaskReplayed:
     """Repeat a finished task with its recorded answers.
 

@@ -73,6 +73,7 @@ from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
 LONG_WAIT_S = 1.0  # after such a wait in vain, a peer is asked whether its agent runs
+RESUMED_AT_ONCE = 32  # tasks in one turn of the loop; each signs a note to its sender
 TABLES: Final = ()  # tasks are in those of the engine
 PREFIX_DIGITS_MIN = 8
 TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
@@ -404,10 +405,27 @@ class TaskService:
         view = self._view(task_id)
         if not self.running.why_held(view.id) or view.is_ended:
             raise BadRequest(f"task {view.id.hex()[:8]} does not wait for `task resume`")
-        with self.mesh.transaction():
-            self.running.release(view.id)
-            self.mesh.after_commit(self.mesh.tasks.handle(TaskResumed(view.id), self.clock()))
+        self._resume([view.id])
         return self._info(self.mesh.tasks.views.get(view.id))
+
+    async def resume_all(self, agent: str | None) -> list[str]:
+        """Resume the held tasks, the oldest first. Raises UnknownAgent."""
+        held, resumed = self.running.waiting(agent), []
+        if agent is not None and not held:
+            self.supervisor.agent(agent)
+        for start in range(0, len(held), RESUMED_AT_ONCE):
+            # A task may have ended, or have been resumed, since the last turn.
+            some = list(filter(self.running.why_held, held[start : start + RESUMED_AT_ONCE]))
+            self._resume(some)
+            resumed += [task_id.hex() for task_id in some]
+            await trio.lowlevel.checkpoint()
+        return resumed
+
+    def _resume(self, task_ids: list[bytes]) -> None:
+        with self.mesh.transaction():
+            for task_id in task_ids:
+                self.running.release(task_id)
+                self.mesh.after_commit(self.mesh.tasks.handle(TaskResumed(task_id), self.clock()))
 
     async def replay(self, task_id: str) -> TaskReplayed:
         view = self._view(task_id)

@@ -6,6 +6,7 @@ The text of a task is one stream for that search, so a secret is found wherever 
 """
 
 import codecs
+import zlib
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,6 +30,27 @@ WRITERS_MAX: Final = 2_048  # tasks; the preview of the one that wrote longest a
 CALLS_MAX: Final = 2 * STARTED_MAX  # of one task, whose text may still grow
 
 
+@dataclass(slots=True)
+class _CallText:
+    """The length and the checksum of the text of one call. A later attempt writes it again."""
+
+    length: int = 0
+    checksum: int = 0
+    checksum_again: int = 0  # of the part that was written again
+
+    def add(self, text: str, offset: int) -> bytes | None:
+        """Return the new part of `text`; None if the part before it is not the known text."""
+        known = self.length - offset
+        again, new = (part.encode(errors="replace") for part in (text[:known], text[known:]))
+        if known:
+            self.checksum_again = zlib.crc32(again, self.checksum_again if offset else 0)
+            if len(text) >= known and self.checksum_again != self.checksum:
+                return None
+        self.length = max(self.length, offset + len(text))
+        self.checksum = zlib.crc32(new, self.checksum)
+        return new
+
+
 class _Writer:
     """The text of one task on its way out. Without a `redactor`, none leaves."""
 
@@ -36,23 +58,24 @@ class _Writer:
         self.redactor = redactor
         self.offset = 0  # characters that have left
         self._decoder = codecs.getincrementaldecoder("utf-8")()
-        self._lengths: dict[int, int] = {}  # of the text of the latest calls, by number
+        self._texts: dict[int, _CallText] = {}  # of the latest calls, by number
         self._done = -1  # the calls up to this number have no more text
 
     def take(self, number: int, text: str, offset: int) -> str:
         """Return what may leave now. Raises AuditUnavailable if a find cannot be recorded."""
-        length = self._lengths.get(number, 0)
-        if (
-            self.redactor is None
-            or number <= self._done
-            or not offset <= length < offset + len(text)
-        ):
+        known = self._texts.get(number) or _CallText()
+        if self.redactor is None or number <= self._done or offset > known.length:
             return ""
-        self._lengths[number] = offset + len(text)
-        if len(self._lengths) > CALLS_MAX:
-            self._done = min(self._lengths)
-            del self._lengths[self._done]
-        data = text[length - offset :].encode(errors="replace")
+        data = known.add(text, offset)
+        if data is None:  # a prompt was asked again, and its answer has other words
+            self.redactor = None
+            return ""
+        if not data:
+            return ""
+        self._texts[number] = known
+        if len(self._texts) > CALLS_MAX:
+            self._done = min(self._texts)
+            del self._texts[self._done]
         return self._decoder.decode(self.redactor.feed(data))
 
     def end_line(self, number: int) -> str:

@@ -196,6 +196,12 @@ def test_watchdog_started_by_the_loop_needs_no_signal() -> None:
         assert process.wait(LIMIT_S) == -signal.SIGKILL
 
 
+def test_second_signal_ends_the_time_that_the_loop_has_asked_for() -> None:
+    then = f"watchman.arm({NEVER_S}); time.sleep(2 * {SHORT_S}); print('waits', flush=True)"
+    with program(f"{then}; time.sleep(60)", line="waits", grace_s=SHORT_S) as process:
+        assert end_of(process) == (-signal.SIGKILL, "")
+
+
 def test_signal_before_the_loop_ends_the_process() -> None:
     with program(first="time.sleep(60)", line="starts") as process:
         code, _ = end_of(process)

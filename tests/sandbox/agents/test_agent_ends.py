@@ -12,7 +12,7 @@ import trio
 import trio.testing
 
 from sandbox.agents import task_context
-from sandbox.agents.agent import Condition, Supervisor
+from sandbox.agents.agent import ATTEMPTS_MAX, Condition, Supervisor
 from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.ports import (
     AttemptCancelled,
@@ -147,15 +147,19 @@ async def test_killed_worker_is_replaced_a_limited_number_of_times(
     async def attack(number: int) -> None:
         outcomes.append(await world.run("spin", number))
 
+    sessions, killed = world.supervisor.agent("hostile").sessions, set()
     for number in range(3):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(attack, number)
-            await world.wait_until(lambda: world.status().running == 1)
-            (session,) = world.supervisor._runners["hostile"].sessions.values()
-            os.kill(session.worker.pid, signal.SIGKILL)
+            for _ in range(ATTEMPTS_MAX):
+                await world.wait_until(lambda: bool(set(sessions.values()) - killed))
+                (session,) = sessions.values()
+                killed.add(session)
+                os.kill(session.worker.pid, signal.SIGKILL)
         assert isinstance(outcomes[-1], AttemptFailed)
         assert outcomes[-1].code == "worker-fault"
-    assert world.status().restarts == 2
+        assert "lost 3 times" in outcomes[-1].why
+    assert world.status().restarts == 3 * ATTEMPTS_MAX - 1
     assert world.status().condition is Condition.STOPPED
     assert world.status().why.startswith("gave up after 3 failures")
 

@@ -8,6 +8,7 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.cli.under_way import note_under_way
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.dev import (
     dev,
@@ -148,10 +149,15 @@ def _list_of_peer(session: Session, peer: str) -> None:
 
 
 def restart(session: Session, agent: Annotated[str, Argument("AGENT")]) -> None:
-    """Restart an agent at once, and run its interrupted tasks again.
+    """Restart an agent, and run its interrupted tasks again.
+
+    Its open prompts, requests and tools get up to 30 s to arrive first.
 
     Example: akshi-node agents restart reader
     """
+    from akshi_mesh.features.node.operations import under_way
+
+    note_under_way(lambda: session.call(under_way, agent))
     info = session.call(operations.restart, agent)
     session.answer(info, text=f"{agent} {state_text(info)}")
     note_changed(session, only=agent)

@@ -29,8 +29,9 @@ from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTo
 from akshi_mesh.hooks import KeepSecret
 from identity.errors import AkshiError
 from sandbox.agent_spec import McpServerSpec
-from sandbox.errors import MalformedInput, PortRefused, RequestFailed
+from sandbox.errors import FaultCode, MalformedInput, PortRefused, RequestFailed
 from sandbox.formats import long_json
+from sandbox.pacing.drain import OpenActs
 from sandbox.pacing.rate import TokenBucket
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
@@ -59,6 +60,10 @@ _FILLER: Final = "short-oauth-value:"  # before a value that is too short for th
 _ERROR_CODE: Final = re.compile(r"[a-z_]{1,48}")  # other words of an issuer may hold a secret
 
 
+class _IssuerDown(RequestFailed):
+    """The issuer gave no verdict on the refresh token, so a later renewal may work."""
+
+
 @dataclass(eq=False, repr=False)
 class Logins:
     """The logins of all servers."""
@@ -68,6 +73,7 @@ class Logins:
     secrets: SecretsPort
     keeper: Callable[[], KeepSecret]
     wall_ms: Callable[[], int]
+    acts: OpenActs = field(default_factory=OpenActs)
     _known: dict[tuple[str, str], "Login"] = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
@@ -96,6 +102,7 @@ class Login:
         self._turn = trio.Lock()
         self._challenge = (0, "")
         self._why_not_renewed = ""
+        self._is_issuer_down = False  # at the last renewal
         self._not_before_ms: float = 0
         self._renewals = TokenBucket(burst=RENEWALS_AT_ONCE, per_s=1, now_s=self._now_s())
 
@@ -127,6 +134,8 @@ class Login:
         if self._stored()[0] is None:
             return f"it wants a login (HTTP status 401): {command}"
         why = f" ({self._why_not_renewed})" if self._why_not_renewed else ""
+        if self._is_issuer_down:
+            return f"the issuer of its login is down{why}; the login is kept, so try again later"
         return f"its login has expired{why}: {command}"
 
     async def renew_if_due(self) -> None:
@@ -146,17 +155,19 @@ class Login:
             if not self._renewals.take(self._now_s()):
                 return False
             who = {"agent": self._agent, "server": self.spec.name}
-            why = "its issuer does not answer"
+            why, is_down = "its issuer does not answer", True
+            act = self._logins.acts.act(self._agent, f"renewal of the login at {self.spec.name}")
             # A refresh token may work only once: a cancelled call must not lose the next one.
-            with trio.move_on_after(REQUEST_S, shield=True):
+            with act, trio.move_on_after(REQUEST_S, shield=True):
                 try:
                     await self._store(client, await self._exchange(client))
                 except AkshiError as failure:
                     why = failure.why if isinstance(failure, PortRefused) else str(failure)
+                    is_down = isinstance(failure, _IssuerDown)
                 else:
                     log.info("mcp.token_renewed", **who)
                     return True
-            self._why_not_renewed = why
+            self._why_not_renewed, self._is_issuer_down = why, is_down
             self._not_before_ms = self._logins.wall_ms() + PAUSE_MS
             log.warning("mcp.token_not_renewed", why=why, **who)
             return False
@@ -174,14 +185,19 @@ class Login:
         form = {"grant_type": "refresh_token", "refresh_token": refresh_token}
         form |= {"resource": client.resource} if client.resource else {}
         for headers, fields in _proofs(client, secret):
-            status, _, body = await ask_issuer(
-                "POST",
-                url,
-                [*_FORM_HEADERS, *headers],
-                urlencode(form | fields).encode(),
-                server=client.server_url,
-                issuer=self.spec.oauth_issuer or "",
-            )
+            try:
+                status, _, body = await ask_issuer(
+                    "POST",
+                    url,
+                    [*_FORM_HEADERS, *headers],
+                    urlencode(form | fields).encode(),
+                    server=client.server_url,
+                    issuer=self.spec.oauth_issuer or "",
+                )
+            except RequestFailed as failure:
+                if failure.code is FaultCode.NOT_ALLOWED:
+                    raise
+                raise _IssuerDown(failure.why) from failure
             found = await long_json.read(body)
             answer: dict[str, Any] = found if isinstance(found, dict) else {}
             if answer.get("error") not in ("invalid_client", "invalid_request"):
@@ -196,7 +212,7 @@ class Login:
             self._name, tokens.access_token, endpoint=_place(client.server_url), agent=self._agent
         )
         self.edition += 1
-        self._why_not_renewed, self._not_before_ms = "", 0
+        self._why_not_renewed, self._is_issuer_down, self._not_before_ms = "", False, 0
         renew_ms, life_s = None, tokens.expires_in_s
         if life_s is not None and 0 <= life_s < LIFE_S_MAX:
             renew_ms = self._logins.wall_ms() + int(max(life_s - EARLY_S, life_s / 2) * 1_000)
@@ -255,7 +271,9 @@ def _tokens_in(status: int, answer: dict[str, Any]) -> OAuthTokens:
     access, refresh, code = (answer.get(key) for key in ("access_token", "refresh_token", "error"))
     if status != 200 or not isinstance(access, str):
         is_named = isinstance(code, str) and _ERROR_CODE.fullmatch(code)
-        raise RequestFailed(f"its issuer answers {code if is_named else f'with status {status}'}")
+        is_down = status >= 500 or status in {408, 429} or code == "temporarily_unavailable"
+        kind = _IssuerDown if is_down else RequestFailed
+        raise kind(f"its issuer answers {code if is_named else f'with status {status}'}")
     try:
         life_s = float(answer.get("expires_in", math.inf))
     except (TypeError, ValueError):

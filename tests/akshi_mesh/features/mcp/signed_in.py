@@ -22,7 +22,7 @@ class LoginWorld(World):
         home = Home(folder / "home")
         home.create()
         self.vault = vault = secrets_world.World(home, database=database)
-        logins = Logins(
+        self.logins = logins = Logins(
             vault.database,
             secrets=vault.broker,
             keeper=lambda: vault.service.keep,

@@ -10,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import httpx2
 import pytest
@@ -26,10 +27,12 @@ from mcp.server.auth.settings import AuthSettings, ClientRegistrationOptions
 from mcp.server.mcpserver import MCPServer
 from mcp.shared.auth import OAuthToken
 
+from akshi_mesh.features.mcp.login import tokens
 from akshi_mesh.features.mcp.login.issuer import ask_issuer
 from akshi_mesh.features.mcp.login.tokens import PAUSE_MS, RENEWALS_AT_ONCE
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import ActFailed, FaultCode, RequestFailed
+from sandbox.pacing import drain
 from sandbox.rules.endpoint import Url
 from tests.akshi_mesh.features.mcp.signed_in import LoginWorld, consent
 from tests.akshi_mesh.features.mcp.test_http import served
@@ -161,6 +164,45 @@ async def test_a_login_that_the_issuer_has_ended_names_the_command(tmp_path: Pat
         assert await shown(world) == ("failed", failed.value.why)
         await world.sign_in()
         assert "done" in await world.call("work")
+
+
+@pytest.mark.parametrize(
+    "trouble", [(503, [], b"<h1>Down</h1>"), (429, [], b"{}"), RequestFailed("no connection")]
+)
+async def test_a_login_outlasts_an_issuer_that_is_down(trouble, tmp_path: Path) -> None:
+    async with protected() as issuer, LoginWorld(issuer.spec, tmp_path).running() as world:
+        await world.sign_in()
+        await world.call("work")
+        issuer.access.clear()
+        with (
+            patch.object(tokens, "ask_issuer", AsyncMock(side_effect=[trouble])),
+            pytest.raises(ActFailed, match=r"issuer .* is down .* the login is kept") as failed,
+        ):
+            await world.call("work")
+        assert "mcp login" not in failed.value.why
+        world.vault.now_ms += PAUSE_MS
+        assert "done" in await world.call("work")
+
+
+async def test_an_orderly_end_waits_for_a_renewal(tmp_path: Path) -> None:
+    async def ask_slowly(*arguments, **options):
+        said.append(world.logins.acts.describe())
+        is_asked.set()
+        await trio.sleep(2 * drain.LINGER_S)
+        return await ask_issuer(*arguments, **options)
+
+    said, is_asked = [], trio.Event()
+    async with protected() as issuer, LoginWorld(issuer.spec, tmp_path).running() as world:
+        await world.sign_in()
+        login = world.servers.login_of(world.servers.find(AGENT, "tools"))
+        edition = login.edition
+        with patch.object(tokens, "ask_issuer", ask_slowly):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(login.renew, edition)
+                await is_asked.wait()
+                await world.logins.acts.wait_arrived()
+                assert login.edition == edition + 1
+        assert said == [f"renewal of the login at tools of {AGENT}"]
 
 
 async def test_a_server_that_refuses_every_token_causes_few_renewals(tmp_path: Path) -> None:

@@ -1,0 +1,30 @@
+"""An orderly end waits for a bounded time, and `stop` for none."""
+
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+import trio
+
+from akshi_mesh.features.node.ending import NodeEnding
+from akshi_mesh.features.service.commands import UNIT
+from sandbox.pacing.drain import DRAIN_S, OpenActs
+
+
+@pytest.mark.parametrize(("stop_s", "killed_s"), [(None, DRAIN_S), (3.0, 3.0)])
+async def test_a_call_that_never_arrives_is_cut_off(autojump_clock, stop_s, killed_s):
+    killed, holds = [], []
+    supervisor = Mock(acts=OpenActs(), wait_stopped=AsyncMock())
+    supervisor.stop_now = lambda: killed.append(trio.current_time())
+    ending = NodeEnding(supervisor, interrupt_tasks=holds.append, stopping=Mock(), stopped_s=0.5)
+    with supervisor.acts.act("clerk", "prompt m"):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ending.in_order)
+            if stop_s is not None:
+                await trio.sleep(stop_s)
+                await ending.at_once()
+    assert killed == [killed_s]
+    assert holds[-1] is (stop_s is not None)
+
+
+def test_the_unit_waits_longer_than_the_node():
+    assert int(UNIT.partition("TimeoutStopSec=")[2].split()[0]) >= DRAIN_S + 10

@@ -1,0 +1,34 @@
+"""A drain waits for the acts that are under way, and keeps the others from beginning."""
+
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from sandbox.pacing.drain import LINGER_S, OpenActs, queued_for
+
+
+async def test_a_drain_without_acts_takes_no_time(autojump_clock):
+    acts = OpenActs()
+    with acts.act("other", "prompt m"):
+        await acts.wait_arrived("clerk")
+    await acts.wait_arrived()
+    assert trio.current_time() == 0
+
+
+async def test_a_queued_act_is_not_waited_for_and_lets_other_agents_pass(autojump_clock, nursery):
+    acts, turns, begun = OpenActs(), trio.CapacityLimiter(1), []
+
+    async def prompt(agent):
+        with acts.act(agent, "prompt m"):
+            async with queued_for(turns):
+                begun.append(agent)
+                await trio.sleep(10)
+
+    for agent in ("clerk", "clerk", "other"):
+        nursery.start_soon(prompt, agent)
+        await wait_all_tasks_blocked()
+    assert acts.describe() == "prompt m of clerk"
+    with acts.draining("clerk"):
+        await acts.wait_arrived("clerk")
+        assert (trio.current_time(), begun) == (10 + LINGER_S, ["clerk", "other"])
+    await acts.wait_none()
+    assert begun == ["clerk", "other", "clerk"]
