@@ -217,6 +217,15 @@ class InstalledAgent:
 
 
 @dataclass(frozen=True, slots=True)
+class NativeStart:
+    """How the program in a folder is started; with `a2a_port`, it is an A2A server."""
+
+    command: tuple[str, ...]
+    tier: int = 2
+    a2a_port: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class RightsGiven:
     """The rights that were written into `file`."""
 
@@ -441,12 +450,44 @@ async def add_builtin(
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
 async def add_file(
-    agents: "StoppedAgents", path: str, *, name: str | None = None, inherit: bool = False
+    agents: "StoppedAgents",
+    path: str,
+    *,
+    name: str | None = None,
+    inherit: bool = False,
+    once: bool = False,
+    allow: Sequence[str] = (),
+    budget: str | None = None,
+    trial: bool = True,
+    native: NativeStart | None = None,
+    cid: str | None = None,
 ) -> InstalledAgent:
-    """Add a Python file, its folder or a component of this machine as an agent without rights."""
-    from akshi_mesh.features.agents.changes.create import from_file
+    """Add a Python file, its folder, a component or a program of this machine as an agent.
 
-    return await agents.local.run(from_file, path, name, inherits=inherit)
+    It gets only `allow` and `budget`. By default it has the name of the file, and an `agent.py`
+    that of its folder. With `once`, as in `agents add` and the dashboard, the name is always that
+    of the file, and code that is an agent already is refused. With `cid`, only that code is taken.
+    A `native` program is not tried.
+    """
+    from akshi_mesh.features.agents.changes import create
+
+    terms = create.FileTerms(allow=allow, budget=budget, trial=trial, native=native, cid=cid)
+    return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
+
+
+@operations.reads(offline=True, timeout_s=INSTALL_S)
+async def name_for(
+    agents: "StoppedAgents",
+    path: str,
+    *,
+    name: str | None = None,
+    inherit: bool = False,
+    once: bool = False,
+) -> str:
+    """Return the name that `add_file` would give, or refuse the name or the place as it would."""
+    from akshi_mesh.features.agents.changes import create
+
+    return await agents.local.run(create.name_for, path, name, inherits=inherit, once=once)
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
-from typing import Any, Final, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, Protocol, TypeVar
 
 from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.api.operation import Operation
@@ -21,6 +21,9 @@ from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import MalformedInput
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.edit import ConfigEdit
 
 COMPILED: Final = ".wasm"
 # What hints write where they cannot know the target, and an example of what belongs there.
@@ -141,6 +144,32 @@ def entry(name: str, source: str, allowed: Allowed, **native: Any) -> dict[str, 
         if targets:
             section[str(DECLARATIONS[capability].section)] = {"allowed": list(targets)}
     return section
+
+
+def with_agent(
+    edit: "ConfigEdit", name: str, source: Path, allowed: Allowed, **native: Any
+) -> AgentSpec:
+    """Add an agent to `edit`, and return it as it is read there. The caller writes the file.
+
+    Raises:
+        UsageError: the file would not be valid with it.
+    """
+    folder = edit.path.parent
+    written = source.relative_to(folder) if source.is_relative_to(folder) else source
+    edit.append(("agents",), entry(name, str(written), allowed, **native))
+    made = next((spec for spec in edit.check().agents if spec.name == name), None)
+    if made is None or made.path != str(source) or made.capabilities != frozenset(allowed):
+        raise UsageError(f"{source} cannot be written into {edit.path}; write it by hand")
+    return made
+
+
+def refuse_program_folder(home: Home, folder: Path) -> None:
+    """Raise UsageError if a native program in `folder` would see what is not its own."""
+    for private in (home.path.resolve(), Path.home().resolve()):
+        if private.is_relative_to(folder.resolve()):
+            raise UsageError(f"the program could read {private}; give it a folder of its own")
+    if folder.resolve().is_relative_to(home.path.resolve()):
+        raise UsageError(f"no program may see the home of the node; move {folder} out of it")
 
 
 def refuse_journal_of_others(session: NodeAccess, name: str, allowed: Allowed) -> None:

@@ -1,19 +1,47 @@
-"""Add an agent that comes with the node, or one from a file of this machine."""
+"""Add an agent that comes with the node, or one from a file of this machine.
+
+These rules hold for the command line and the dashboard alike. The command first asks a person and
+installs libraries; it calls `name_for` before that, so that it does neither in vain.
+"""
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import trio
 
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.agents.changes.install import refuse_taken, run_new
+from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.cid import file_cid
-from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent
-from akshi_mesh.features.agents.rights import entry, read_budget, refuse_inheritance, spec_of
+from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, NativeStart
+from akshi_mesh.features.agents.rights import (
+    from_here,
+    read_allowed,
+    read_budget,
+    refuse_inheritance,
+    refuse_journal_of_others,
+    refuse_program_folder,
+    spec_of,
+    with_agent,
+)
+from identity.trust import Capability
 from sandbox.builtin import BUILTINS, FOLDER
+from sandbox.runtimes.python.source import read_source
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FileTerms:
+    """The arguments of the operation `add_file` that say how the agent runs."""
+
+    allow: Sequence[str]
+    budget: str | None
+    trial: bool
+    native: NativeStart | None
+    cid: str | None
 
 
 def from_builtin(
@@ -28,39 +56,86 @@ def from_builtin(
     """Write the agent with the capabilities that it needs, and run it. Raises UsageError."""
     if builtin not in BUILTINS:
         raise UsageError(f"no agent {builtin[:64]!r} comes with the node: {', '.join(BUILTINS)}")
-    refuse_taken(node, name)
+    reads = Capability.FILESYSTEM in BUILTINS[builtin].needs
+    _refuse_taken(node, name, hint=f"akshi-node agents allow {name} filesystem:DIR" * reads)
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
+    rights = _checked(node, [f"{Capability.FILESYSTEM}:{one}" for one in folders])
     edit, daily = node.edit(), read_budget(budget) if budget else None
-    add_builtin(edit, builtin, name=name, folders=list(map(_whole, folders)), budget=daily)
-    edit.write()
-    with edit.undone_on_failure():
-        node.reload()
-    return InstalledAgent(name, "", "", "", str(FOLDER / builtin), AgentWishes(), "")
+    places = [right.partition(":")[2] for right in rights]
+    add_builtin(edit, builtin, name=name, folders=places, budget=daily)
+    cid = read_source(FOLDER / builtin).cid
+    run_new(node, edit, name, cid)
+    return InstalledAgent(name, "", "", cid, str(FOLDER / builtin), AgentWishes(), "")
 
 
-def from_file(node: EditedNode, path: str, name: str | None, *, inherits: bool) -> InstalledAgent:
-    """Try a Python file, its folder or a component, and run it without any right.
+def name_for(node: EditedNode, path: str, name: str | None, *, inherits: bool, once: bool) -> str:
+    """Return the name under which the code at `path` may become an agent. Raises UsageError."""
+    source = _source(path)
+    name = name or (source.parent.name if source.stem == "agent" and not once else source.stem)
+    for spec in node.last_config().agents if once else ():
+        if spec.path == str(source):
+            why = f"{source} is agent {spec.name} in {node.path()} already"
+            raise UsageError(why, hint=f"akshi-node agents reload {spec.name}")
+    _refuse_taken(node, name)
+    if not inherits:
+        refuse_inheritance(node, name, source)
+    return name
+
+
+def from_file(
+    node: EditedNode, path: str, name: str | None, terms: FileTerms, *, inherits: bool, once: bool
+) -> InstalledAgent:
+    """Run a Python file, its folder, a component or a native program as a new agent.
 
     Raises:
         UsageError, InvalidAgent: it cannot start; nothing was written.
     """
+    name, source = name_for(node, path, name, inherits=inherits, once=once), _source(path)
+    allowed = read_allowed(_checked(node, terms.allow))
+    spec_of(name, str(source), allowed)  # raises if an allowlist is wrong
+    refuse_journal_of_others(node, name, allowed)
+    native: dict[str, Any] = {}
+    if terms.native is not None:
+        refuse_program_folder(node.home, source)
+        native = {"tier": terms.native.tier, "command": terms.native.command}
+        native |= {"a2a_port": terms.native.a2a_port} if terms.native.a2a_port else {}
+    edit = node.edit()
+    spec = with_agent(edit, name, source, allowed, **native)
+    if terms.budget is not None:
+        edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
+    cid = file_cid(spec)
+    if terms.cid not in (None, cid):
+        raise UsageError(f"{source} has changed meanwhile; add it again")
+    if terms.trial and not native and (why := trio.from_thread.run(node.trial, spec)):
+        hint = f"akshi-node agents add {source}" if "ModuleNotFound" in why else ""  # it installs
+        raise UsageError(f"{source.name} cannot start: {why}", hint=hint)
+    run_new(node, edit, name, cid)
+    return InstalledAgent(name, "", "", cid, str(source), AgentWishes(), "")
+
+
+def _refuse_taken(node: EditedNode, name: str, *, hint: str = "") -> None:
+    """Raise UsageError unless a new agent may have this name; one of `agents dev` gives way."""
+    spec_of(name, "agent.py", {})  # raises if the name is wrong
+    for spec in node.last_config().agents:
+        if spec.name.lower() == name.lower():
+            why = f"there is an agent {spec.name} already; choose another --name"
+            raise UsageError(why, hint=hint)
+
+
+def _source(path: str) -> Path:
     source = Path(placed(_whole(path), base=Path("/")))
     if not source.exists():
         raise UsageError(f"nothing at {source}")
-    name = name or (source.parent.name if source.stem == "agent" else source.stem)
-    refuse_taken(node, name)
-    if not inherits:
-        refuse_inheritance(node, name, source)
-    spec = spec_of(name, str(source), {})
-    cid = file_cid(spec)
-    if why := trio.from_thread.run(node.trial, spec):
-        hint = f"akshi-node agents add {source}" if "ModuleNotFound" in why else ""  # it installs
-        raise UsageError(f"{source.name} cannot start: {why}", hint=hint)
-    edit = node.edit()
-    edit.append(("agents",), entry(name, str(source), {}))
-    run_new(node, edit, name, cid)
-    return InstalledAgent(name, "", "", cid, str(source), AgentWishes(), "")
+    return source
+
+
+def _checked(node: EditedNode, rights: Sequence[str]) -> list[str]:
+    """Return `rights`, whose directories must be whole paths. Raises UsageError."""
+    for name, _, target in (right.partition(":") for right in rights):
+        if name == Capability.FILESYSTEM and target:
+            _whole(target)
+    return from_here(node, rights)
 
 
 def _whole(path: str) -> str:

@@ -1,4 +1,4 @@
-"""Write an agent into runtime.toml, with the capabilities that a person allows."""
+"""Prepare an agent for the operation `add_file`: install its libraries, try it, and ask."""
 
 import ast
 import json
@@ -19,6 +19,8 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.authoring.inspect import inspect
 from akshi_mesh.features.agents.authoring.libraries import (
     ENVIRONMENT,
@@ -33,14 +35,14 @@ from akshi_mesh.features.agents.commands.allow import (
     config_path,
     note_missing_model,
 )
+from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
     COMPILED,
     Allowed,
-    entry,
     from_here,
     read_allowed,
-    refuse_journal_of_others,
-    spec_of,
+    refuse_program_folder,
+    with_agent,
 )
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -85,8 +87,8 @@ class Choices:
     takes_settings: bool = False
 
 
-def write_agent(session: Session, source: Path, choices: Choices) -> str:
-    """Install an agent's libraries, try it, and write it into runtime.toml; return its CID.
+def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:
+    """Install an agent's libraries, try it, and add it.
 
     Without a terminal, only what `choices` names is allowed.
 
@@ -95,7 +97,6 @@ def write_agent(session: Session, source: Path, choices: Choices) -> str:
     """
     uses: Uses
     allowed = read_allowed(choices.allow)
-    _refuse_second(session, choices.name, source)
     if source.suffix == COMPILED:
         compiled = inspect(source)
         if compiled.component.problems:
@@ -108,8 +109,7 @@ def write_agent(session: Session, source: Path, choices: Choices) -> str:
         cid, uses = code.cid, _uses(source, code)
         if choices.has_trial:
             try_agent(source)
-    _write(session, choices, source, _asked(source, uses, allowed, choices.name))
-    return cid
+    return _add(session, choices, source, _asked(source, uses, allowed, choices.name), cid=cid)
 
 
 def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:
@@ -120,23 +120,17 @@ def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list
         allowed = _asked(Path(choices.name), wanted, allowed, choices.name)
     if budget is None and Capability.INFERENCE in allowed.keys() - named:
         budget = asked_budget(session)
-    texts = [
-        f"{capability}:{target}" if target else str(capability)
-        for capability, targets in allowed.items()
-        for target in targets or ("",)
-    ]
-    return from_here(session, texts), budget
+    return from_here(session, _texts(allowed)), budget
 
 
-def write_program(session: Session, project: NativeProject, choices: Choices) -> str:
+def write_program(session: Session, project: NativeProject, choices: Choices) -> InstalledAgent:
     """Write a native program as `write_agent` does. Without a tier, a person must agree to tier 2.
 
     Raises:
         UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
     """
     folder, allowed = project.folder, read_allowed(choices.allow)
-    _refuse_second(session, choices.name, folder)
-    native = {"tier": _agreed_tier(session, project, choices.tier), "command": project.command}
+    tier = _agreed_tier(session, project, choices.tier)
     with ExitStack() as undo:
         if project.requirements.wanted:
             make_environment(folder, project.requirements)
@@ -144,23 +138,19 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
             undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
             warn_of_outside_files(folder, project.command)  # a wheel can replace the program
         cid = ProgramFolder(folder).cid(project.command)
-        if port := _a2a_port(session, project, choices, native):
-            native["a2a_port"] = port
+        port = _a2a_port(session, project, choices, {"tier": tier, "command": project.command})
         allowed = _asked(folder, project.uses(), allowed, choices.name)
-        _write(session, choices, folder, allowed, **native)
+        native = NativeStart(tuple(project.command), tier, port)
+        done = _add(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
-    return cid
+    return done
 
 
 def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> int:
     folder, tiers = project.folder, get_args(get_type_hints(AgentSpec)["tier"])[1:]
     if tier not in (None, *tiers):
         raise UsageError(f"--tier: a native program wants {' or '.join(map(str, tiers))}")
-    for home in (session.home.path.resolve(), Path.home().resolve()):
-        if home.is_relative_to(folder.resolve()):
-            raise UsageError(f"the program could read {home}; give it a folder of its own")
-    if folder.resolve().is_relative_to(session.home.path.resolve()):
-        raise UsageError(f"no program may see the home of the node; move {folder} out of it")
+    refuse_program_folder(session.home, folder)  # before anything is installed or tried
     output.note(escape_text(f"{folder} is {project.kind}: {shlex.join(project.command)}"))
     is_there = not project.requirements.wanted  # else its program comes with its libraries
     is_wider = is_there and warn_of_outside_files(folder, project.command)
@@ -180,7 +170,8 @@ def _a2a_port(
         given = {"a2a_port": choices.a2a_port} if choices.a2a_port else {}
         # With a model, as its variables are in the environment only then. No request gets through.
         allowed: Allowed = {Capability.INFERENCE: ()}
-        _, spec = _edited(session, choices.name, project.folder, allowed, **native, **given)
+        edit = ConfigEdit(config_path(session))
+        spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
         port = try_program(spec, hidden=[str(session.home.path)], is_server=named is not None)
     if choices.a2a_port or port == 0 or (port is None and named is None):
         return choices.a2a_port
@@ -192,16 +183,6 @@ def _a2a_port(
         raise UsageError("it seems to be an A2A server; name its port with --a2a-port PORT")
     output.note(f"it is an A2A server: a2a_port = {port}; --a2a-port names another")
     return port
-
-
-def _refuse_second(session: Session, name: str, source: Path) -> None:
-    for spec in session.last_config().agents:
-        if spec.path == str(source):
-            why = f"{source} is agent {spec.name} in {config_path(session)} already"
-            raise UsageError(why, hint=f"akshi-node agents reload {spec.name}")
-        if spec.name.lower() == name.lower():
-            raise UsageError(f"there is an agent {spec.name} already; choose another --name")
-    spec_of(name, str(source), {})  # raises if the name is wrong
 
 
 def _refuse_shared_libraries(session: Session, source: Path) -> None:
@@ -227,25 +208,46 @@ def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
     return bool(outside)
 
 
-def _write(
-    session: Session, choices: Choices, source: Path, allowed: Allowed, **native: Any
-) -> None:
-    name, budget = choices.name, choices.budget
-    typed = (f"{Capability.FILESYSTEM}:{one}" for one in allowed.get(Capability.FILESYSTEM, ()))
-    allowed = {**allowed, **read_allowed(from_here(session, typed))}
-    spec_of(name, str(source), allowed)  # raises if the name or an allowlist is wrong
-    refuse_journal_of_others(session, name, allowed)
+def _add(
+    session: Session,
+    choices: Choices,
+    source: Path,
+    allowed: Allowed,
+    *,
+    cid: str,
+    native: NativeStart | None = None,
+) -> InstalledAgent:
+    name, budget, rights = choices.name, choices.budget, from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
         budget = asked_budget(session)  # a script that names its rights is asked nothing
-    edit, _ = _edited(session, name, source, allowed, **native)
-    if budget is not None:
-        edit.set((*edit.agent(name), "spend", "daily"), budget)
-    edit.write()
+    with noting_compilation():
+        done = session.call(
+            operations.add_file,
+            str(source),
+            name=name,
+            inherit=choices.inherits,
+            once=True,
+            allow=rights,
+            budget=budget,
+            trial=False,  # it was tried before a person was asked
+            native=native,
+            cid=cid,
+        )
+    edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use {', '.join(allowed) or 'no capability'}")
     if Capability.INFERENCE in allowed:
         note_missing_model(edit, name)
     if Capability.MCP in allowed:
         output.hint(f"akshi-node mcp add NAME --agent {name} -- COMMAND")
+    return done
+
+
+def _texts(allowed: Allowed) -> list[str]:
+    return [
+        f"{capability}:{target}" if target else str(capability)
+        for capability, targets in allowed.items()
+        for target in targets or ("",)
+    ]
 
 
 def _uses(source: Path, code: Source) -> Uses:
@@ -365,26 +367,3 @@ def _hosts(tree: ast.Module) -> Iterator[str]:
             found = _HOST.match(node.value)
             if found:
                 yield found[1].removeprefix("https://")
-
-
-# --- runtime.toml ---------------------------------------------------------------------------------
-
-
-def _edited(
-    session: Session, name: str, source: Path, allowed: Allowed, **native: Any
-) -> tuple[ConfigEdit, AgentSpec]:
-    """Return the configuration with the agent, not written yet, and the agent as it is read there.
-
-    Raises:
-        UsageError: the file would not be valid with it.
-    """
-    edit = ConfigEdit(config_path(session))
-    edit.append(("agents",), entry(name, _written(source, edit.path.parent), allowed, **native))
-    made = next((spec for spec in edit.check().agents if spec.name == name), None)
-    if made is None or made.path != str(source) or made.capabilities != frozenset(allowed):
-        raise UsageError(f"{source} cannot be written into {edit.path}; write it by hand")
-    return edit, made
-
-
-def _written(source: Path, folder: Path) -> str:
-    return str(source.relative_to(folder) if source.is_relative_to(folder) else source)

@@ -12,14 +12,13 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.errors import BadNews, OperatorError, UsageError
+from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.rights import (
     from_here,
     read_allowed,
     read_budget,
 )
-from akshi_mesh.features.node import operations as node_operations
 from identity.trust import Capability
 from sandbox.rules.budget import Money
 
@@ -73,17 +72,6 @@ def note_missing_model(edit: ConfigEdit, name: str) -> None:
     elif (currency := _currency(edit)) and not edit.get((*edit.agent(name), "spend")):
         output.note(f"{name} has no budget, so it cannot ask a model that has a price")
         output.hint(f"akshi-node agents allow {shlex.quote(name)} --budget 2.00{currency}")
-
-
-def reload_node(session: Session) -> None:
-    """Let a running node use runtime.toml as it is written. Raises BadNews."""
-    with session.node_or_lock() as node:
-        try:
-            if node is not None:
-                node.call(node_operations.reload)
-        except OperatorError as failure:
-            why = f"runtime.toml is written, but the node has not taken it: {failure}"
-            raise BadNews(why, hint=failure.hint or "akshi-node reload") from failure
 
 
 def config_path(session: Session) -> Path:

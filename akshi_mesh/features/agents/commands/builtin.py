@@ -7,10 +7,11 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.authoring.project import needs_process
 from akshi_mesh.features.agents.commands.add import Choices
 from akshi_mesh.features.agents.commands.allow import (
@@ -18,10 +19,11 @@ from akshi_mesh.features.agents.commands.allow import (
     config_path,
     note_missing_model,
 )
-from akshi_mesh.features.agents.rights import from_here, read_allowed, refuse_inheritance
+from akshi_mesh.features.agents.operations import InstalledAgent
+from akshi_mesh.features.agents.rights import from_here, read_allowed
 from identity.trust import Capability
-from sandbox.builtin import BUILTINS, FOLDER
-from sandbox.runtimes.python.source import MAIN_NAMES, read_source
+from sandbox.builtin import BUILTINS
+from sandbox.runtimes.python.source import MAIN_NAMES
 
 
 def is_builtin(word: str, choices: Choices) -> bool:
@@ -40,8 +42,8 @@ def is_builtin(word: str, choices: Choices) -> bool:
     return is_read or not needs_process(path)
 
 
-def write_builtin(session: Session, builtin: str, choices: Choices) -> tuple[str, str]:
-    """Write the agent into runtime.toml with what it needs; return its name and its CID.
+def write_builtin(session: Session, builtin: str, choices: Choices) -> InstalledAgent:
+    """Ask for the folder and the budget of the agent, and add it with what it needs.
 
     Raises:
         UsageError: it needs no such right, or lacks a folder; nothing was written.
@@ -52,28 +54,29 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> tuple[str
         raise UsageError(f"{builtin} runs in tier 1, without --a2a-port")
     if more := [capability for capability in allowed if capability not in needs]:
         raise UsageError(f"{builtin} does not use {more[0]}; leave out --allow {more[0]}")
+    folders, budget = allowed.get(Capability.FILESYSTEM, ()), choices.budget
+    # The operation refuses a name that is taken, so nobody is asked in vain.
+    if all(spec.name.lower() != name.lower() for spec in session.last_config().agents):
+        if Capability.FILESYSTEM in needs and not folders:
+            folders = (_asked_folder(session, builtin),)
+        budget = budget or asked_budget(session)
+    with noting_compilation():
+        done = session.call(
+            operations.add_builtin,
+            builtin,
+            name,
+            folders=folders,
+            budget=budget,
+            inherit=choices.inherits,
+        )
     edit = ConfigEdit(config_path(session))
-    if any(spec.name.lower() == name.lower() for spec in session.last_config().agents):
-        hint = f"akshi-node agents allow {name} filesystem:DIR"
-        why = f"there is an agent {name} already; choose another --name"
-        raise UsageError(why, hint=hint if Capability.FILESYSTEM in needs else "")
-    folders = allowed.get(Capability.FILESYSTEM, ())
-    if Capability.FILESYSTEM in needs and not folders:
-        folders = (_asked_folder(session, builtin),)
-    if not choices.inherits:
-        refuse_inheritance(session, name, FOLDER / builtin)
-    cid = read_source(FOLDER / builtin).cid
-    add_builtin(edit, builtin, name=name, folders=folders)
-    if budget := choices.budget or asked_budget(session):
-        edit.set((*edit.agent(name), "spend", "daily"), budget)
-    edit.write()
     output.note(f"{name} is in {edit.path}, and may use only these:")
     for capability, why in needs.items():
         where = f" in {', '.join(folders)}" if capability is Capability.FILESYSTEM else ""
         output.note(escape_text(f"  {capability}, to {why}{where}"))
     note_missing_model(edit, name)
     output.hint(f"to ask it: akshi-node chat self/{name}")
-    return name, cid
+    return done
 
 
 def _asked_folder(session: Session, builtin: str) -> str:

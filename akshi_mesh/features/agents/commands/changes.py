@@ -141,7 +141,6 @@ def add(
     from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents.commands import packages
     from akshi_mesh.features.agents.commands.add import Choices
-    from akshi_mesh.features.agents.commands.allow import reload_node
     from akshi_mesh.features.agents.rights import read_budget
 
     session.require_home()
@@ -152,19 +151,11 @@ def add(
     if signer is not None or packages.is_package(file):
         if command is not None or a2a_port is not None or tier not in (None, 1):
             raise UsageError("a package runs in tier 1, without --command and --a2a-port")
-        _add_package(session, file, replace(choices, signer=signer, takes_settings=settings))
-        return
-    name, cid = _add_source(session, file, choices, command)
-    if _spec(session, name).spend is not None:  # a budget comes only with the whole file
-        reload_node(session)
-    _load(session, name, cid)
-
-
-def _add_package(session: Session, file: str, choices: "Choices") -> None:
-    from akshi_mesh.features.agents.commands import packages
-
-    with packages.uploaded(session, file) as upload:
-        done = packages.add(session, upload, choices)
+        with packages.uploaded(session, file) as upload:
+            choices = replace(choices, signer=signer, takes_settings=settings)
+            done = packages.add(session, upload, choices)
+    else:
+        done = _add_source(session, file, choices, command)
     if session.home.is_held():
         info = session.call(operations.show, done.name)
         session.answer(info, text=f"{done.name} {state_text(info)}")
@@ -175,14 +166,13 @@ def _add_package(session: Session, file: str, choices: "Choices") -> None:
 
 def _add_source(
     session: Session, file: str, choices: "Choices", command: str | None
-) -> tuple[str, str]:
-    """Write a file or a project into runtime.toml, and return the agent's name and CID."""
+) -> operations.InstalledAgent:
+    """Add an agent that comes with the node, a file or a project."""
     from akshi_mesh.config.load import placed
     from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents.authoring.project import needs_process, recognise
     from akshi_mesh.features.agents.commands.add import write_agent, write_program
     from akshi_mesh.features.agents.commands.builtin import is_builtin, write_builtin
-    from akshi_mesh.features.agents.rights import refuse_inheritance
 
     if command is None and is_builtin(file, choices):
         return write_builtin(session, file, choices)
@@ -193,11 +183,11 @@ def _add_source(
     is_native = command is not None or choices.a2a_port != 0
     is_native = is_native or (needs_process(source) if tier is None else tier != 1)
     project = recognise(source, command) if is_native else None
-    if not choices.inherits and all(spec.name != name for spec in session.last_config().agents):
-        refuse_inheritance(session, name, project.folder if project else source)
+    place = str(project.folder if project else source)
+    session.call(operations.name_for, place, name=name, inherit=choices.inherits, once=True)
     if project:
-        return name, write_program(session, project, replace(choices, name=name))
-    return name, write_agent(session, source, replace(choices, name=name))
+        return write_program(session, project, replace(choices, name=name))
+    return write_agent(session, source, replace(choices, name=name))
 
 
 def pack(

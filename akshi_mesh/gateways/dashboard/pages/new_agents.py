@@ -38,7 +38,7 @@ async def add_builtin(view: View) -> Response:
 async def add_file(view: View) -> Response:
     name, inherit = view.typed("name") or None, "inherit" in view.form
     source = pasted_path(view.typed("source"))
-    added = await view.call(operations.add_file, source, name=name, inherit=inherit)
+    added = await view.call(operations.add_file, source, name=name, inherit=inherit, once=True)
     flash = f"{added.name} is added. It may do nothing until you allow it."
     return view.go(f"/agents/{added.name}", flash=flash)
 

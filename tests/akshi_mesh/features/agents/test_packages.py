@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations
@@ -327,3 +327,23 @@ def test_ordinary_mistakes_with_a_package_name_their_remedy(nodes, tmp_path):
     out = tmp_path / "new folder/slip.akshi"
     ann.must("agents", "pack", "slip", "--out", str(out))
     assert f"akshi-node agents update slip '{out}'" in ann.type("agents", "add", str(out)).err
+
+
+def test_the_command_and_the_operation_add_a_file_by_the_same_rules(nodes, tmp_path):
+    _, bob = nodes
+    (file := tmp_path / "teller/agent.py").parent.mkdir()
+    file.write_text("def answer(task): return 'told'")
+    add_file = partial(bob.process.client.call, operations.add_file, str(file), trial=False)
+    bob.must("agents", "add", str(file), "--no-trial", "--allow", "journal", "--budget", "1USD")
+    assert section(bob, "agent")["spend"] == {"daily": "1.00USD"}
+    assert "is agent agent in" in bob.type("agents", "add", str(file), "--name", "other").err
+    with pytest.raises(ControlError, match="is agent agent in"):
+        add_file(name="other", once=True)
+    with pytest.raises(ControlError, match="has changed meanwhile"):
+        add_file(cid="another")
+    native = operations.NativeStart(("sh",))
+    with pytest.raises(ControlError, match="no program may see the home"):
+        bob.process.client.call(operations.add_file, str(bob.home / "security"), native=native)
+    assert add_file().name == "teller"  # the defaults of release 0.2
+    for name in ("agent", "teller"):
+        bob.must("agents", "remove", name, "--yes")
