@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Self
 
@@ -90,7 +91,7 @@ def keep(session: Session, *, listen: str | None, peers: tuple[str, ...] = ()) -
                 edit.append(("mesh", "peers"), peer)
             elif has_address:
                 edit.set(("mesh", "peers", known.index(did)), peer)
-    if edit.is_changed:
+    if edit.is_changed and sys.stderr.isatty():
         output.note(f"kept for later starts, under [mesh] in {edit.path}")
 
 

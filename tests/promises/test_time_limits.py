@@ -1,6 +1,7 @@
 """The time limits of plain Python hold in an agent, also across parking, restarts and replays."""
 
 import http.server
+import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -96,6 +97,16 @@ async def two_questions(task):
     replies = await asyncio.gather(*(limited(task.ask_async(one), 3600) for one in "ab"))
     return " ".join(one.text for one in replies)
 
+def wrong_timeout(task):
+    try: akshi._call(akshi._task.ask, '{"parts": [{"text": "?"}], "timeout_ms": -1}')
+    except akshi.Fault as fault: return fault.code
+
+def large_file(task):
+    path = task.ask("Which?").text
+    with akshi.filesystem.open(path, "rb") as file:
+        while file.read(1 << 17): pass
+    return task.ask("Go on?").text
+
 def goes_on(task):
     return f"{caught(task.ask, 'Send it?', timeout=4)} {time.sleep(3600)}"
 
@@ -113,6 +124,7 @@ CASES = {
     "event": "False True",
     "computes": "True",
     "thread": "True",
+    "wrong_timeout": "invalid",
 }
 ASKED = []
 
@@ -139,15 +151,21 @@ def url():
 
 
 @pytest.fixture(scope="module")
-def node(url):
+def shelf(tmp_path_factory):
+    return tmp_path_factory.mktemp("shelf", numbered=False)
+
+
+@pytest.fixture(scope="module")
+def node(url, shelf):
     with world.directory() as directory:
         source = directory / "source" / "clerk.py"
         source.parent.mkdir()
         source.write_text(f"URL = {url!r}{SOURCE}")
         config = (
-            world.agent("clerk", source, capabilities=["http_fetch"])
+            world.agent("clerk", source, capabilities=["http_fetch", "filesystem"])
+            + f'[agents.filesystem]\nallowed = ["{shelf}"]\n'
             + f'[agents.endpoints]\nallowed = ["private GET {url}"]\n'
-            + "[agents.approval]\nhttp_fetch = false\n"
+            + "[agents.approval]\nhttp_fetch = false\nfilesystem = false\n"
         )
         with world.running(node := world.node(directory, "host", config)):
             node.wait_agents_ready()
@@ -206,3 +224,17 @@ def test_a_parked_question_runs_out_and_then_takes_no_reply(node):
     with pytest.raises(Exception, match="waits for no reply"):
         call(node, tasks.reply, task_id, "yes")
     call(node, tasks.cancel, task_id)
+
+
+@pytest.mark.parametrize(
+    ("mib", "said"), [(8, "^yes$"), (12, "'/shelf/a.log' has changed since; .* first 8 MiB")]
+)
+def test_a_parked_task_keeps_a_file_that_changes_or_names_it(node, shelf, mib, said):
+    (shelf / "a.log").write_bytes(b"x" * (mib << 20))
+    task_id = sent(node, "large_file")
+    wait_question(node, task_id)
+    call(node, tasks.reply, task_id, "/shelf/a.log", wait_s=WAIT_S)
+    wait_question(node, task_id)
+    (shelf / "a.log").write_bytes(b"y")
+    call(node, tasks.reply, task_id, "yes", wait_s=WAIT_S)
+    assert re.search(said, result(node, task_id))

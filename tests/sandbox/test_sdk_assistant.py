@@ -575,6 +575,16 @@ def test_a_test_gives_history_and_replies_and_sees_questions_and_text(
     assert {name for name, _ in testing._HOST.calls} == {"inference.prompt"}
 
 
+def test_a_test_lets_a_question_with_a_timeout_run_out(akshi, guest):
+    def answer(task):
+        with pytest.raises(TimeoutError):
+            task.ask("Now?", timeout=60)
+        return task.ask("Later?", timeout=60).text
+
+    guest[1].host()
+    assert guest[1].ask(akshi.agent(answer), "go", replies=[None, "yes"]) == "yes"
+
+
 def test_the_next_message_to_an_agent_that_asks_back_is_its_reply(akshi: Any, play: Any) -> None:
     sent, asks = [], {"state": "TASK_STATE_INPUT_REQUIRED", "message": {"parts": [{"text": "?"}]}}
     states = [asks, {"state": "TASK_STATE_COMPLETED"}]

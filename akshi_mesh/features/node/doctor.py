@@ -333,7 +333,7 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
         else:
             remedy = peer["hint"] or "akshi-node peers"
             if peer["did"] in locked_out:
-                remedy = f"first mend `listen` above; if that is not enough, {remedy}"
+                remedy = network_checks.opening(status)
             yield _bad(f"peer {name}", f"{peer['state']}: {peer['why']}", remedy)
     for agent in status["agents"]:
         if agent["why"]:

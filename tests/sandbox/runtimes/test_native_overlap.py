@@ -111,6 +111,12 @@ class World:
     def reply_to(self, task_id: bytes, _number: int) -> str | None:
         return self.replies.get(int.from_bytes(task_id))
 
+    def has_asked(self, task_id, _number):
+        return int.from_bytes(task_id) in self.questions
+
+    def withdraw(self, task_id, _number):
+        del self.questions[int.from_bytes(task_id)]
+
     def reply_key(self, task_id: bytes) -> bytes:
         return task_id
 
@@ -385,3 +391,18 @@ async def test_a_program_with_a_journal_overlaps_only_if_it_names_its_tasks(worl
     world.send(2)
     await trio.testing.wait_all_tasks_blocked(0.05)
     assert world.clerk.supervisor.waiting() == [(2).to_bytes(32)]
+
+
+async def test_a_question_with_a_timeout_runs_out_and_is_withdrawn(world):
+    code = """
+from akshi_agent import serve
+async def answer(task):
+    try:
+        return (await task.ask_async("Send it?", timeout=0.05)).text
+    except TimeoutError as late:
+        return str(late)
+serve(answer)
+"""
+    await world.start(code)
+    world.send(1)
+    assert (await world.text(1), world.questions) == ("no reply within 0.05 s", {})
