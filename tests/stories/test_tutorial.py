@@ -1,19 +1,23 @@
-"""The tutorial, typed on two empty homes with a real model: few commands, and none fails."""
+"""The tutorial, typed on two empty homes with a real model, and a reboot on the day after."""
 
+import json
 import os
 import re
 import shlex
+import signal
 import socket
 import subprocess
+import threading
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from akshi_mesh.process.home import shared_cache
+from akshi_mesh.process.home import Home, shared_cache
 from tests.akshi_mesh.features.chat.world import Terminal
 from tests.howto import small_model
 from tests.howto.elision import Elision
+from tests.howto.model_tap import model_tap
 from tests.howto.page import File, Page, Step
 from tests.howto.workbench import READER, ROOT, WAIT_S, wait_until
 from tests.promises import world
@@ -52,16 +56,16 @@ class Machine:
             text = text.replace(shown, real)
         return text.replace(READER, str(self.home))
 
-    def start(self, step: Step) -> None:
+    def start(self, step: Step, port: int) -> None:
         """Start a server, and wait until it has its port, as a person does without noticing."""
-        typed = self._real(step.typed.removesuffix("&"))
+        typed = self._real(step.typed.removesuffix("&").replace("8080", str(port)))
         process = subprocess.Popen(["bash", "-c", f"exec {typed}"], **self.options)
         self._stack.callback(process.wait)
         self._stack.callback(process.kill)
 
         def listens() -> bool:
             with socket.socket() as probe:
-                return not probe.connect_ex(("127.0.0.1", int(self._ports["8080"])))
+                return not probe.connect_ex(("127.0.0.1", port))
 
         wait_until(listens, step.typed, self.home / "model.log")
 
@@ -80,6 +84,20 @@ class Machine:
         assert (done.returncode, Elision().fits(shown, done.stdout)) == (0, True), done.stdout
         return done.stdout
 
+    def said(self, *words: str) -> str:
+        done = subprocess.run(
+            ["akshi-node", *words], check=False, capture_output=True, text=True, **self.options
+        )
+        assert done.returncode == 0, done
+        return done.stdout
+
+    def boot(self) -> None:
+        """Start the node as systemd does."""
+        (line,) = re.findall(r"^ExecStart=(.*)", self.said("service", "install", "--print"), re.M)
+        process = subprocess.Popen(shlex.split(line), **self.options)
+        self._stack.callback(process.wait)
+        self._stack.callback(process.kill)
+
     def chat(self, step: Step) -> None:
         facts = iter(FACTS)
         with Terminal(*shlex.split(step.typed)[1:], **self.options) as terminal:
@@ -91,6 +109,25 @@ class Machine:
                 elif line != "  |":
                     terminal.see(line)
         assert next(facts, None) is None
+
+
+def second_day(server: Machine, laptop: Machine, may_end: threading.Event) -> None:
+    """Reboot the server while its model writes, and type nothing but the question."""
+    home = Home(server.home / ".local/share/akshi")
+    pid = json.loads(server.said("status", "--json"))["pid"]
+    may_end.clear()
+    with Terminal("chat", "server/documents", **laptop.options) as terminal:
+        terminal.say("How much is the rent?")
+        terminal.see("The rent")
+        os.kill(pid, signal.SIGTERM)
+        wait_until(lambda: "node.draining" in home.log_path.read_text(), "a drain", home.log_path)
+        os.kill(pid, signal.SIGTERM)  # the model takes too long, so its answer is lost
+        wait_until(lambda: not home.is_held(), "the end of the node", home.log_path)
+        may_end.set()
+        server.boot()
+        terminal.see("lease.pdf, page 2")
+        terminal.see("you>")
+        assert " ".join(terminal.rows).count(FACTS[0]) == 1, terminal.rows
 
 
 def test_the_tutorial_has_few_commands_and_no_file_to_write() -> None:
@@ -107,8 +144,9 @@ def test_the_laptop_gets_answers_from_the_documents_on_the_server(monkeypatch) -
         pytest.skip("no model: make model")
     monkeypatch.setattr("tests.akshi_mesh.features.chat.world.WAIT_S", WAIT_S)
     with world.directory() as directory, ExitStack() as stack:
-        model, mesh = (stack.enter_context(reserved_port()).getsockname()[1] for _ in range(2))
-        ports = {"8080": str(model), "0.0.0.0:4820": f"127.0.0.1:{mesh}"}
+        tap, model, mesh = (stack.enter_context(reserved_port()).getsockname()[1] for _ in range(3))
+        may_end = stack.enter_context(model_tap(tap, model))
+        ports = {"8080": str(tap), "0.0.0.0:4820": f"127.0.0.1:{mesh}"}
         server, laptop = (Machine(directory / name, ports, stack) for name in ("s", "l"))
         (server.home / "model.gguf").symlink_to(small_model.FILE)
         (house := server.home / "Documents" / "house").mkdir(parents=True)
@@ -119,9 +157,10 @@ def test_the_laptop_gets_answers_from_the_documents_on_the_server(monkeypatch) -
         for step in PAGE.commands:
             machine = laptop if step.typed in on_laptop else server
             if step.stays:
-                machine.start(step)
+                machine.start(step, model)
             elif " chat " in step.typed:
                 machine.chat(step)
             else:
                 printed = machine.type(step, line if " join " in step.typed else "")
                 line = next(iter(re.findall(r"^akshi:\w+$", printed, re.M)), line)
+        second_day(server, laptop, may_end)
