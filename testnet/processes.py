@@ -30,6 +30,7 @@ from identity.files import create_node_key
 READY_S = 120.0  # a first start compiles the agents; usually much shorter
 LINKED_S = 60.0
 STOP_S = 3.0
+SECOND_SIGNAL_S = 0.5  # after the first; it ends the node's wait for open calls
 POLL_S = 0.02
 WATCH_S = 0.5  # pause between two checks whether a node has ended
 LOG_LINES_KEPT = 40
@@ -135,11 +136,12 @@ class NodeProcess:
             self.process.terminate()
 
     def stop(self) -> None:
-        """Ask the process to end, and kill it if it does not."""
-        if self.process is not None and self.process.poll() is None:
-            self.process.terminate()
-            with contextlib.suppress(subprocess.TimeoutExpired):
-                self.process.wait(self.stop_s)
+        """Ask the process to end without waiting for open calls, and kill it if it does not."""
+        for wait_s in (SECOND_SIGNAL_S, self.stop_s):
+            if self.process is not None and self.process.poll() is None:
+                self.process.terminate()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    self.process.wait(wait_s)
         self.kill()
 
     def _spawn(self, arguments: Sequence[str]) -> "subprocess.Popen[bytes]":

@@ -187,10 +187,13 @@ def test_stop_ends_every_process(host: Node, server: Server, enter: State) -> No
 
 
 @STATES
-def test_sigterm_ends_every_process(host: Node, server: Server, enter: State) -> None:
+def test_a_second_sigterm_ends_every_process(host: Node, server: Server, enter: State) -> None:
     enter(host, server)
     processes = family(host)
+    signals = len(host.events("node.signalled"))
     os.kill(host.pid, signal.SIGTERM)
+    world.wait_until(lambda: len(host.events("node.signalled")) > signals, "the first signal")
+    host.process.terminate()
     assert_gone(processes)
 
 

@@ -159,7 +159,8 @@ class EndingNode(PayingNode):
     def _standing(self, name):
         task_id = self._tasks[name][0]
         if self.store.received.get(task_id).finished_ms is not None:
-            answer = self._ends[task_id]
+            if (answer := self._ends.get(task_id)) is None:
+                return "failed"
             return answer.code.value if isinstance(answer, Fault) else "answered"
         if name in self._servers.open:
             return "open"
@@ -189,7 +190,9 @@ MODEL = Model(
     ],
     code_faults=[
         CodeFault("a drain does not wait", NodeEnding.in_order, "await self._drain()", "pass"),
-        CodeFault("a drain admits calls", OpenHostCall.wait_admitted, "while ", "while 0 and "),
+        CodeFault(
+            "a drain admits calls", OpenHostCall.wait_admitted, "while self", "while 0 and self"
+        ),
         CodeFault(
             "a lost POST is repeated", gate._replay, "if request.function.is_repeatable", "if True"
         ),
