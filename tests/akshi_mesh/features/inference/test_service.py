@@ -246,9 +246,9 @@ async def test_a_local_model_that_is_being_loaded_is_asked_until_it_answers(
     loading = answer(b'{"error": {"message": "Loading model"}}', status="503 Service Unavailable")
     async with serving(saying(*[loading] * 20, HELLO)) as server:
         assert json.loads((await ask(router_of(server))).json)["text"] == "hello"
-    monkeypatch.setattr(module, "LOADING_PAUSE_S", 60.0)  # longer than the route may take
+    monkeypatch.setattr(module, "LOADING_PAUSE_S", 5.0)  # longer than the route may take
     async with serving(saying(*[loading] * 5)) as server:
-        failure = await failure_of(router_of(server, timeout_s=60.0))
+        failure = await failure_of(router_of(server, timeout_s=5.0))
         assert failure.code is FaultCode.UNAVAILABLE
         assert "being loaded" in failure.why
 
