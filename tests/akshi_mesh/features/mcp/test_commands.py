@@ -1,6 +1,7 @@
 """A person sees what a hostile server offers, and approves what was shown and nothing else."""
 
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -13,6 +14,9 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.mcp import commands, operations
 from akshi_mesh.features.mcp.operations import approve
 from akshi_mesh.features.mcp.pins import pin_of
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+from sandbox.rules.approvals import ApprovalRule
 from tests.akshi_mesh.features.mcp.world import AGENT, World, world_with_history
 from tests.akshi_mesh.features.session import session_over
 
@@ -124,3 +128,14 @@ def test_servers_are_listed(session: Session, capsys: pytest.CaptureFixture[str]
     assert WHOSE in out
     assert "1 to approve" in out
     assert "idle" in out
+
+
+@pytest.mark.parametrize("tool", ["look", "another"])
+def test_approve_says_that_a_rule_of_always_holds_for_the_new_definition(
+    session, capsys, monkeypatch, tool
+):
+    rule = ApprovalRule(allow=(f"call-tool files/{tool}",))
+    config = Mock(agents=[AgentSpec(AGENT, "a.wasm", approval={Capability.MCP: rule})])
+    monkeypatch.setattr(Session, "last_config", lambda _: config)
+    commands.approve(session, WHOSE, "look", yes=True)
+    assert ("it runs unasked" in capsys.readouterr().err) == (tool == "look")
