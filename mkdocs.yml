@@ -69,6 +69,7 @@ nav:
   - Reference:
       - docs/reference/cli.md
       - docs/reference/runtime-toml.md
+      - docs/reference/passed-requests.md
       - docs/reference/operations.md
       - docs/reference/events.md
       - docs/reference/limits.md

@@ -75,19 +75,21 @@ STATUS_OF: Final[Mapping[str, int]] = {
 
 @dataclass(frozen=True, slots=True)
 class ProviderRefusal:
-    """The facts of a refusal by the provider of a model. They hold no free text of the provider.
+    """The facts of a refusal by the provider of a model. They hold no part of a key.
 
     Attributes:
         status: of its HTTP answer.
         code: a known code in OpenAI's words, such as `context_length_exceeded`; or empty.
         param: the known parameter that it refuses, or empty.
         retry_after_s: the pause that it asks for.
+        words: the plain words with which it says that the prompt is too long; or empty.
     """
 
     status: int
     code: str = ""
     param: str = ""
     retry_after_s: float | None = None
+    words: str = field(default="", compare=False)
 
 
 @dataclass(frozen=True, slots=True)

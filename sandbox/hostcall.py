@@ -24,6 +24,7 @@ from typing import Final, Self
 
 from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.formats import json_cbor
+from sandbox.formats.original import Original
 
 TEXT_BYTES_MAX: Final = 1 << 20  # the maximum size of a host call, with two exceptions
 PROMPT_BYTES_MAX: Final = 9 << 20  # without its images: 8 MiB of text, and the keys around it
@@ -183,6 +184,8 @@ class Call:
     # The arguments as they were in the frame, if there was one: to encode a megabyte takes 1 ms.
     received: tuple[memoryview | int, ...] = field(default=(), compare=False, repr=False)
     is_started: bool = False  # the guest goes on, and learns of the end from `task.next`
+    # The request of a program that a prompt was made from. Only the node can set it.
+    original: Original | None = field(default=None, compare=False, repr=False)
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:

@@ -7,7 +7,7 @@
     POST /v1/embeddings          OpenAI: vectors of texts
     GET  /v1/models              the models that the program may ask, also /v1/models/NAME
 
-`sandbox.models` translates the bodies. The operations of `inference` decide who may
+`sandbox.models` checks or translates the bodies. The operations of `inference` decide who may
 ask what. An agent that the program may ask is a model, too: `chat.py`.
 """
 
@@ -37,6 +37,7 @@ from sandbox.capabilities.inference import LONG_BYTES, TEXTS_MAX
 from sandbox.errors import FaultCode, MalformedInput, ProviderRefusal
 from sandbox.formats import long_json
 from sandbox.models import anthropic, openai, responses
+from sandbox.models.programs import ProgramRequest
 from sandbox.models.protocol import (
     BODY_BYTES_MAX,
     LONG_BODY_BYTES_MAX,
@@ -44,8 +45,6 @@ from sandbox.models.protocol import (
     Json,
     ModelProtocol,
     ModelRefusal,
-    ModelRequest,
-    ModelWriter,
     body_of,
     line_of,
     request_in,
@@ -56,6 +55,7 @@ from sandbox.pacing.threads import in_thread_if
 
 LONG_REQUESTS_MAX: Final = 4  # of one program in memory; further ones are not read meanwhile
 ID_BYTES: Final = 12
+_FOR_THE_WRITER: Final = ("model", "stream", "stream_options")  # of a request to an agent
 
 
 class _Refused(Exception):
@@ -165,39 +165,41 @@ class ModelServer:
     async def _ask(self, caller: Caller, request: Request, protocol: ModelProtocol) -> Response:
         async with AsyncExitStack() as turn:
             data = await turn.enter_async_context(self._body(caller, request))
-            asked, chat = await self._read(caller, data, protocol)
+            id, now_s = secrets.token_hex(ID_BYTES), int(time.time())
+            headers = request.headers.items()
+            read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=headers)
+            asked, chat = await self._read(caller, data, read)
             data.clear()
-            return await self._respond(caller, request, protocol, asked, chat=chat, turn=turn)
+            return await self._respond(caller, request, asked, chat=chat, turn=turn)
 
     async def _read(
-        self, caller: Caller, data: bytearray, protocol: ModelProtocol
-    ) -> tuple[ModelRequest, AgentChat | None]:
+        self, caller: Caller, data: bytearray, read: Callable[[object], ProgramRequest]
+    ) -> tuple[ProgramRequest, AgentChat | None]:
         """Return the request in a body, and its turn of a chat if it is for an agent."""
         if not caller.agents:
-            return await request_in(data, protocol.read), None
-        body = await request_in(data, partial(_read_unless_for_agent, protocol))
-        if isinstance(body, ModelRequest):
+            return await request_in(data, read), None
+        body = await request_in(data, partial(_read_unless_for_agent, read))
+        if isinstance(body, ProgramRequest):
             return body, None
         if target := await self._agent(caller, body["model"]):
-            read = partial(Transcript.read, body)
-            transcript = await in_thread_if(read, is_long=len(data) > LONG_BYTES)
+            work = partial(Transcript.read, body)
+            transcript = await in_thread_if(work, is_long=len(data) > LONG_BYTES)
             if not (caller.titles and transcript.is_programs_own):
-                return _asked_of_agent(body), AgentChat(self._api, caller, target, transcript)
+                form = {key: body.get(key) for key in _FOR_THE_WRITER}
+                return read(form), AgentChat(self._api, caller, target, transcript)
             written = await long_json.write(body | {"model": caller.titles})
             data[:] = written.encode(errors="replace")
-        return await request_in(data, protocol.read), None
+        return await request_in(data, read), None
 
     async def _respond(
         self,
         caller: Caller,
         request: Request,
-        protocol: ModelProtocol,
-        asked: ModelRequest,
+        asked: ProgramRequest,
         *,
         chat: AgentChat | None,
         turn: AsyncExitStack,
     ) -> Response:
-        writer = protocol.write(secrets.token_hex(ID_BYTES), int(time.time()), asked)
         parts: Any
         if chat is not None:
             parts = chat.parts(is_streamed=asked.is_streamed)
@@ -206,14 +208,18 @@ class ModelServer:
         elif asked.is_streamed:
             parts = await self._api.call(caller, operations.stream, asked.prompt)
         else:
-            return self._json(writer.whole(await self._prompt(caller, request, asked.prompt)))
+            whole = self._json(asked.whole(await self._prompt(caller, request, asked.prompt)))
+            whole.headers.update(asked.headers())
+            return whole
         if asked.is_streamed:
-            work = partial(self._write, writer, parts, protocol, turn.pop_all())
-            return LateStream(work, "text/event-stream", quiet=COMMENT)
+            work = partial(self._write, asked, parts, turn.pop_all())
+            stream = LateStream(work, "text/event-stream", quiet=COMMENT)
+            stream.late_headers = asked.headers
+            return stream
         # A client that gives up asks again, and the agent would act once more.
         async with while_connected(request, says_processing=True), aclosing(parts):
             last = await anext(parts)
-        return self._json(writer.whole(_check(last.reply)))
+        return self._json(asked.whole(_check(last.reply)))
 
     async def _prompt(self, caller: Caller, request: Request, prompt: Json) -> Json:
         async with while_connected(request):
@@ -256,9 +262,8 @@ class ModelServer:
 
     async def _write(
         self,
-        writer: ModelWriter,
+        asked: ProgramRequest,
         parts: AsyncGenerator[ModelPart],
-        protocol: ModelProtocol,
         turn: AsyncExitStack,
         write: Write,
     ) -> Ending[Response] | None:
@@ -267,12 +272,14 @@ class ModelServer:
             async with turn, aclosing(parts):
                 async for part in parts:
                     await turn.aclose()
-                    reply = part.reply
-                    events = writer.text(part.text) if reply is None else writer.end(_check(reply))
-                    for event in list(events):
-                        await write(line_of(event, self._encoded))
+                    if part.reply is None:
+                        await write(asked.text(part.text, self._encoded))
+                    else:
+                        await write(asked.end(_check(part.reply), self._encoded))
         except _REFUSING as refused:
-            refusal = _refusal_for(refused)
+            refusal, protocol = _refusal_for(refused), asked.protocol
+            if own := asked.refusal_events(refusal):
+                await write(own)
             line = line_of(("error", protocol.refuse(refusal)), self._encoded)
             return Ending(self._refusing(protocol.refuse, refusal), line)
         return None
@@ -281,19 +288,13 @@ class ModelServer:
         return Response(self._encoded(value), media_type="application/json")
 
 
-def _read_unless_for_agent(protocol: ModelProtocol, body: object) -> ModelRequest | Json:
+def _read_unless_for_agent(
+    read: Callable[[object], ProgramRequest], body: object
+) -> ProgramRequest | Json:
     """Return the request in `body`; or `body` itself if its model may be the name of an agent."""
     if isinstance(body, dict) and isinstance(body.get("model"), str) and "/" in body["model"]:
         return body
-    return protocol.read(body)
-
-
-def _asked_of_agent(body: Json) -> ModelRequest:
-    """Return what the writer of an agent's answer needs of its request."""
-    options = body.get("stream_options")
-    has_usage = isinstance(options, dict) and options.get("include_usage") is True
-    is_streamed = body.get("stream") is True
-    return ModelRequest({"model": body["model"]}, is_streamed=is_streamed, has_usage=has_usage)
+    return read(body)
 
 
 def _refusal_for(error: Exception) -> ModelRefusal:
@@ -323,5 +324,7 @@ def _check(reply: ModelReply) -> Json:
 def _refusal(reply: ModelReply) -> ModelRefusal:
     if reply.status is None:
         return ModelRefusal(reply.code, reply.why)
-    said = ProviderRefusal(reply.status, reply.provider_code, reply.param, reply.retry_after_s)
+    said = ProviderRefusal(
+        reply.status, reply.provider_code, reply.param, reply.retry_after_s, reply.words
+    )
     return ModelRefusal(reply.code, reply.why, said)

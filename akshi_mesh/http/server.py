@@ -527,6 +527,9 @@ class LateStream(Response):
         work: writes the pieces. It is cancelled if the client leaves.
         media_type: of the whole body.
         quiet: the sign of life, which readers skip; empty if the format has none.
+
+    Attributes:
+        late_headers: returns further headers when the stream begins.
     """
 
     def __init__(self, work: StreamWork[Response], media_type: str, *, quiet: bytes) -> None:
@@ -534,11 +537,13 @@ class LateStream(Response):
         del self.headers["content-length"]
         if quiet:
             self.headers["x-accel-buffering"] = "no"  # else nginx holds the signs back
+        self.late_headers: Callable[[], dict[str, str]] = dict
         self._work = work
         self._quiet = quiet
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async def begin() -> None:
+            self.headers.update(self.late_headers())
             await send({"type": "http.response.start", "status": 200, "headers": self.raw_headers})
 
         async def send_piece(piece: bytes) -> None:

@@ -39,10 +39,13 @@ from sandbox.capabilities.base import (
     Declaration,
     Deny,
     Effect,
+    HostCall,
     NodeState,
+    Unreadable,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
+from sandbox.formats.original import Original
 from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.rules.approvals import SHOWN_BYTES_MAX
 from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money, Room
@@ -71,6 +74,7 @@ IMAGES_MAX: Final = 16  # of one message
 TEXTS_MAX: Final = 16  # to embed; their vectors of 4,096 numbers fit into an answer
 DIMENSIONS_MAX: Final = 8_192  # of a vector that is asked for
 EFFORTS: Final = ("none", "minimal", "low", "medium", "high", "xhigh", "max")  # of all providers
+CACHE_PERCENTS: Final = {"5m": 125, "1h": 200}  # of input, to write to Anthropic's cache this long
 CALL_ID_CHARS_MAX: Final = 4_096  # some gateways keep the state of a model in it
 
 # Tokens that a provider may add to each message and to the whole prompt (a generous estimate:
@@ -185,6 +189,7 @@ class Prompt:
         json_object: the answer is any JSON object. Then `schema` is `{"type": "object"}`.
         dimensions: the length of each vector.
         counted_bytes: `text_bytes`, if the reader has counted them already.
+        original: the request of a program that this was made from.
     """
 
     messages: tuple[Message, ...]
@@ -203,6 +208,7 @@ class Prompt:
     json_object: bool = False
     dimensions: int | None = None
     counted_bytes: int | None = field(default=None, compare=False)
+    original: Original | None = field(default=None, compare=False)
 
     @property
     def text_bytes(self) -> int:
@@ -218,12 +224,11 @@ class Prompt:
     def tokens_max(self) -> int:
         """An upper limit for the tokens of the prompt: every token of a text has a byte or more."""
         images = sum(len(message.images) for message in self.messages)
-        return (
-            self.text_bytes
-            + (len(self.messages) + len(self.embed)) * _TOKENS_A_MESSAGE
-            + images * _TOKENS_AN_IMAGE
-            + (_TOKENS_FOR_TOOLS if self.tools or self.schema else 0)
-            + _TOKENS_AROUND
+        return tokens_max_of(
+            self.text_bytes,
+            messages=len(self.messages) + len(self.embed),
+            images=images,
+            has_tools=bool(self.tools or self.schema),
         )
 
     @property
@@ -261,6 +266,12 @@ class Prompt:
             ("embed", bool(self.embed)),
         )
         return ("inference.prompt", *(f"inference.{name}" for name, is_there in there if is_there))
+
+
+def tokens_max_of(text_bytes: int, *, messages: int, images: int, has_tools: bool) -> int:
+    """Return an upper limit for the tokens of a request of this size."""
+    added = messages * _TOKENS_A_MESSAGE + (_TOKENS_FOR_TOOLS if has_tools else 0) + _TOKENS_AROUND
+    return text_bytes + images * _TOKENS_AN_IMAGE + added
 
 
 def read_prompt(table: object) -> Prompt:
@@ -346,7 +357,7 @@ def _message(item: object) -> Message:
     return Message(
         cast(Role, role),
         "" if calls and not item.get("content") else _content(item.get("content"), "content"),
-        images=tuple(map(_image, _items(item, "images", IMAGES_MAX))),
+        images=tuple(map(read_image, _items(item, "images", IMAGES_MAX))),
         tool_calls=calls,
         tool_call_id=_call_id(item.get("tool_call_id")) if role == "tool" else "",
         reasoning=_content(item["reasoning_content"], "reasoning_content")
@@ -366,7 +377,8 @@ def _items(table: Table, key: str, limit: int) -> list[object]:
     return items
 
 
-def _image(item: object) -> PromptImage:
+def read_image(item: object) -> PromptImage:
+    """Return the image in `{"raw", "mediaType"}`, or raise MalformedInput."""
     if not isinstance(item, dict) or item.keys() != {"raw", "mediaType"}:
         raise _wrong("an image has raw and mediaType, and nothing else")
     if item["mediaType"] not in _IMAGE_TYPES:
@@ -391,11 +403,11 @@ def _with_digests(table: Table) -> Table:
     if table.get("messages"):
         shown["messages"] = [_with_digests(message) for message in table["messages"]]
     if table.get("images"):
-        shown["images"] = [_digest(image) for image in table["images"]]
+        shown["images"] = [digest_of_image(image) for image in table["images"]]
     return shown
 
 
-def _digest(image: Table) -> Table:
+def digest_of_image(image: Table) -> Table:
     """Return what `ls` and `sha256sum` say of the file. Other threads run between two pieces."""
     text, digest, size = image["raw"], hashlib.sha256(), 0
     for at in range(0, len(text), 4 * _PIECE_CHARS):
@@ -406,8 +418,11 @@ def _digest(image: Table) -> Table:
 
 
 def _shown(table: Table, *, is_long: bool = False) -> str:
-    """Return a prompt as JSON. If no question could hold that, its size, its hash and its ends."""
-    text = guest_json.write(table, is_long=is_long)
+    return shown_of(table, guest_json.write(table, is_long=is_long))
+
+
+def shown_of(table: Table, text: str) -> str:
+    """Return `text`, the JSON of a prompt. If no question could hold it: size, hash and ends."""
     start = guest_json.write(text[:SHOWN_BYTES_MAX])  # as it stands in a question
     if len(start.encode()) + _AROUND_SHOWN_BYTES <= SHOWN_BYTES_MAX:
         return text
@@ -417,8 +432,9 @@ def _shown(table: Table, *, is_long: bool = False) -> str:
         "sha256": hashlib.sha256(data).hexdigest(),
         "start": text[:SHOWN_END_CHARS],
     }
-    if messages := table.get("messages"):  # the newest are last, often before the tools
-        newest = guest_json.write(messages[-SHOWN_END_CHARS:], is_long=is_long)
+    messages = table.get("messages") or table.get("input")
+    if isinstance(messages, list):  # the newest are last, often before the tools
+        newest = guest_json.write(messages[-SHOWN_END_CHARS:], is_long=len(data) > LONG_BYTES)
         cut["end_of_messages"] = newest[-SHOWN_END_CHARS:]
     return guest_json.write(cut)
 
@@ -601,6 +617,20 @@ class Price:
     def __post_init__(self) -> None:
         assert self.million_in.currency == self.million_out.currency, "checked by the reader"
 
+    def with_writes(self, percent: int) -> "Price":
+        """Return the prices for a request with marks for the cache.
+
+        A write costs `percent` of input. The route's own price is that of the short lifetime.
+        """
+        if not percent:
+            return self
+        micro = min(-(-self.million_in.micro * percent // 100), MICRO_MAX)
+        written, own = Money(micro, self.million_in.currency), self.million_written
+        if own is not None:
+            written = own if percent <= CACHE_PERCENTS["5m"] else max(own, written)
+        tiers = tuple((above, price.with_writes(percent)) for above, price in self.tiers)
+        return replace(self, million_written=written, tiers=tiers)
+
     def ceiling(self, *, tokens_in: int, tokens_out: int) -> Money:
         """Return the highest price of at most these tokens, whatever the cache does."""
         ends = [above for above, _ in self.tiers if above < tokens_in]  # a tier may be cheaper
@@ -639,6 +669,8 @@ class Route:
         ceiling_for: returns `ceiling` for another limit, if the route is elastic and not free.
         wanted_tokens: the limit that the prompt names, if any.
         is_refused: the provider has refused a higher limit.
+        is_passed: it gets the program's own request.
+        cache_percent: for `Price.with_writes`.
     """
 
     name: str
@@ -652,6 +684,8 @@ class Route:
     ceiling_for: Callable[[int], Money] | None = field(default=None, compare=False)
     wanted_tokens: int | None = field(default=None, compare=False)
     is_refused: bool = False
+    is_passed: bool = False
+    cache_percent: int = 0
 
     @property
     def is_lowered(self) -> bool:
@@ -817,6 +851,18 @@ class AskModel(CallWithoutTarget):
         return cls(found, written, streams=bool(_flag(table, "stream")), shown=shown)
 
     @classmethod
+    def of_program(cls, read: HostCall, original: Original) -> HostCall:
+        """Return the call for a program's request; `read` has its prompt, or is `Unreadable`."""
+        passed = original.passed
+        if isinstance(read, Unreadable) and passed is not None:
+            original.problem = original.problem or read.why
+            read = cls(Prompt((), original.route))
+        if not isinstance(read, cls):
+            return read
+        shown = read.shown if passed is None else passed.shown  # all that may leave the node
+        return replace(read, prompt=replace(read.prompt, original=original), shown=shown)
+
+    @classmethod
     def scope_of_shown(cls, arguments: Sequence[object], target: str) -> str:  # noqa: ARG003 - the route decides
         return cls(Prompt(())).scope(target)
 
@@ -830,7 +876,8 @@ class AskModel(CallWithoutTarget):
 
     @property
     def risk_fields(self) -> tuple[str, ...]:
-        return self.prompt.fields
+        passed = self.prompt.original.passed if self.prompt.original else None
+        return tuple(dict.fromkeys((*self.prompt.fields, *(passed.fields if passed else ()))))
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:
         if ports.models is None:
@@ -845,6 +892,9 @@ class AskModel(CallWithoutTarget):
         route = route.within(room)
         cost = None if route.ceiling is None else Cost(route.ceiling, INFERENCE, route.origin)
         facts = [("route", f"{route.name}: {route.why}")] if route.why else []
+        if route.is_passed and self.prompt.original and (passed := self.prompt.original.passed):
+            facts.append(("passed", passed.sha256))
+            facts += [("left_out", " ".join(passed.left_out)[:200])] if passed.left_out else []
         if route.is_lowered:
             facts.append(("max_tokens", f"{route.max_tokens}, not {route.wanted_tokens}"))
         return CallPreview(cost=cost, target=route.name, fields=route.fields, facts=tuple(facts))

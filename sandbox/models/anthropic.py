@@ -31,7 +31,9 @@ from sandbox.models.protocol import (
     table_of,
     without_none,
 )
+from sandbox.models.provider_refusals import TOO_LONG
 
+_TOO_LONG: Final = "prompt is too long"  # on these words, programs shorten their history
 _EFFORTS: Final = ((4_096, "low"), (16_384, "medium"))  # below these budgets of tokens; else high
 _BYTES_A_TOKEN: Final = 3  # English has about 4, code and other languages fewer
 _TOKENS_AN_IMAGE: Final = 1_600  # by Anthropic's documentation, of a photo that it has scaled down
@@ -282,9 +284,11 @@ def _usage(answer: Answer) -> Json:
 
 def write_error(refusal: ModelRefusal) -> Json:
     """Return the body of a refusal. Anthropic has no `code`, and its clients ignore it."""
-    error = {"type": _KINDS.get(refusal.status, "api_error"), "message": refusal.why}
-    code = refusal.provider.code if refusal.provider else ""
+    code, message = refusal.provider.code if refusal.provider else "", refusal.message
+    if code == TOO_LONG and _TOO_LONG not in message:
+        message = f"{_TOO_LONG}: {message}"
+    error = {"type": _KINDS.get(refusal.status, "api_error"), "message": message}
     return {"type": "error", "error": error | ({"code": code} if code else {})}
 
 
-MESSAGES: Final = ModelProtocol(read_messages, MessageWriter, write_error)
+MESSAGES: Final = ModelProtocol("messages", read_messages, MessageWriter, write_error)

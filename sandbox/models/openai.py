@@ -41,7 +41,7 @@ _DATA_URL: Final = "data:"
 _REASONING_KEYS: Final = ("reasoning_content", "reasoning", "thinking")  # by their providers
 # The `extra_content` of a message travels in that of its first tool call, under this key: many
 # programs make the next message from the text and the calls alone.
-_OF_MESSAGE: Final = "akshi_message"
+OF_MESSAGE: Final = "akshi_message"
 _CUSTOM_SCHEMA: Final = {
     "type": "object",
     "properties": {"input": {"type": "string", "description": "The whole input of the tool."}},
@@ -138,9 +138,9 @@ def _state_in(item: Json, calls: list[Json]) -> Json:
     """Return the state of reasoning in a message, and take it out of the first of its `calls`."""
     extra = item.get("extra_content")
     carrier = calls[0].get("extra_content") if calls else None
-    if isinstance(carrier, dict) and _OF_MESSAGE in carrier:
+    if isinstance(carrier, dict) and OF_MESSAGE in carrier:
         rest = dict(carrier)
-        extra = rest.pop(_OF_MESSAGE)
+        extra = rest.pop(OF_MESSAGE)
         calls[0] = without_none(calls[0] | {"extra_content": rest or None})
     thoughts = (item.get(key) for key in _REASONING_KEYS)
     thought = next((one for one in thoughts if one and isinstance(one, str)), None)
@@ -312,7 +312,7 @@ class ChatWriter(ModelWriter):
         calls = [self._call(call) for call in answer.get("tool_calls", ())]
         if calls and "extra_content" in answer:
             extra = calls[0].get("extra_content", {})
-            calls[0]["extra_content"] = extra | {_OF_MESSAGE: answer["extra_content"]}
+            calls[0]["extra_content"] = extra | {OF_MESSAGE: answer["extra_content"]}
         beside = {key: answer.get(key) for key in ("refusal", "reasoning_content")}
         return without_none(beside | {"tool_calls": calls or None})
 
@@ -364,10 +364,10 @@ def write_error(refusal: ModelRefusal) -> Json:
     if (said := refusal.provider) is not None and refusal.status == said.status:
         kind, code = _KINDS_OF_PROVIDERS.get(said.status, (kind, None))
         code, param = said.code or code, said.param or None
-    return {"error": {"message": refusal.why, "type": kind, "param": param, "code": code}}
+    return {"error": {"message": refusal.message, "type": kind, "param": param, "code": code}}
 
 
-CHAT: Final = ModelProtocol(read_chat, ChatWriter, write_error)
+CHAT: Final = ModelProtocol("chat", read_chat, ChatWriter, write_error)
 
 
 def written_models(names: Sequence[str]) -> Json:

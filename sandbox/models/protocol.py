@@ -16,6 +16,7 @@ from sandbox.capabilities.inference import LONG_BYTES
 from sandbox.errors import STATUS_OF, FaultCode, MalformedInput, ProviderRefusal
 from sandbox.formats import guest_json, json_cbor, long_json
 from sandbox.formats.json_cbor import LONG_VALUES_MAX, VALUES_MAX
+from sandbox.formats.original import ModelApi
 from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.pacing.threads import in_thread, in_thread_if
 
@@ -69,6 +70,11 @@ class ModelRefusal:
         """The status of the provider, unless it invites the program to pay twice; else ours."""
         said = self.provider.status if self.provider and self.code != FaultCode.UNKNOWN else 0
         return said if 400 <= said < 600 else STATUSES[self.code]
+
+    @property
+    def message(self) -> str:
+        """The words of the provider, if a program may act on them; else ours."""
+        return self.provider.words if self.provider and self.provider.words else self.why
 
     @property
     def headers(self) -> dict[str, str]:
@@ -130,11 +136,13 @@ class ModelProtocol:
     """One protocol.
 
     Attributes:
+        api: its name.
         read: returns the request in a body; raises MalformedInput.
         write: makes the writer of an answer.
         refuse: returns the body for a refusal.
     """
 
+    api: ModelApi
     read: Callable[[object], ModelRequest]
     write: Callable[[str, int, ModelRequest], ModelWriter]
     refuse: Callable[[ModelRefusal], Json]
@@ -181,7 +189,7 @@ async def request_in(data: bytes | bytearray, read: Callable[[object], RequestT]
     """Return what `read` finds in a body that may hold photos; raise MalformedInput."""
     if len(data) <= BODY_BYTES_MAX and guest_json.values_in(bytes(data)) <= VALUES_MAX:
         return await in_thread_if(
-            partial(read, body_of(bytes(data))), is_long=len(data) > LONG_BYTES
+            partial(read, body_of(bytes(data))), is_long=len(data) > LONG_BYTES // 4
         )
     # This reader is not strict. `argument_of` refuses what the node cannot pass on.
     body = await long_json.read(data, values_max=LONG_VALUES_MAX)

@@ -61,6 +61,7 @@ class PartialAnswer:
         is_done: True if the answer is complete.
         vectors_wanted: the number of vectors that the answer must have; 0 for a text.
         vectors: as `answer_of_vectors` wants them.
+        passed: the provider's whole answer to a passed request, without secrets.
     """
 
     parts: list[str] = field(default_factory=list)
@@ -75,6 +76,7 @@ class PartialAnswer:
     is_done: bool = False
     vectors_wanted: int = 0
     vectors: list[str] = field(default_factory=list)
+    passed: dict[str, Any] | None = None
 
     @classmethod
     def of_whole(cls, answer: dict[str, Any]) -> Self:

@@ -14,12 +14,18 @@ from sandbox.errors import ProviderRefusal, RequestFailed
 
 WORDS_CHARS_MAX: Final = 16 << 10
 WAIT_S_MAX: Final = 86_400.0
+TOO_LONG: Final = "context_length_exceeded"
 # The codes of OpenAI, and what other providers say instead, in lower case. The first that fits
 # counts. A sign with " … " has two parts.
 _CODES: Final = {
-    "context_length_exceeded": (
+    TOO_LONG: (
         *("exceed_context_size", "context length", "context size", "context window"),
-        *("prompt is too long", "maximum prompt length", "exceeds the maximum number of tokens"),
+        *(
+            "prompt is too long",
+            "maximum prompt length",
+            "exceed context limit",
+            "exceeds the maximum number of tokens",
+        ),
     ),
     "insufficient_quota": ("billing_error", "credit balance", "insufficient balance"),
     "invalid_api_key": ("authentication_error", "api key not valid", "incorrect api key"),
@@ -51,8 +57,10 @@ _STATUSES: Final = {
     "overloaded": 529,
     "rate_limit_exceeded": 429,
     "insufficient_quota": 429,
-    "context_length_exceeded": 400,
+    TOO_LONG: 400,
 }
+# A word or a count, which no key looks like, with its punctuation.
+_PLAIN_WORD: Final = re.compile(r"[(`'\"]?([A-Z]?[a-z_']{0,21}|[0-9,]{1,9}|[<>=+])[)`'\".,:;]{0,3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
 
 
@@ -115,6 +123,20 @@ def read_refusal(status: int, body: object, *, retry_after_s: float | None = Non
     wait_s = _retry_delay_s(error) if retry_after_s is None else retry_after_s
     facts = ProviderRefusal(status, quoted or next(found, ""), param, wait_s)
     return ErrorBody(facts, words, is_code_quoted=bool(quoted), is_unsupported=is_unsupported)
+
+
+def says_too_long(words: str) -> bool:
+    """Return True if a program can tell from this message that its prompt is too long."""
+    return any(sign in words.lower() for sign in _CODES[TOO_LONG])
+
+
+def plain_words(words: str) -> str:
+    """Return the message of a provider without all that may be a part of a key.
+
+    >>> plain_words("prompt is too long: 9000 tokens > 8192 maximum (key sk-A1b2)")
+    'prompt is too long: 9000 tokens > 8192 maximum (key …'
+    """
+    return " ".join(one if _PLAIN_WORD.fullmatch(one) else "…" for one in words[:500].split())
 
 
 def check_event(event: dict[str, Any], *, has_begun: bool) -> None:

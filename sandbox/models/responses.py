@@ -40,6 +40,9 @@ from sandbox.models.protocol import (
 )
 
 _TEXTS: Final = ("input_text", "output_text", "text")  # no set: a type may be any JSON value
+# Codex offers these unasked, and works without them. Only OpenAI has the last one.
+_OPTIONAL: Final = ("web_search", "tool_search", "image_generation", "namespace")
+_ADDED: Final = "additional_tools"
 _INCOMPLETE: Final = {  # the reasons, by the end of an answer
     **dict.fromkeys(CUT_OFF, "max_output_tokens"),
     **dict.fromkeys(FILTERED, "content_filter"),
@@ -66,7 +69,8 @@ def read_responses(body: object) -> ModelRequest:
     if body.get("instructions"):
         items = [{"role": "system", "content": body["instructions"]}, *items]
     form = table_of(table_of(body.get("text") or {}, "text").get("format") or {}, "format")
-    tools = [table_of(one, "tools") for one in list_of(body, "tools")]
+    optional = optional_tools(body)
+    tools = [one for one in _offered(body) if one.get("type") not in optional]
     prompt: Json = {
         "messages": _messages(items),
         "model": model_of(body),
@@ -83,6 +87,18 @@ def read_responses(body: object) -> ModelRequest:
         is_streamed=body.get("stream") is True,
         custom_tools=custom_names(tools, prompt["tools"] or ()),
     )
+
+
+def optional_tools(body: Json) -> tuple[str, ...]:
+    """Return the types of tools that may be left out: none, unless the program has its own."""
+    has_own = any(one.get("type") in ("function", "custom", "namespace") for one in _offered(body))
+    return _OPTIONAL if has_own else ()
+
+
+def _offered(body: Json) -> list[Json]:
+    items = [] if isinstance(body.get("input"), str) else list_of(body, "input")
+    holders = (body, *(one for one in items if table_of(one, "input").get("type") == _ADDED))
+    return [table_of(tool, "tools") for one in holders for tool in list_of(one, "tools")]
 
 
 def _messages(items: list[Any]) -> list[Json]:
@@ -106,7 +122,7 @@ def _messages(items: list[Any]) -> list[Json]:
                 messages.append(result | {"tool_call_id": item.get("call_id")})
             case "reasoning":
                 state = item.get("encrypted_content")
-            case kind:
+            case kind if kind != _ADDED:
                 raise MalformedInput(f"input: this node has no {str(kind)[:40]}")
     for place, state in states.items():
         restore_state(messages[place], state, arguments)
@@ -293,4 +309,4 @@ def _usage(answer: Answer) -> Json | None:
     }
 
 
-RESPONSES: Final = ModelProtocol(read_responses, ResponsesWriter, write_error)
+RESPONSES: Final = ModelProtocol("responses", read_responses, ResponsesWriter, write_error)

@@ -32,6 +32,7 @@ from sandbox.capabilities.inference import AskModel, on_text
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, MalformedInput, PortRefused
 from sandbox.gate import Answer
 from sandbox.hostcall import Call
+from sandbox.models.programs import ProgramPrompt
 from sandbox.models.protocol import NO_MODEL, argument_of
 from sandbox.pacing.rate import Rate
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
@@ -147,14 +148,15 @@ class ModelClients:
         except MalformedInput as malformed:
             return ModelReply(None, FaultCode.INVALID, malformed.why)
         await trio.lowlevel.checkpoint()  # a long prompt takes some ms each time that it is read
-        answer = await self._answer(caller, Call(0, AskModel.name, (argument,)))
+        original = request.original if isinstance(request, ProgramPrompt) else None
+        answer = await self._answer(caller, Call(0, AskModel.name, (argument,), original=original))
         if not isinstance(answer, Fault):
             return ModelReply(json.loads(answer))
         if model not in self.models(caller):
             return ModelReply(None, NO_MODEL, f"no model {model[:80]!r}")
         if (said := answer.provider) is None:
             return ModelReply(None, answer.code, answer.why)
-        facts = (said.status, said.code, said.param, said.retry_after_s)
+        facts = (said.status, said.code, said.param, said.retry_after_s, said.words)
         return ModelReply(None, answer.code, answer.why, *facts)
 
     async def stream(self, caller: Caller, request: dict[str, Any]) -> AsyncGenerator[ModelPart]:
@@ -164,7 +166,7 @@ class ModelClients:
             Denied: `caller` is not a program with a token.
         """
         assert self._streams is not None, "the node runs"
-        # Without a limit: an answer has at most ANSWER_CHARS_MAX, and a slow reader must not hold
+        # Without a limit: an answer has one, and a slow reader must not hold
         # the connection to the provider.
         send, receive = trio.open_memory_channel[ModelPart | Exception](math.inf)
         scope = trio.CancelScope()

@@ -94,6 +94,8 @@ class RouteConfig:
     price_tiers: Annotated[
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
+    pass_through: bool = True
+    prompt_cache: bool = True
     omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
     silence_secs: Timeout | None = None
 
@@ -178,6 +180,8 @@ class RouteConfig:
             base_url=self.url,
             model=self.model,
             max_tokens=self.max_tokens or TOKENS_USUAL,
+            pass_through=self.pass_through,
+            prompt_cache=self.prompt_cache,
             is_elastic=self.max_tokens is None,
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,

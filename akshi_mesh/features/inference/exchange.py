@@ -2,6 +2,8 @@
 
     encode ─▶ check, mend ─▶ send ─▶ decode          the node, or the side process, at both ends
 
+A passed request needs no encoder, and `Relay` reads its answer.
+
 The side process is trusted with nothing that costs money. The node checks its request, sends it
 with its own client, and reads the refusals and the token counts itself. If the side process cannot
 read an answer, the node's own decoder, which forgives more, gets the same bytes.
@@ -18,7 +20,9 @@ from typing import Any, Final, Self, TypeVar
 
 import trio
 
+from akshi_mesh.features.inference.passing import STOPS
 from akshi_mesh.features.inference.patience import SILENCE_S, Patience
+from akshi_mesh.features.inference.relay import USAGE_WAIT_S, Passage, Relay
 from akshi_mesh.features.inference.routes import RESPONSES, RouteSpec
 from akshi_mesh.features.inference.side.frames import SideFrame
 from akshi_mesh.features.inference.side_process import START_S, Line, SideProcess, SideProcessLost
@@ -39,7 +43,9 @@ from sandbox.formats.json_cbor import LONG_VALUES_MAX
 from sandbox.formats.lines import LineTooLong
 from sandbox.formats.sse import EVENT_BYTES_MAX, EventLines, Events
 from sandbox.models import provider_bodies as bodies
+from sandbox.models.passed_requests import body_for
 from sandbox.models.provider_answers import VECTOR_VALUES_MAX, PartialAnswer
+from sandbox.models.provider_cache import MARK, with_marks
 from sandbox.models.provider_refusals import (
     ErrorBody,
     ProviderRefused,
@@ -60,7 +66,6 @@ ResultT = TypeVar("ResultT")
 REFUSAL_BYTES_MAX: Final = 16 << 10
 STREAM_BYTES_MAX: Final = 8 << 20  # for any answer
 TOKEN_BYTES: Final = 400  # and for each token that it may have: an event of OpenAI has about 350
-USAGE_WAIT_S: Final = 5.0  # the time to wait for token counts after the end of the text
 PLAIN: Final = "plain"  # a mend, like RESPONSES: the guessed dialect was wrong
 HTTP_OK: Final = 200
 HTTP_BAD_REQUEST: Final = 400
@@ -80,6 +85,8 @@ class Inquiry:
         prompt: with marks in the place of `images`.
         sent: tells whether a request is under way for which the provider may charge.
         listener: gets the text while it arrives.
+        passage: the program's own request, which is sent in the place of `prompt`.
+        has_marks: `prompt` gets marks for the cache.
     """
 
     spec: RouteSpec
@@ -90,6 +97,8 @@ class Inquiry:
     secrets: SecretsPort
     sent: RequestContext
     listener: TextStream | None
+    passage: Passage | None = None
+    has_marks: bool = False
 
 
 class Exchange:
@@ -123,7 +132,9 @@ class Exchange:
         """
         try:
             with self.patience.scope:
-                if self._dialect == PLAIN:
+                if self._inquiry.passage is not None:
+                    await self._pass(self._inquiry.passage)
+                elif self._dialect == PLAIN:
                     await self._ask_plainly()
                 else:
                     with self._side.line(self._dialect, await self._work(self._question)) as line:
@@ -134,6 +145,10 @@ class Exchange:
     def mend_for(self, refusal: ErrorBody) -> str | None:
         """Return a further mend with which the provider may accept the prompt, or None."""
         spec, facts = self._spec, refusal.facts
+        if self._inquiry.passage is not None:
+            return bodies.mend_for(refusal, self._fields - STOPS, self.mends)
+        if self._inquiry.has_marks and MARK in refusal.words and MARK not in self.mends:
+            return MARK
         may_change = spec.provider == "openai" and not self.mends & {RESPONSES, PLAIN}
         if may_change and self._url == spec.url and f"/{RESPONSES}" in refusal.words:
             return RESPONSES if spec.is_guessed or spec.dialect == "openai" else None
@@ -147,6 +162,14 @@ class Exchange:
         if self._inquiry.prompt.embed or PLAIN in self.mends:
             return PLAIN
         return "openai" if RESPONSES in self.mends else self._spec.dialect
+
+    async def _pass(self, passage: Passage) -> None:
+        spec, route, request = self._spec, self._inquiry.route, passage.request
+        is_openai = spec.dialect in {"openai", "openrouter"}
+        body = body_for(request, route, effort=spec.reasoning_effort, is_openai=is_openai)
+        url = spec.below(f"/{RESPONSES}") if request.api == RESPONSES else spec.url
+        async with self._response(url, body, request.headers) as response:
+            await Relay(passage, spec.name, self.received).read(response)
 
     async def _ask_plainly(self) -> None:
         spec, prompt = self._spec, self._inquiry.prompt
@@ -165,10 +188,15 @@ class Exchange:
         inquiry = self._inquiry
         body = bodies.mended(body, self.mends | self._spec.omit_fields)
         self._url, self._fields = url, body.keys()
+        if inquiry.has_marks and MARK not in self.mends:
+            body = with_marks(body, inquiry.prompt)
         if not inquiry.prompt.embed:
             body = bodies.merged(body, json.loads(self._spec.extra_body))
-        is_long = inquiry.prompt.is_long
-        data = await self._work(partial(bodies.written, body, inquiry.images, is_long=is_long))
+        passage = inquiry.passage
+        is_long = inquiry.prompt.is_long or (passage is not None and passage.request.is_long)
+        images = inquiry.images if passage is None else {}
+        write = partial(bodies.written, body, images, is_long=is_long)
+        data = await in_thread_if(write, is_long=is_long)
         self.patience.begin(len(data))
         connect_s = min(self._spec.timeout_s, SILENCE_S)
         with closing(HttpClient()) as client:

@@ -26,6 +26,7 @@ class ModelReply:
         provider_code: its reason, such as `context_length_exceeded`, if that is a known one.
         param: the parameter that it has refused, if that is a known one.
         retry_after_s: the pause that it asks for.
+        words: the plain words with which it says that the prompt is too long.
     """
 
     answer: dict[str, Any] | None
@@ -35,6 +36,7 @@ class ModelReply:
     provider_code: str = ""
     param: str = ""
     retry_after_s: float | None = None
+    words: str = ""
 
 
 @dataclass(frozen=True, slots=True)

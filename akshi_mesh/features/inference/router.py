@@ -26,7 +26,9 @@ import trio
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.exchange import PLAIN, Exchange, Inquiry
 from akshi_mesh.features.inference.limits import lower_limit, route_for
+from akshi_mesh.features.inference.passing import may_take_prompt, passed_to, wants_marks
 from akshi_mesh.features.inference.patience import SILENCE_S
+from akshi_mesh.features.inference.relay import Passage
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
@@ -53,15 +55,23 @@ from sandbox.errors import (
     first_of,
 )
 from sandbox.formats import guest_json, long_json
+from sandbox.formats.original import Original
 from sandbox.models.provider_answers import PartialAnswer
 from sandbox.models.provider_bodies import NONCE_BYTES, without_images
-from sandbox.models.provider_refusals import AnswerFailed, ErrorBody, ProviderRefused
+from sandbox.models.provider_refusals import (
+    AnswerFailed,
+    ErrorBody,
+    ProviderRefused,
+    plain_words,
+    says_too_long,
+)
 from sandbox.pacing import alarm
 from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
 from sandbox.rules.budget import MICRO_MAX, Money, Room
+from sandbox.rules.secrets import Redactor
 
 log = structlog.get_logger()
 
@@ -241,6 +251,8 @@ class Router:
         """
         state = self.states[route.name]
         texts = await in_thread_if(lambda: prompt.texts, is_long=prompt.is_long)
+        if route.is_passed and (passed := passed_to(state.spec, prompt)):
+            texts += passed.texts
         for user in (agent, state.spec.user):
             found = await self._secrets.leaks(user, *texts)
             if found is not None:
@@ -276,11 +288,12 @@ class Router:
         clean = partial(self._without_secrets, agent, state.spec)
         sent, halt = RequestContext(allowed), _Halt(allowed)
         received = None
+        _tell_limit(prompt.original, route)
         if halt.why is None:
             async with halt.watched(), queued_for(state.turns):
                 with share.charged():
-                    inquiry = self._inquiry(agent, state.spec, route, prompt, sent)
-                    attempts = _Attempts(inquiry, state, self.side, clean)
+                    inquiry = self._inquiry(agent, state, route, prompt, sent)
+                    attempts = _Attempts(inquiry, state, self.side, clean, prompt.original)
                     received, route = await attempts.run(), attempts.route
         if received is None:
             raise _lost(route.name, sent, halt.why)
@@ -289,19 +302,28 @@ class Router:
             return await _answer(state.spec, route, prompt, received, clean)
 
     def _inquiry(
-        self, agent: str, spec: RouteSpec, route: Route, prompt: Prompt, sent: RequestContext
+        self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
     ) -> Inquiry:
+        spec = state.spec
         injected = self._secrets.injections(spec.user, spec.url, "POST")
         if spec.needs_key and not injected:
             raise ActFailed(FaultCode.UNAVAILABLE, f"the key of model {route.name} is not here")
         headers = spec.headers | {one.header: one.value for one in injected}
+
+        def redactors() -> list[Redactor]:
+            return [self._secrets.redactor(user, spec.url) for user in (agent, spec.user)]
+
+        on_piece, passage, has_marks = on_text.get(), None, wants_marks(spec, prompt)
+        if route.is_passed and prompt.original and (passed := passed_to(spec, prompt, state.mends)):
+            clean = partial(self._without_secrets, agent, spec)
+            passage = Passage(passed, prompt.original, on_piece, redactors, clean)
         prompt, images = without_images(prompt, randomness.token_bytes(NONCE_BYTES))
-        prompt = replace(prompt, reasoning_effort=prompt.reasoning_effort or spec.reasoning_effort)
-        listener = None
-        if (on_piece := on_text.get()) is not None:
-            redactors = (self._secrets.redactor(user, spec.url) for user in (agent, spec.user))
-            listener = TextStream(redactors, on_piece, prompt.stop)
-        return Inquiry(spec, route, prompt, images, headers, self._secrets, sent, listener)
+        effort = prompt.reasoning_effort or spec.reasoning_effort
+        prompt = replace(prompt, reasoning_effort=effort, original=None)
+        listener = None if on_piece is None else TextStream(redactors(), on_piece, prompt.stop)
+        return Inquiry(
+            spec, route, prompt, images, headers, self._secrets, sent, listener, passage, has_marks
+        )
 
     async def _without_secrets(self, agent: str, spec: RouteSpec, text: str) -> str:
         pieces = []
@@ -321,8 +343,14 @@ class _Attempts:
     """The requests for one prompt: all but the last were certainly not processed."""
 
     def __init__(
-        self, inquiry: Inquiry, state: RouteState, side: SideProcess, clean: Clean
+        self,
+        inquiry: Inquiry,
+        state: RouteState,
+        side: SideProcess,
+        clean: Clean,
+        original: Original | None,
     ) -> None:
+        self._first_route, self._original = inquiry.route, original
         self._inquiry, self._state, self._side, self._clean = inquiry, state, side, clean
         self._spec = inquiry.spec
         self._pauses: Iterator[float] = iter(PAUSES_S)
@@ -348,8 +376,9 @@ class _Attempts:
                 if not sent.has_left and (mend := exchange.mend_for(refused.refusal)):
                     mends.add(mend)
                     continue
-                if not sent.has_left and (lower := lower_limit(self.route, refused.refusal)):
-                    self._inquiry = replace(self._inquiry, route=lower)
+                if not sent.has_left and (other := self._in_another_way(refused.refusal)):
+                    self._inquiry = other
+                    _tell_limit(self._original, other.route)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
                     raise await self._failure(refused.refusal) from None
@@ -366,6 +395,16 @@ class _Attempts:
             else:
                 return self._complete(exchange)
             await trio.sleep(pause_s)
+
+    def _in_another_way(self, refusal: ErrorBody) -> Inquiry | None:
+        """Return the inquiry with a lower limit, or with the prompt of a refused request."""
+        inquiry, passage = self._inquiry, self._inquiry.passage
+        if lower := lower_limit(self.route, refusal):
+            return replace(inquiry, route=lower)
+        if passage is None or passage.original.problem or not may_take_prompt(refusal):
+            return None
+        log.info("inference.translated", model=self._spec.name, param=refusal.facts.param)
+        return replace(inquiry, passage=None, route=self._first_route)
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
         spec, sent = self._spec, self._inquiry.sent
@@ -393,7 +432,7 @@ class _Attempts:
         spec, facts = self._spec, refusal.facts
         known = ", ".join(filter(None, (facts.code, facts.param)))
         said = f"answers {facts.status}"
-        words = await self._tell_owner(
+        words = cleaned = await self._tell_owner(
             f"{said} ({known})" if known else said,
             "" if facts.status == HTTP_WRONG_KEY else refusal.words,
         )
@@ -408,6 +447,8 @@ class _Attempts:
         if self._inquiry.sent.has_left:  # it may have done some work
             return ActFailed(FaultCode.UNKNOWN, why)
         code = FaultCode.INVALID if facts.status in _WRONG_PROMPT else FaultCode.UNAVAILABLE
+        if says_too_long(cleaned):
+            facts = replace(facts, words=plain_words(cleaned))
         return ModelRefused(code, why, facts)
 
     async def _tell_owner(self, what: str, words: str) -> str:
@@ -432,6 +473,16 @@ async def _answer(
         vectors = [await clean(vector) for vector in received.vectors]
         answer = answer_of_vectors(vectors, route=route, tokens_in=counts.tokens_in, cost=cost)
         return ModelAnswer(await long_json.write(answer), cost)
+    if received.passed is not None:
+        answer = answer_of(
+            text="",
+            route=route,
+            finish="",
+            cost=cost,
+            tokens_in=counts.tokens_in,
+            tokens_out=counts.tokens_out,
+        )
+        return ModelAnswer(await long_json.write(answer | {"passed": received.passed}), cost)
     # Not every provider can be told to make only one call.
     asked = received.tool_calls[: 1 if prompt.parallel_tool_calls is False else None]
     answer = answer_of(
@@ -455,7 +506,7 @@ def _cost(spec: RouteSpec, route: Route, received: PartialAnswer) -> Money | Non
     counts = received.counts
     if spec.price is None or counts.tokens_in is None or counts.tokens_out is None:
         return route.ceiling
-    cost = spec.price.of(
+    cost = spec.price.with_writes(route.cache_percent).of(
         tokens_in=counts.tokens_in,
         tokens_out=counts.tokens_out,
         cached=counts.cached,
@@ -507,6 +558,11 @@ class _Halt:
             await alarm.wait()
         self.why = why
         scope.cancel()
+
+
+def _tell_limit(original: Original | None, route: Route) -> None:
+    if original is not None:
+        original.lowered_to = route.max_tokens if route.is_lowered else None
 
 
 def _paused(name: str, last: ActFailed | None) -> ActFailed:

@@ -59,6 +59,8 @@ class RouteSpec:
     omit_fields: frozenset[str] = frozenset()
     silence_s: float | None = None
     is_elastic: bool = False
+    pass_through: bool = True
+    prompt_cache: bool = True
 
     @property
     def is_local(self) -> bool:

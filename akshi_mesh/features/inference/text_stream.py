@@ -36,7 +36,13 @@ class TextStream:
 
     async def advance(self, parts: Sequence[str]) -> None:
         """Hand on the new ones of all `parts` that have arrived."""
-        text, self._parts = self._half + "".join(parts[self._parts :]), len(parts)
+        text, self._parts = "".join(parts[self._parts :]), len(parts)
+        if ready := self._before_stops(await self.feed(text)):
+            self._on_text(ready)
+
+    async def feed(self, part: str) -> str:
+        """Return what is safe to show after one more part."""
+        text = self._half + part
         self._half = text[-1:] if "\ud800" <= text[-1:] <= "\udbff" else ""
         clean = []
         for data in in_utf8(text.removesuffix(self._half)):
@@ -44,8 +50,14 @@ class TextStream:
                 data = redactor.feed(data)  # noqa: PLW2901 - each works on the result of the last
             clean.append(self._decoder.decode(data))
             await settle()
-        if ready := self._before_stops("".join(clean)):
-            self._on_text(ready)
+        return "".join(clean)
+
+    def finish(self) -> str:
+        """Return the end of the text, which `feed` has held back."""
+        data, self._half = b"".join(in_utf8(self._half)), ""
+        for redactor in self._redactors:
+            data = redactor.feed(data) + redactor.finish()
+        return self._decoder.decode(data, final=True)
 
     def _before_stops(self, text: str) -> str:
         if not self._stops:

@@ -17,6 +17,7 @@ import trio
 from sandbox.capabilities.http_fetch import HEADER_CHARS_MAX, TIMEOUT_MS_MAX, why_refused
 from sandbox.errors import STATUS_OF, ActFailed, Fault, FaultCode, ModelRefused
 from sandbox.formats import guest_json, json_cbor
+from sandbox.formats.original import Original
 from sandbox.gate import read_request
 from sandbox.hostcall import STARTED_MAX, Answer, Argument, Call, Frame
 from sandbox.pacing.signal import Signal
@@ -37,7 +38,7 @@ class OpenCall:
     def __init__(self) -> None:
         self.ended = trio.Event()
         self._result: str | Fault = ""
-        self._text = io.StringIO()  # not read yet; an answer has at most ANSWER_CHARS_MAX
+        self._text = io.StringIO()  # not read yet; an answer has a limit
         self._changed = Signal()
 
     def add_text(self, text: str) -> None:
@@ -76,7 +77,13 @@ class HostCalls(ABC):
         return await (await self.start(function, *arguments)).answer()
 
     @abstractmethod
-    async def start(self, function: str, *arguments: Argument, streams: bool = False) -> OpenCall:
+    async def start(
+        self,
+        function: str,
+        *arguments: Argument,
+        streams: bool = False,
+        original: Original | None = None,
+    ) -> OpenCall:
         """Make a call, and return at once. Raises ActFailed if no task can make it."""
 
 
@@ -111,7 +118,13 @@ class TaskCalls(HostCalls):
         self._quick, self._sql, self._question = (trio.Semaphore(1) for _ in range(3))
         self._others = trio.Semaphore(STARTED_MAX - 3)
 
-    async def start(self, function: str, *arguments: Argument, streams: bool = False) -> OpenCall:
+    async def start(
+        self,
+        function: str,
+        *arguments: Argument,
+        streams: bool = False,
+        original: Original | None = None,
+    ) -> OpenCall:
         places = self._places_of(function)
         self._count(places, 1)
         try:
@@ -126,7 +139,7 @@ class TaskCalls(HostCalls):
         call = Call(0, function, arguments, opened.add_text if streams else None, is_started=True)
         number = self._number_of(call)
         self._open[number] = (opened, places)
-        self._frames.send_nowait(replace(call, number=number))
+        self._frames.send_nowait(replace(call, number=number, original=original))
         return opened
 
     async def mark(self) -> None:

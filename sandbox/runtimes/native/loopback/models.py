@@ -7,7 +7,7 @@ part of it: with the routes, budgets and records of the node, and without a key.
 import json
 import secrets
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -15,12 +15,11 @@ from typing import Final
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.models import anthropic, openai, responses
+from sandbox.models.programs import ProgramRequest
 from sandbox.models.protocol import (
-    Event,
     Json,
     ModelProtocol,
     ModelRefusal,
-    ModelWriter,
     argument_of,
     body_of,
     line_of,
@@ -77,12 +76,16 @@ def _refusing(protocol: ModelProtocol, refusal: ModelRefusal) -> WebResponse:
 async def _ask(
     request: WebRequest, protocol: ModelProtocol, calls: HostCalls, routes: Collection[str]
 ) -> WebResponse:
-    asked = await request_in(request.body, protocol.read)
-    writer = protocol.write(secrets.token_hex(_ID_BYTES), int(time.time()), asked)
-    argument = await _routed(asked.prompt, routes)
+    id, now_s = secrets.token_hex(_ID_BYTES), int(time.time())
+    read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=request.headers)
+    asked = await request_in(request.body, partial(read, routes=routes))
+    argument = await argument_of(asked.prompt)
     if asked.is_streamed:
-        return WebResponse(200, _STREAM, b"", partial(_write, calls, argument, writer, protocol))
-    return json_response(writer.whole(json.loads(await calls.call(_PROMPT, argument))))
+        events = partial(_write, calls, argument, asked)
+        return WebResponse(200, _STREAM, b"", events, asked.headers)
+    call = await calls.start(_PROMPT, argument, original=asked.original)
+    response = json_response(asked.whole(json.loads(await call.answer())))
+    return replace(response, headers=(*response.headers, *asked.headers().items()))
 
 
 async def _embed(
@@ -102,17 +105,20 @@ async def _embed(
 
 
 async def _write(
-    calls: HostCalls, argument: bytes, writer: ModelWriter, protocol: ModelProtocol, write: Write
+    calls: HostCalls, argument: bytes, asked: ProgramRequest, write: Write
 ) -> Ending[WebResponse] | None:
     """Ask the model, and write the events of its answer."""
     try:
-        call = await calls.start(_PROMPT, argument, streams=True)
+        call = await calls.start(_PROMPT, argument, streams=True, original=asked.original)
         while text := await call.text():
-            await write(_lines(writer.text(text)))
-        await write(_lines(writer.end(json.loads(await call.answer()))))
+            await write(asked.text(text, _encoded))
+        await write(asked.end(json.loads(await call.answer()), _encoded))
     except ActFailed as refused:
         refusal = _refusal(refused)
-        return Ending(_refusing(protocol, refusal), _lines([("error", protocol.refuse(refusal))]))
+        if own := asked.refusal_events(refusal):
+            await write(own)
+        line = line_of(("error", asked.protocol.refuse(refusal)), _encoded)
+        return Ending(_refusing(asked.protocol, refusal), line)
     return None
 
 
@@ -124,10 +130,6 @@ async def _routed(prompt: Json, routes: Collection[str]) -> bytes:
 def _refusal(refused: ActFailed) -> ModelRefusal:
     fault = refused.fault
     return ModelRefusal(fault.code, f"akshi: {fault.why}", fault.provider)
-
-
-def _lines(events: Iterable[Event]) -> bytes:
-    return b"".join(line_of(event, _encoded) for event in events)
 
 
 def _encoded(value: object) -> bytes:

@@ -9,6 +9,7 @@ docs/adr/0035-one-program-serves-many-tasks.md has the reasons.
 from typing import Final
 
 from sandbox.errors import ActFailed, FaultCode, PortRefused
+from sandbox.formats.original import Original
 from sandbox.hostcall import Argument
 from sandbox.runtimes.native.loopback.calls import ENDED, TASK_HEADER, HostCalls, OpenCall
 from sandbox.runtimes.native.loopback.server import WebRequest
@@ -80,10 +81,18 @@ class _UnnamedCalls(HostCalls):
     def __init__(self, finder: TaskFinder) -> None:
         self._finder = finder
 
-    async def start(self, function: str, *arguments: Argument, streams: bool = False) -> OpenCall:
+    async def start(
+        self,
+        function: str,
+        *arguments: Argument,
+        streams: bool = False,
+        original: Original | None = None,
+    ) -> OpenCall:
         tasks = await self._finder.wait_candidates()
         if len(tasks) == 1:
-            return await tasks[0].calls.start(function, *arguments, streams=streams)
+            return await tasks[0].calls.start(
+                function, *arguments, streams=streams, original=original
+            )
         if function.startswith(_OF_ONE_TASK):
             why = f"{function} needs the header {TASK_HEADER} while tasks overlap; or workers = 1"
             raise ActFailed(FaultCode.INVALID, why)
@@ -93,7 +102,7 @@ class _UnnamedCalls(HostCalls):
         if any(task.calls.has_diverged for task in tasks):
             raise ActFailed(FaultCode.UNKNOWN, "it may have been made before, and is not repeated")
         carrier = max(tasks, key=_likelihood)
-        call = await carrier.calls.start(function, *arguments, streams=streams)
+        call = await carrier.calls.start(function, *arguments, streams=streams, original=original)
         carrier.carried = [*(one for one in carrier.carried if not one.ended.is_set()), call]
         return call
 

@@ -11,7 +11,6 @@ import ssl
 from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final, TypeVar
 
 import h11
@@ -65,12 +64,14 @@ class WebResponse:
     """The response to one request. Its length is added when it is sent.
 
     A stream of server-sent events has `events`, which writes them, in place of a `body`.
+    `late_headers` returns further ones when it begins.
     """
 
     status: int
     headers: tuple[tuple[str, str], ...]
     body: bytes
     events: "StreamWork[WebResponse] | None" = None
+    late_headers: Callable[[], dict[str, str]] = dict
 
 
 ResultT = TypeVar("ResultT")
@@ -213,7 +214,11 @@ class _RequestStream:
     async def _send(self, response: WebResponse, *, quiet_s: float | None = None) -> None:
         whole: WebResponse | None = response
         if response.events is not None:
-            begin = partial(self._send_head, response.status, response.headers)
+
+            async def begin() -> None:
+                late = response.late_headers().items()
+                await self._send_head(response.status, (*response.headers, *late))
+
             whole = await send_stream(
                 response.events, begin=begin, send=self._send_body, sign=COMMENT, quiet_s=quiet_s
             )

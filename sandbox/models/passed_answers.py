@@ -1,0 +1,375 @@
+"""Put the events of a provider together to its whole answer, with all fields that they have.
+
+    head … ── body … ── end …        the stages of a stream
+
+The node asks for a stream in any case: so it sees that the model works, and can cut it off.
+"""
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import Any, Final
+
+from sandbox.capabilities.inference import ANSWER_CHARS_MAX, CALLS_MAX
+from sandbox.errors import MalformedInput, RequestFailed
+from sandbox.formats import guest_json
+from sandbox.formats.original import ModelApi
+from sandbox.models.openai import OF_MESSAGE
+from sandbox.models.protocol import ArgumentReader, Json
+
+BLOCKS_MAX: Final = 1_024
+# Texts of a delta that are whole, and that some servers repeat.
+_WHOLE: Final = frozenset({"role", "id", "type", "name", "format", "extra_content"})
+_ENDS: Final = ("response.completed", "response.incomplete")
+_PROVIDER_TOOLS: Final = (
+    *("server_tool_use", "mcp_", "web_search", "web_fetch", "file_search", "x_search"),
+    *("code_interpreter", "code_execution", "image_generation"),
+)
+
+
+class Stage(Enum):
+    """The place of an event in its stream."""
+
+    HEAD = auto()  # the model may still refuse to begin
+    TEXT = auto()  # it continues what has begun
+    TURN = auto()  # all texts before it are complete
+    END = auto()
+    NONE = auto()  # the program does not get it
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """The next piece of a text, at `holder[key]`. `event_with` makes an event for one more."""
+
+    channel: tuple[object, ...]
+    holder: Json
+    key: str
+    event_with: Callable[[str], Json]
+
+
+class _Text(list[str]):
+    """The pieces of a text that grows."""
+
+
+class Assembly(ABC):
+    """One answer. `feed` and `whole` raise RequestFailed.
+
+    Args:
+        route: the name of the model in the answer.
+        head: `id` and `created`, for a server that sends none.
+    """
+
+    def __init__(self, route: str, head: Json) -> None:
+        self.is_complete = self.is_done = False
+        self._route, self._head = route, head
+        self._whole: Json = {}
+        self._chars = 0
+
+    @abstractmethod
+    def feed(self, event: Json) -> Stage:
+        """Add an event, and change it as the program must get it."""
+
+    @abstractmethod
+    def pieces(self, event: Json) -> Iterator[Piece]:
+        """Yield the pieces of texts in an event that was fed."""
+
+    def before_the_end(self) -> Iterator[Json]:
+        """Yield further events that the program needs."""
+        yield from ()
+
+    def whole(self) -> Json:
+        found: Json = _joined(self._whole)
+        return found
+
+    def _merge(self, table: Json, delta: Mapping[str, Any]) -> None:
+        """Add `delta` to `table`: texts and arrays grow. Nothing of `delta` is changed later."""
+        for key, value in delta.items():
+            before = table.get(key)
+            if isinstance(value, str) and key not in _WHOLE:
+                self._count(len(value))
+                if not isinstance(before, _Text):
+                    before = table[key] = _Text([before] if isinstance(before, str) else [])
+                before.append(value)
+            elif isinstance(value, dict) and key not in _WHOLE:
+                table[key] = before if isinstance(before, dict) else {}
+                self._merge(table[key], value)
+            elif isinstance(value, list):
+                table[key] = before if type(before) is list else []
+                table[key] += value
+            elif value or before is None:
+                table[key] = value
+
+    def _count(self, chars: int) -> None:
+        self._chars += chars
+        if self._chars > 2 * ANSWER_CHARS_MAX:  # with its thinking
+            raise RequestFailed(f"more than {2 * ANSWER_CHARS_MAX} characters")
+
+
+class _Chat(Assembly):
+    """Chat completions. Many servers leave out what clients need, such as the index of a call."""
+
+    def __init__(self, route: str, head: Json) -> None:
+        super().__init__(route, head)
+        self._choice: Json = {}
+        self._message: Json = {"role": "assistant", "content": None}
+        self._calls: list[Json] = []
+        self._places: dict[int, int] = {}  # of the call that the provider's index means now
+        self._details: list[Json] = []
+        self._has_begun = False
+
+    def feed(self, event: Json) -> Stage:
+        choices = _tables(event, "choices")
+        event |= {key: event.get(key) or value for key, value in self._head.items()}
+        event |= {"object": "chat.completion.chunk", "model": self._route}
+        usage = _table(event.get("usage"))
+        counts = [usage.get(key) for key in ("prompt_tokens", "completion_tokens")]
+        if all(type(one) is int for one in counts):
+            usage.setdefault("total_tokens", sum(filter(None, counts)))
+        if choices or usage:
+            self._whole |= {key: value for key, value in event.items() if value is not None}
+        if not choices:
+            return Stage.NONE
+        choice, *others = choices
+        if others or choice.get("index"):
+            raise RequestFailed("more than one answer")
+        delta = _table(choice.get("delta"))
+        message = _table(choice.pop("message", None))
+        delta = delta if delta or self._chars else message  # a whole answer, not a stream
+        finish, calls = choice.get("finish_reason") or delta.get("finish_reason"), len(self._calls)
+        self._add(delta)
+        choice |= {"index": 0, "delta": delta if self._has_begun else {"role": "assistant"} | delta}
+        choice["finish_reason"] = "tool_calls" if finish == "stop" and self._calls else finish
+        self._has_begun = True
+        self._merge(self._choice, {"logprobs": choice.get("logprobs")})
+        rest = choice.keys() - {"delta", "logprobs"}
+        self._choice |= {key: choice[key] for key in rest if choice[key] is not None}
+        self.is_complete |= bool(finish)
+        if self.is_complete:
+            return Stage.END
+        if len(self._calls) > calls:
+            return Stage.TURN
+        return Stage.TEXT if any(delta[key] for key in delta.keys() - {"role"}) else Stage.HEAD
+
+    def _add(self, delta: Json) -> None:
+        if isinstance(delta.get("content"), list):  # parts, as in a prompt
+            delta["content"] = "".join(
+                str(one.get("text", "")) for one in _tables(delta, "content")
+            )
+        apart = ("tool_calls", "reasoning_details")
+        self._merge(self._message, {key: delta[key] for key in delta if key not in apart})
+        for call in _tables(delta, "tool_calls"):
+            self._add_call(call)
+        for detail in _tables(delta, "reasoning_details"):
+            last = self._details[-1] if self._details and "data" not in detail else {}
+            if not last or any(last.get(key) != detail.get(key) for key in ("type", "index")):
+                self._details.append({})
+            self._merge(self._details[-1], detail)
+
+    def _add_call(self, part: Json) -> None:
+        """A new call has another index, another id, or, where there is neither, a name."""
+        index, id, function = part.get("index"), part.get("id"), _table(part.get("function"))
+        if type(index) is int:
+            place = self._places.get(index)
+        else:
+            place = (
+                len(self._calls) - 1 if self._calls and (id or not function.get("name")) else None
+            )
+        if place is None or (id and id != self._calls[place]["id"]):
+            place = len(self._calls)
+            if place == CALLS_MAX:
+                raise RequestFailed(f"more than {CALLS_MAX} tool calls")
+            part |= {"id": id or f"call-{place}", "type": part.get("type") or "function"}
+            self._calls.append({})
+            if type(index) is int:
+                self._places[index] = place
+        if isinstance(function.get("arguments"), dict):
+            function["arguments"] = guest_json.write(function["arguments"])
+        part.pop("index", None)
+        self._merge(self._calls[place], part)
+        part["index"] = place
+
+    def pieces(self, event: Json) -> Iterator[Piece]:
+        delta = event["choices"][0]["delta"]
+        yield from self._pieces_in((), delta, lambda part: part)
+        for key in ("tool_calls", "reasoning_details"):
+            for one in _tables(delta, key):
+                fixed = {name: one[name] for name in ("index", "type") if name in one}
+                fixed = fixed if key != "tool_calls" else {"index": one["index"]}
+                channel = (key, str(one.get("index")))
+                yield from self._pieces_in(channel, one, lambda p, k=key, f=fixed: {k: [f | p]})
+
+    def _pieces_in(
+        self, channel: tuple[object, ...], table: Json, delta_with: Callable[..., Json]
+    ) -> Iterator[Piece]:
+        for key, value in table.items():
+            if key in _WHOLE or key in {"data", "signature", "finish_reason"}:
+                continue
+            if isinstance(value, dict):
+                yield from self._pieces_in((*channel, key), value, _within(delta_with, key))
+            elif isinstance(value, str):
+                yield Piece((*channel, key), table, key, _within(delta_with, key, self._chunk))
+
+    def before_the_end(self) -> Iterator[Json]:
+        if extra := self._carried():
+            yield self._chunk({"tool_calls": [{"index": 0, "extra_content": extra}]})
+
+    def _carried(self) -> Json | None:
+        """Many programs repeat only the text and the calls, so the first call carries the state."""
+        return (
+            {OF_MESSAGE: {"reasoning_details": _joined(self._details)}}
+            if (self._details and self._calls)
+            else None
+        )
+
+    def _chunk(self, delta: Json) -> Json:
+        head = {key: self._whole[key] for key in ("id", "object", "created", "model")}
+        return head | {"choices": [{"index": 0, "delta": delta, "finish_reason": None}]}
+
+    def whole(self) -> Json:
+        lists = {"tool_calls": self._calls, "reasoning_details": self._details}
+        message = _joined(self._message | {key: one for key, one in lists.items() if one})
+        message["content"] = message["content"] or None
+        for call in message.get("tool_calls", ()):
+            if function := _table(call.get("function")):
+                function["arguments"] = function.get("arguments") or "{}"
+        if extra := self._carried():
+            first = message["tool_calls"][0]
+            first["extra_content"] = _table(first.get("extra_content")) | extra
+        finish = {"index": 0, "finish_reason": "tool_calls" if self._calls else "stop"}
+        choice = finish | _joined(self._choice) | {"message": message}
+        head = self._head | {"model": self._route} | self._whole
+        head.pop("obfuscation", None)  # it pads one event
+        return head | {"object": "chat.completion", "choices": [choice]}
+
+
+class _Messages(Assembly):
+    """The Messages API of Anthropic."""
+
+    def __init__(self, route: str, head: Json) -> None:
+        super().__init__(route, head)
+        self._blocks: dict[object, Json] = {}
+
+    def feed(self, event: Json) -> Stage:
+        index, delta = str(event.get("index")), _table(event.get("delta"))
+        match event.get("type"):
+            case "message_start":
+                message = event["message"] = {
+                    **{"id": self._head["id"], "type": "message", "role": "assistant"},
+                    **{"content": [], **_table(event.get("message")), "model": self._route},
+                }
+                self._whole = dict(message)
+                return Stage.HEAD
+            case "content_block_start":
+                self._begin(index, _table(event.get("content_block")))
+            case "content_block_delta":
+                if index not in self._blocks:
+                    self._begin(index, {"type": "text"})
+                grown = {key: value for key, value in delta.items() if key != "type"}
+                if "citation" in grown:
+                    grown["citations"] = [grown.pop("citation")]
+                self._merge(self._blocks[index], grown)
+                return Stage.TEXT
+            case "message_delta":
+                counts = {k: v for k, v in _table(event.get("usage")).items() if v is not None}
+                others = {key: event[key] for key in event.keys() - {"type", "delta", "usage"}}
+                self._whole |= delta | others | {"usage": _table(self._whole.get("usage")) | counts}
+                self.is_complete |= bool(delta.get("stop_reason"))
+            case "message_stop":
+                self.is_complete = self.is_done = True
+            case "ping":
+                return Stage.TEXT if self._blocks and not self.is_complete else Stage.NONE
+        return Stage.END if self.is_complete else Stage.TURN
+
+    def _begin(self, index: str, block: Json) -> None:
+        _refuse_provider_tool(block)
+        if len(self._blocks) == BLOCKS_MAX:
+            raise RequestFailed(f"more than {BLOCKS_MAX} blocks")
+        self._blocks[index] = _joined(block)  # a copy
+
+    def pieces(self, event: Json) -> Iterator[Piece]:
+        delta = _table(event.get("delta"))
+        for key in ("text", "thinking", "partial_json"):
+            if event.get("type") == "content_block_delta" and isinstance(delta.get(key), str):
+                more = _within(lambda part: event | {"delta": delta | part}, key)
+                yield Piece((str(event.get("index")), key), delta, key, more)
+
+    def whole(self) -> Json:
+        blocks = _joined(list(self._blocks.values()))
+        for block in blocks:
+            if text := block.pop("partial_json", None):
+                block["input"] = {"arguments": text}  # if the model has written no JSON
+                with suppress(MalformedInput):
+                    block["input"] = ArgumentReader().read(str(text))
+        return self._whole | {"content": blocks}
+
+
+class _Responses(Assembly):
+    """The Responses API of OpenAI, whose last event has the whole answer."""
+
+    def __init__(self, route: str, head: Json) -> None:
+        super().__init__(route, head)
+        self._items: list[Json] = []
+
+    def feed(self, event: Json) -> Stage:
+        kind, response = str(event.get("type")), _table(event.get("response"))
+        if response:
+            response["model"] = self._route
+        for item in (_table(event.get("item")), *_tables(response, "output")):
+            _refuse_provider_tool(item)
+        if kind == "response.output_item.done" and len(self._items) < BLOCKS_MAX:
+            self._items.append(_table(event.get("item")))
+        if kind in _ENDS:
+            self._whole = response | {"output": response.get("output") or self._items}
+            self.is_complete = self.is_done = True
+            return Stage.END
+        if response:
+            return Stage.HEAD
+        is_delta = kind.endswith(".delta") or kind == "keepalive"
+        self._count(len(event["delta"]) if isinstance(event.get("delta"), str) else 0)
+        return Stage.TEXT if is_delta else Stage.TURN
+
+    def pieces(self, event: Json) -> Iterator[Piece]:
+        if isinstance(event.get("delta"), str):
+            channel = (str(event.get("type")), str(event.get("output_index")))
+            yield Piece(channel, event, "delta", lambda text: event | {"delta": text})
+
+
+ASSEMBLIES: Final[Mapping[ModelApi, Callable[[str, Json], Assembly]]] = {
+    "chat": _Chat,
+    "messages": _Messages,
+    "responses": _Responses,
+}
+
+
+def _within(
+    outer: Callable[..., Json], key: str, finish: Callable[[Json], Json] = dict
+) -> Callable[[Any], Json]:
+    """Return a function that puts its argument under `key`, and gives that object to `outer`."""
+    return lambda value: finish(outer({key: value}))
+
+
+def _refuse_provider_tool(item: Json) -> None:
+    """End an answer that uses a tool of the provider, in whatever way the request has got it."""
+    if str(item.get("type")).startswith(_PROVIDER_TOOLS):
+        raise RequestFailed("an answer that uses a tool of the provider")
+
+
+def _joined(value: Any) -> Any:
+    if isinstance(value, _Text):
+        return "".join(value)
+    if isinstance(value, dict):
+        return {key: _joined(member) for key, member in value.items()}
+    return list(map(_joined, value)) if isinstance(value, list) else value
+
+
+def _table(value: object) -> Json:
+    return value if isinstance(value, dict) else {}
+
+
+def _tables(holder: Json, key: str) -> list[Json]:
+    found = holder.get(key) or []
+    if not isinstance(found, list) or not all(isinstance(one, dict) for one in found):
+        raise RequestFailed(f"an answer with odd {key}")
+    return found

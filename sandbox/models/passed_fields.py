@@ -1,0 +1,150 @@
+"""The fields that a passed request may have, and the judgement of unknown ones.
+
+A field that is listed here is harmless, or `passed_requests` checks its value. Any other passes
+unless it is suspect: its name, or a name within it, speaks of tools, of other models, of stored
+things or of amounts; or it holds an address.
+
+Sources: the types of requests in the SDKs `openai` and `anthropic`; for the words also the
+parameters of OpenRouter, xAI, Gemini, vLLM, llama.cpp and LiteLLM, as far as we know them.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from sandbox.formats.original import ModelApi
+
+
+def _set(words: str) -> frozenset[str]:
+    return frozenset(words.split())
+
+
+_OF_ALL: Final = _set(
+    """model stream temperature top_p top_k tools tool_choice metadata cache_control service_tier
+    max_tokens max_completion_tokens max_output_tokens"""
+)
+_OF_OPENAI: Final = _OF_ALL | _set(
+    """parallel_tool_calls prompt_cache_key prompt_cache_options prompt_cache_retention reasoning
+    safety_identifier store stream_options top_logprobs user"""
+)
+OF_BODIES: Final[Mapping[ModelApi, frozenset[str]]] = {
+    "chat": _OF_OPENAI
+    | _set(
+        """messages n stop response_format functions function_call logit_bias reasoning_effort
+        chat_template_kwargs modalities"""
+    ),
+    "responses": _OF_OPENAI
+    | _set("input instructions include text max_tool_calls client_metadata"),
+    "messages": _OF_ALL
+    | _set(
+        """messages system stop_sequences thinking output_config output_format
+        context_management"""
+    ),
+}
+# Of the objects that hold settings: `reasoning`, `thinking`, `text` and the like.
+OF_SETTINGS: Final = _set(
+    """type effort summary context format verbosity budget_tokens max_tokens task_budget mode ttl
+    include_usage"""
+)
+OF_ITEMS: Final = _set(
+    """type role content name id call_id tool_call_id tool_calls function_call refusal reasoning
+    reasoning_content reasoning_details thinking extra_content arguments input output summary
+    encrypted_content namespace action operation execution max_output_length cache_control"""
+)
+OF_PARTS: Final = _set(
+    """type text refusal id name input content tool_use_id tool_name thinking signature data title
+    context citations annotations logprobs cache_control prompt_cache_breakpoint"""
+)
+OF_TOOLS: Final = _set(
+    """type name description function custom parameters input_schema output_schema input_examples
+    format execution cache_control"""
+)
+ITEMS: Final = _set(
+    """function_call function_call_output custom_tool_call custom_tool_call_output reasoning
+    local_shell_call local_shell_call_output shell_call shell_call_output apply_patch_call
+    apply_patch_call_output tool_search_call compaction"""
+)
+ITEMS_WITH_TOOLS: Final = _set("additional_tools tool_search_output")
+PARTS: Final = _set(
+    """text input_text output_text refusal reasoning_text tool_use tool_result tool_reference
+    thinking redacted_thinking"""
+)
+ROLES: Final = _set("system developer user assistant tool function")
+CHOICES: Final = _set("auto none required any tool function custom allowed_tools apply_patch shell")
+# The program runs these tools, but the provider describes them to the model.
+PROGRAM_TOOLS: Final = re.compile(
+    r"local_shell|apply_patch|(bash|text_editor|memory|computer)_[0-9]{8}"
+)
+TIERS: Final = ("auto", "default", "flex", "standard_only")  # none costs more than the usual price
+_BETAS: Final = re.compile(
+    r"(claude-code|fine-grained-tool-streaming|token-efficient-tools|advanced-tool-use"
+    r"|prompt-caching(-scope)?|extended-cache-ttl|context-management|computer-use"
+    r"|thinking-token-count|model-context-window-exceeded)-[0-9-]{8,10}"
+)
+_SUSPECT_WORDS: Final = _set(
+    """tool toolset search web internet online browse browser browsing ground grounding retrieval
+    rag mcp plugin connector integration server container sandbox code interpreter execution
+    computer agent skill assistant advisor guardrail moderation
+    model fallback route routing provider preset deployment lora adapter
+    tier priority speed fast geo region billing bill 1m
+    n num best beam sample candidate choice completion generation token predict prediction budget
+    max limit retry retries iteration compact compaction management cache cached ttl
+    url uri link endpoint host base api oauth key credential header fetch source file document
+    attachment image audio video modalities speech
+    reference previous conversation thread store stored storage background persistent resumption
+    webhook callback prompt template program extra options google"""
+)
+# Fields that a server may also know without their underscores, when no word of them is found.
+_RUN_TOGETHER: Final = re.compile(
+    "search|tool|mcp|token|fallback|bestof|previous|url$|fileid|predict|cache|inferencegeo"
+)
+_WORDS: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+")
+_PLAIN_KEY: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
+_ADDRESS: Final = re.compile(r"://|^data:", re.IGNORECASE)
+_NAME_KEYS: Final = ("type", "kind", "name")
+
+
+def _folded(key: str) -> str:
+    return re.sub(r"[_.-]", "", key).lower()
+
+
+_KNOWN: Final = OF_ITEMS.union(OF_PARTS, OF_TOOLS, OF_SETTINGS, *OF_BODIES.values())
+_FOLDED: Final = frozenset(map(_folded, _KNOWN))
+
+
+def is_suspect(key: str, value: object) -> bool:
+    """Return True if an unknown field might make a provider act, or cost more.
+
+    >>> is_suspect("min_p", 0.1), is_suspect("enableSearch", True), is_suspect("Stream", False)
+    (False, True, True)
+    """
+    if not _PLAIN_KEY.fullmatch(key):
+        return True
+    # Some servers read keys in any case, or with and without underscores.
+    folded = _folded(key)
+    is_lookalike = folded in _FOLDED and key not in _KNOWN
+    return is_lookalike or bool(_RUN_TOGETHER.search(folded)) or _holds_suspect({key: value})
+
+
+def has_suspect_word(name: str) -> bool:
+    """Return True if `name` is odd, or has a word that makes a field suspect."""
+    if not _PLAIN_KEY.fullmatch(name):
+        return True
+    words = {word.lower() for word in _WORDS.findall(name)} | set(name.lower().split("_"))
+    return any(one in _SUSPECT_WORDS or one.removesuffix("s") in _SUSPECT_WORDS for one in words)
+
+
+def is_harmless_beta(name: str) -> bool:
+    """Return True if this name in the header `anthropic-beta` may pass."""
+    return bool(_BETAS.fullmatch(name)) or not has_suspect_word(name)
+
+
+def _holds_suspect(value: object) -> bool:
+    if isinstance(value, str):
+        return bool(_ADDRESS.search(value[:4_096]))
+    if isinstance(value, list):
+        return any(map(_holds_suspect, value))
+    if not isinstance(value, dict):
+        return False
+    names = [value[key] for key in _NAME_KEYS if isinstance(value.get(key), str)]
+    return any(map(has_suspect_word, (*value, *names))) or any(map(_holds_suspect, value.values()))

@@ -1,0 +1,398 @@
+"""Check a program's request for a provider that speaks the same API.
+
+    body ── examine ──▶ PassedRequest ── the gate ──▶ body_for ──▶ the provider
+
+The provider gets a body that the node has written anew, so it cannot read a key that came twice in
+another way than the node. docs/reference/passed-requests.md lists all that changes.
+"""
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator, Mapping, Set
+from typing import Any, Final
+
+from sandbox.capabilities import inference
+from sandbox.capabilities.inference import (
+    CACHE_PERCENTS,
+    LONG_BYTES,
+    MESSAGES_MAX,
+    TOKENS_MAX,
+    Route,
+)
+from sandbox.errors import MalformedInput
+from sandbox.formats import guest_json
+from sandbox.formats.original import ModelApi, PassedRequest
+from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
+from sandbox.models import passed_fields as known
+from sandbox.models.openai import OF_MESSAGE, image_in
+from sandbox.models.protocol import STATE, Json, list_of, refuse_keys, table_of, without_none
+from sandbox.models.provider_bodies import LIMITS
+from sandbox.models.responses import optional_tools
+
+LEFT_OUT_MAX: Final = 16  # names that are reported
+THINKING_TOKENS_MIN: Final = 1_024  # the least `budget_tokens` of Anthropic
+_TOKENS_A_PROGRAM_TOOL: Final = 2_048  # Anthropic documents up to 735 for its description
+# The answer would be wrong without these, so they are refused and not left out.
+_REFUSED: Final = (
+    *("previous_response_id", "conversation", "background", "prompt", "mcp_servers", "container"),
+    "thread",
+)
+_SETTINGS: Final = (
+    *("reasoning", "thinking", "text", "output_config", "stream_options", "prompt_cache_options"),
+    "chat_template_kwargs",
+)
+_RISKS: Final = {
+    "temperature": ("temperature",),
+    "stop": ("stop", "stop_sequences"),
+    "schema": ("response_format", "output_format", "output_config", "text"),
+    "max_tokens": LIMITS,
+}
+_VERSION: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}")
+_BETAS_MAX: Final = 32
+
+
+def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> PassedRequest:
+    """Return what may pass of a request; `body` stays as it is.
+
+    Raises:
+        MalformedInput: it needs a tool or a stored thing of the provider, or is malformed.
+
+    Cost: linear in the size of `body`; call it in a thread if that is long.
+    """
+    for _ in _leaves(body):  # before any recursion
+        pass
+    check = _Check(api)
+    passed, allowed = check.body(body), check.headers(headers)
+    leaves = [*_leaves(passed), *allowed.values()]
+    text = b"\0".join(leaf.encode(errors="surrogatepass") for leaf in leaves)
+    images = [image.encode() for _, _, image in check.images]
+    if len(text) > PROMPT_BYTES_MAX or sum(map(len, images)) > IMAGES_BYTES_MAX:
+        raise MalformedInput(f"JSON over {PROMPT_BYTES_MAX} bytes, without its images")
+    is_long = len(text) > LONG_BYTES
+    shown = passed | ({"headers": allowed} if allowed else {})
+    written = guest_json.write(shown, is_long=is_long)
+    shown_text = inference.shown_of(shown, written)
+    for holder, key, image in check.images:
+        holder[key] = image
+    risks = [name for name, keys in _RISKS.items() if any(passed.get(key) for key in keys)]
+    risks += ["images"] * bool(images) + ["tools"] * check.has_tools
+    return PassedRequest(
+        api,
+        passed,
+        allowed,
+        left_out=tuple(check.left_out)[:LEFT_OUT_MAX],
+        max_tokens=_limit_in(body),
+        # A provider may write a schema with quotes, a colon and a space around each word.
+        tokens_max=inference.tokens_max_of(
+            len(text) + 2 * len(leaves) + check.hidden_tokens,
+            messages=check.messages,
+            images=len(images),
+            has_tools=check.has_tools or "schema" in risks,
+        ),
+        cache_percent=_cache_percent(leaves),
+        texts=(text, *images),
+        fields=tuple(f"inference.{name}" for name in risks),
+        shown=shown_text,
+        sha256=hashlib.sha256(written.encode()).hexdigest(),
+        is_long=is_long or sum(map(len, images)) > LONG_BYTES,
+    )
+
+
+def body_for(request: PassedRequest, route: Route, *, effort: str | None, is_openai: bool) -> Json:
+    """Return the body for the provider of `route`.
+
+    Args:
+        request: as examined.
+        route: has the model and the limit.
+        effort: of the route, for a request that names none.
+        is_openai: the server obeys `max_completion_tokens`; many others ignore it.
+    """
+    body = {key: value for key, value in request.body.items() if key not in LIMITS}
+    body |= {"model": route.model, "stream": True}
+    if request.api == "responses":
+        if effort and "effort" not in (reasoning := body.get("reasoning") or {}):
+            body["reasoning"] = reasoning | {"effort": effort}
+        return body | {"max_output_tokens": route.max_tokens, "store": False}
+    if request.api == "messages":
+        return _with_thinking(body, route.max_tokens, effort) | {"max_tokens": route.max_tokens}
+    if effort and not body.get("reasoning_effort") and not body.get("reasoning"):
+        body["reasoning_effort"] = effort
+    body["stream_options"] = (body.get("stream_options") or {}) | {"include_usage": True}
+    is_new = is_openai and not request.body.get("max_tokens")
+    return body | {"max_completion_tokens" if is_new else "max_tokens": route.max_tokens}
+
+
+def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
+    """Return a body for Anthropic, whose budget for thinking must be below the limit."""
+    thinking, output = body.get("thinking") or {}, body.get("output_config") or {}
+    budget = thinking.get("budget_tokens")
+    if isinstance(budget, int) and budget >= max_tokens > THINKING_TOKENS_MIN:
+        lower = max(THINKING_TOKENS_MIN, max_tokens * 4 // 5)
+        return body | {"thinking": thinking | {"budget_tokens": lower}}
+    if thinking or "effort" in output or effort is None:
+        return body
+    if effort == "none":
+        return body | {"thinking": {"type": "disabled"}}
+    return body | {"output_config": output | {"effort": effort.replace("minimal", "low")}}
+
+
+def _cache_percent(leaves: list[str]) -> int:
+    """Return the price of a write to the cache. A gateway may read a mark at any place."""
+    return CACHE_PERCENTS["1h" if "1h" in leaves else "5m"] if "cache_control" in leaves else 0
+
+
+def _limit_in(body: Json) -> int | None:
+    limits = [body[key] for key in reversed(LIMITS) if body.get(key) is not None]
+    if not all(type(one) is int and 1 <= one <= TOKENS_MAX for one in limits):
+        raise MalformedInput(f"max_tokens is a whole number from 1 to {TOKENS_MAX}")
+    return limits[0] if limits else None
+
+
+def _leaves(body: Json) -> Iterator[str]:
+    """Yield all keys and values as texts. Raises MalformedInput if `body` nests too deeply."""
+    level: list[Any] = [body]
+    for _ in range(guest_json.DEPTH_MAX + 1):
+        below: list[Any] = []
+        for value in level:
+            if isinstance(value, dict):
+                yield from value
+                below += value.values()
+            elif isinstance(value, list):
+                below += value
+            else:
+                yield str(value)
+        level = below
+    if level:
+        raise MalformedInput(f"nested deeper than {guest_json.DEPTH_MAX}")
+
+
+class _Check:
+    """Copies one body, as far as it may pass. Each method raises MalformedInput.
+
+    Attributes:
+        images: the object and the key of each image, and its text. A hash stands there meanwhile.
+        hidden_tokens: those that the provider adds for tools.
+    """
+
+    def __init__(self, api: ModelApi) -> None:
+        self.left_out: dict[str, None] = {}
+        self.images: list[tuple[Json, str, str]] = []
+        self.messages = self.hidden_tokens = 0
+        self.has_tools = False
+        self._api = api
+        self._optional: tuple[str, ...] = ()  # types of tools
+
+    def body(self, given: Json) -> Json:
+        refuse_keys(given, *_REFUSED)
+        if given.get("n") not in (None, 1) or given.get("web_search_options") is not None:
+            raise MalformedInput("this node gives one answer, without tools of the provider")
+        if any(one != "text" for one in list_of(given, "modalities")):
+            raise MalformedInput("modalities: this node has only text")
+        self._optional = optional_tools(given) if self._api == "responses" else ()
+        body = self._kept(given, known.OF_BODIES[self._api])
+        self._leave_out(body, "service_tier", unless=(None, *known.TIERS))
+        self._leave_out(body, "store", unless=(None, False))
+        for key in _SETTINGS:
+            if body.get(key) is not None:
+                body[key] = self._settings(table_of(body[key], key))
+        if body.get("context_management"):
+            self._keep_clearing(body)
+        if body.get("tools") is not None:
+            body["tools"] = self._tools(list_of(body, "tools"))
+        self.has_tools |= bool(body.get("functions"))
+        self._choice(body.get("tool_choice"))
+        for key in ("system", "instructions"):
+            if isinstance(body.get(key), list | dict):
+                body[key] = self._parts(body[key])
+        key = "input" if self._api == "responses" else "messages"
+        if key == "input" and isinstance(body.get(key), str):
+            self.messages = 1
+            return body
+        items = [table_of(one, key) for one in list_of(body, key)]
+        self.messages = len(items)
+        if not 1 <= len(items) <= MESSAGES_MAX:
+            raise MalformedInput(f"want 1 to {MESSAGES_MAX} messages")
+        return body | {key: [found for one in items if (found := self._item(one))]}
+
+    def headers(self, given: Iterable[tuple[str, str]]) -> dict[str, str]:
+        found, betas = {}, list[str]()
+        for name, value in given if self._api == "messages" else ():
+            if name == "anthropic-version" and _VERSION.fullmatch(value):
+                found[name] = value
+            elif name == "anthropic-beta":
+                betas += filter(None, map(str.strip, value.split(",")))
+        kept = [one for one in betas if known.is_harmless_beta(one)][:_BETAS_MAX]
+        for one in sorted(set(betas).difference(kept)):
+            self._note(one)
+        return found | ({"anthropic-beta": ",".join(kept)} if kept else {})
+
+    def _kept(self, table: Json, keys: Set[str]) -> Json:
+        """Return a copy of `table` with `keys`, and with the other fields that are not suspect."""
+        kept = {}
+        for key, value in table.items():
+            if key in keys or not known.is_suspect(key, value):
+                kept[key] = value
+            elif value not in (None, False, [], {}):
+                self._note(key)
+        if kept.get("cache_control") is not None:
+            mark = kept["cache_control"] = self._kept(
+                table_of(kept["cache_control"], "cache_control"), {"type", "ttl"}
+            )
+            self._leave_out(mark, "ttl", unless=tuple(CACHE_PERCENTS))
+        return kept
+
+    def _leave_out(self, table: Json, key: str, *, unless: tuple[object, ...]) -> None:
+        if key in table and table[key] not in unless:
+            del table[key]
+            self._note(key)
+
+    def _note(self, name: str) -> None:
+        self.left_out[re.sub(r"[^A-Za-z0-9_.-]", "_", name[:64])] = None
+
+    def _settings(self, given: Json) -> Json:
+        settings = self._kept(given, known.OF_SETTINGS)
+        self._leave_out(settings, "mode", unless=("standard", "implicit", "explicit"))
+        self._leave_out(settings, "ttl", unless=("30m",))
+        return settings
+
+    def _keep_clearing(self, body: Json) -> None:
+        """Keep the edits that shorten the context. Others let the model write more than once."""
+        edits = list_of(table_of(body["context_management"], "context_management"), "edits")
+        edits = [table_of(one, "edits") for one in edits]
+        kept = [one for one in edits if str(one.get("type")).startswith("clear_")]
+        if len(kept) < len(edits):
+            self._note("context_management")
+        keys = {"type", "trigger", "keep", "clear_at_least", "clear_tool_inputs", "exclude_tools"}
+        body["context_management"] = {"edits": [self._kept(one, keys) for one in kept]}
+
+    def _choice(self, choice: object) -> None:
+        tools = list_of(choice, "tools") if isinstance(choice, dict) else []
+        for one in (choice, *tools) if choice is not None else ():
+            kind = one.get("type") if isinstance(one, dict) else one
+            if not isinstance(kind, str) or kind not in known.CHOICES:
+                raise MalformedInput(f"tool_choice: this node has no {str(kind)[:40]}")
+
+    def _tools(self, given: list[Any]) -> list[Json]:
+        tools = [table_of(one, "tools") for one in given]
+        kept = []
+        for tool in tools:
+            if tool.get("type") in self._optional and not _runs_at_program(tool):
+                self._note(tool["type"])
+            else:
+                kept.append(self._tool(tool))
+        self.has_tools |= bool(kept)
+        return kept
+
+    def _tool(self, given: Json) -> Json:
+        kind = given.get("type")
+        if not _runs_at_program(given):
+            raise MalformedInput(f"tools: this node has no {str(kind)[:40]}")
+        if kind == "namespace":
+            tool = self._kept(given, known.OF_TOOLS | {"tools"})
+            return tool | {"tools": self._tools(list_of(given, "tools"))}
+        if kind not in (None, "function", "custom"):
+            self.hidden_tokens += _TOKENS_A_PROGRAM_TOOL
+        return self._kept(given, known.OF_TOOLS | {"max_characters"})
+
+    def _item(self, given: Json) -> Json | None:
+        """Return a message, or an item of `input`; None for one that is left out."""
+        kind = str(given.get("type") or "message")
+        if kind in known.ITEMS_WITH_TOOLS and self._api == "responses":
+            item = self._kept(given, known.OF_ITEMS | {"tools"})
+            return item | {"tools": self._tools(list_of(given, "tools"))}
+        if kind != "message" and kind not in known.ITEMS:
+            return _unknown(given)
+        if kind == "message" and str(given.get("role")) not in known.ROLES:
+            raise MalformedInput("the role of a message is system, user, assistant or tool")
+        _refuse_own_state(given.get("encrypted_content"))
+        if kind == "reasoning" and not (given.get("encrypted_content") or given.get("content")):
+            return None  # only an id, of something that the provider was told not to store
+        item = self._kept(given, known.OF_ITEMS)
+        for key in ("content", "output"):
+            if isinstance(item.get(key), list | dict) and kind != "shell_call_output":
+                item[key] = self._parts(item[key])
+        return self._with_state(item) if item.get("tool_calls") else item
+
+    def _with_state(self, message: Json) -> Json:
+        """Return a message with the state of reasoning that its first call has carried."""
+        calls = [table_of(one, "tool_calls") for one in list_of(message, "tool_calls")]
+        if not all(one.get("type") in (None, "function", "custom") for one in calls):
+            raise MalformedInput("tool_calls: want calls of functions")
+        extra = calls[0].get("extra_content")
+        if not isinstance(extra, dict) or OF_MESSAGE not in extra:
+            return message
+        rest = dict(extra)
+        state = table_of(rest.pop(OF_MESSAGE), "extra_content")
+        if state.keys() != {"reasoning_details"}:
+            _refuse_own_state(STATE)
+        first = without_none(calls[0] | {"extra_content": rest or None})
+        return state | message | {"tool_calls": [first, *calls[1:]]}
+
+    def _parts(self, given: object) -> list[Json]:
+        if not isinstance(given, list):
+            raise MalformedInput("content: want a text, or an array of parts")
+        return [self._part(table_of(one, "content")) for one in given]
+
+    def _part(self, given: Json) -> Json:
+        match given:
+            case {"type": "image_url", "image_url": dict(image)}:
+                image = self._image(self._kept(image, {"url"}), "url")
+                return self._kept(given, known.OF_PARTS | {"image_url"}) | {"image_url": image}
+            case {"type": "image_url" | "input_image", "image_url": str()}:
+                return self._image(self._kept(given, known.OF_PARTS | {"image_url"}), "image_url")
+            case {"type": "image", "source": {"type": "base64"} as source}:
+                image = self._image(self._kept(source, {"type", "data"}), "data")
+                return self._kept(given, known.OF_PARTS | {"source"}) | {"source": image}
+            case {"type": "document", "source": {"type": "text"} as source}:
+                text = self._kept(source, {"type", "data"})
+                return self._kept(given, known.OF_PARTS | {"source"}) | {"source": text}
+        if str(given.get("type")) not in known.PARTS:
+            return _unknown(given)
+        _refuse_own_state(given.get("data"))
+        part = self._kept(given, known.OF_PARTS)
+        if isinstance(part.get("content"), list | dict):
+            part["content"] = self._parts(part["content"])
+        return part
+
+    def _image(self, holder: Json, key: str) -> Json:
+        """Return `holder`, with the size and the hash of its image under `key`."""
+        text = holder.get(key)
+        given = {"raw": text, "mediaType": holder.get("media_type")}
+        image = given if key == "data" else image_in(text)
+        inference.read_image(image)
+        self.images.append((holder, key, str(text)))
+        holder[key] = inference.digest_of_image(image)
+        return holder
+
+
+def _runs_at_program(tool: Mapping[str, Any]) -> bool:
+    match tool:
+        case {"type": "tool_search"}:
+            return tool.get("execution") == "client"
+        case {"type": "shell"}:
+            return tool.get("environment") == {"type": "local"}
+        case {"type": str(kind)}:
+            return kind in {"function", "custom", "namespace"} or bool(
+                known.PROGRAM_TOOLS.fullmatch(kind)
+            )
+    return tool.get("type") is None and bool(tool.keys() & {"input_schema", "function"})
+
+
+def _unknown(given: Json) -> Json:
+    """Return an item or a part of an unknown type, if nothing in it is suspect."""
+    kind = given.get("type")
+    rest = {key: value for key, value in given.items() if key not in {"type", "role", "text"}}
+    is_text = isinstance(given.get("text", ""), str)
+    if (
+        not (isinstance(kind, str) and kind.islower() and is_text)
+        or known.has_suspect_word(kind)
+        or any(known.is_suspect(*field) for field in rest.items())
+    ):
+        raise MalformedInput(f"this node has no {str(kind)[:40]}")
+    return given
+
+
+def _refuse_own_state(text: object) -> None:
+    """Raise MalformedInput for a state of reasoning from an answer that the node has translated."""
+    if isinstance(text, str) and text.startswith(STATE):
+        raise MalformedInput("only the node can read this state of reasoning")

@@ -1,0 +1,125 @@
+"""Read the request of a program in both of its forms, and write the answer to either.
+
+    body ─┬─ protocol.read ──▶ prompt ────────┬─▶ the gate ─▶ a route of another API: the prompt
+          └─ examine ────────▶ passed request ┘               a route of this API: the request
+
+A request needs only one of the two forms.
+"""
+
+from collections.abc import Callable, Container, Iterable, Iterator
+from typing import Any
+
+from sandbox.errors import MalformedInput
+from sandbox.formats.original import Original
+from sandbox.models.passed_events import events_of
+from sandbox.models.passed_requests import examine
+from sandbox.models.protocol import (
+    Answer,
+    Event,
+    Json,
+    ModelProtocol,
+    ModelRefusal,
+    ModelRequest,
+    line_of,
+    model_of,
+    table_of,
+)
+from sandbox.models.provider_refusals import TOO_LONG
+
+
+class ProgramPrompt(dict[str, Any]):
+    """The argument of `inference.prompt`, with the request that it was made from."""
+
+    original: Original
+
+
+class ProgramRequest:
+    """One request of a program, and the writer of its answer.
+
+    Args:
+        protocol: that it speaks.
+        body: as parsed.
+        id: of an answer that the node writes: letters and digits.
+        created_s: seconds since 1970.
+        headers: with names in lower case.
+        routes: if given, any other model means the default route.
+
+    Raises:
+        MalformedInput: it has neither form.
+    """
+
+    def __init__(
+        self,
+        protocol: ModelProtocol,
+        body: object,
+        *,
+        id: str,
+        created_s: int,
+        headers: Iterable[tuple[str, str]] = (),
+        routes: Container[str] | None = None,
+    ) -> None:
+        body, passed, problem = table_of(body, "body"), None, ""
+        model = model_of(body)
+        try:
+            passed = examine(protocol.api, body, headers)
+        except MalformedInput:
+            asked = protocol.read(body)  # its words name the field
+        else:
+            try:
+                asked = protocol.read(body)
+            except MalformedInput as malformed:
+                problem = malformed.why
+                asked = ModelRequest({"model": model, "sha256": passed.sha256}, is_streamed=False)
+        options = body.get("stream_options")
+        self.protocol, self.model, self.is_streamed = protocol, model, body.get("stream") is True
+        self._has_usage = isinstance(options, dict) and options.get("include_usage") is True
+        route = model if routes is None or model in routes else None
+        self.original = Original(passed, route, problem)
+        self.prompt = ProgramPrompt(asked.prompt)
+        self.prompt.original = self.original
+        if route is None:
+            del self.prompt["model"]
+        self._writer = protocol.write(id, created_s, asked)
+
+    def headers(self) -> dict[str, str]:
+        """Return the headers of the answer, which tell what the node has changed."""
+        found, original = {}, self.original
+        if original.lowered_to is not None:
+            found["akshi-max-tokens"] = str(original.lowered_to)
+        if original.passed is not None and original.passed.left_out:
+            found["akshi-left-out"] = ", ".join(original.passed.left_out)
+        return found
+
+    def whole(self, answer: Answer) -> Json:
+        """Return the body of an answer that is not streamed."""
+        self.original.lowered_to = answer.get("max_tokens")  # a stored answer has it, too
+        if "passed" not in answer:
+            return self._writer.whole(answer)
+        cost = {"cost": answer["cost"]} if self.protocol.api == "chat" else {}
+        return {**answer["passed"], **cost}
+
+    def text(self, part: str, encode: Callable[[object], bytes]) -> bytes:
+        """Return the lines of the stream for a part that has arrived."""
+        if self.original.is_relayed:
+            return part.encode()
+        return b"".join(line_of(event, encode) for event in self._writer.text(part))
+
+    def end(self, answer: Answer, encode: Callable[[object], bytes]) -> bytes:
+        """Return the lines of the stream for all of the answer that was not told yet."""
+        events = self._last_events(answer) if "passed" in answer else self._writer.end(answer)
+        own = "".join(self.original.last_events if "passed" in answer else ())
+        return own.encode() + b"".join(line_of(event, encode) for event in events)
+
+    def refusal_events(self, refusal: ModelRefusal) -> bytes:
+        """Return the lines with which the provider has said that the prompt is too long, if any."""
+        is_too_long = refusal.provider is not None and refusal.provider.code == TOO_LONG
+        return "".join(self.original.last_events).encode() if is_too_long else b""
+
+    def _last_events(self, answer: Answer) -> Iterator[Event]:
+        body, api = self.whole(answer), self.protocol.api
+        if not self.original.is_relayed:  # it was stored
+            yield from ((event.get("type", ""), event) for event in events_of(api, body))
+        if api == "chat":
+            if self._has_usage:
+                yield "", body | {"object": "chat.completion.chunk", "choices": []}
+            yield "", None

@@ -1,0 +1,152 @@
+"""The answer to a passed request: without secrets, the same when it is stored, and cut off."""
+
+import json
+import random
+from contextlib import suppress
+
+import pytest
+import trio
+
+from akshi_mesh.features.inference.config import RouterConfig
+from akshi_mesh.features.inference.relay import Passage, Relay
+from akshi_mesh.features.inference.router import Router
+from sandbox.capabilities.inference import AskModel, on_text
+from sandbox.errors import ActFailed, FaultCode, RequestFailed
+from sandbox.models import anthropic, openai, responses
+from sandbox.models.programs import ProgramRequest
+from sandbox.models.provider_answers import PartialAnswer
+from sandbox.models.provider_refusals import ProviderRefused
+from sandbox.pacing import alarm
+from sandbox.rules.secrets import Redactor, Search, Watch
+from tests import strict_providers as strict
+from tests.akshi_mesh.features.inference.test_config import read
+from tests.akshi_mesh.http.world import NoSecrets
+
+KEY = "sk-test-7Qf3Lm9Zx2Vb8Nc4Kd6Hs1Jw5Tg0Ry"
+SEARCH = Search([Watch.over("key", KEY.encode())])
+ASK = [{"role": "user", "content": "Sky?"}]
+BODY = {"model": "claude-sonnet-5", "messages": ASK, "max_tokens": 9, "stream": True}
+MOCKS = {
+    openai.CHAT: lambda **more: strict.chat("xai", BODY | more),
+    anthropic.MESSAGES: lambda **more: strict.anthropic("anthropic", BODY | more),
+    responses.RESPONSES: lambda **more: strict.responses(
+        "openai", {"model": "gpt-5.6", "input": ASK, **more}
+    ),
+}
+EACH = pytest.mark.parametrize("protocol", MOCKS, ids=lambda one: one.api)
+
+
+def request_of(protocol):
+    return ProgramRequest(protocol, BODY | {"input": ASK}, id="1", created_s=1)
+
+
+async def relayed(protocol, events):
+    """Return the lines that a program gets, and the whole answer."""
+    asked, lines, received = request_of(protocol), [], PartialAnswer()
+
+    async def clean(text):
+        await trio.lowlevel.checkpoint()
+        return Redactor(SEARCH).text(text)
+
+    class Pieces:
+        def __aiter__(self):
+            self.left = iter(events)
+            return self
+
+        async def __anext__(self):
+            if (event := next(self.left, None)) is None:
+                raise StopAsyncIteration
+            return (event if isinstance(event, str) else strict.framed(event, None)).encode()
+
+    original = asked.original
+    passage = Passage(original.passed, original, lines.append, lambda: [Redactor(SEARCH)], clean)
+    await Relay(passage, "it", received).read(Pieces())
+    return "".join(lines + original.last_events), received.passed
+
+
+def pieces_in(lines):
+    events = [json.loads(one[6:]) for one in lines.splitlines() if one.startswith("data: ")]
+    deltas = [(one.get("choices") or [one])[0].get("delta") or {} for one in events]
+    return [one if isinstance(one, str) else one.get("content", one.get("text")) for one in deltas]
+
+
+@EACH
+async def test_a_secret_across_events_is_removed(protocol, monkeypatch):
+    monkeypatch.setattr(strict, "pieces_for", lambda *_: ["It is ", *KEY, " or", " so"])
+    lines, whole = await relayed(protocol, MOCKS[protocol]())
+    assert "".join(filter(None, pieces_in(lines))) == "It is [redacted] or so"
+    assert "It is [redacted] or so" in json.dumps(whole)
+    assert KEY not in lines + json.dumps(whole)
+
+
+@EACH
+@pytest.mark.parametrize("more", [{}, {"tools": [{"name": "weather"}]}], ids=["text", "call"])
+async def test_a_stored_answer_is_streamed_again(protocol, more):
+    _, whole = await relayed(protocol, MOCKS[protocol](**more))
+    lines = request_of(protocol).end(
+        {"passed": whole, "cost": None}, lambda v: json.dumps(v).encode()
+    )
+    _, again = await relayed(protocol, [lines.decode()])
+    assert whole.items() <= again.items()
+    _, unstreamed = await relayed(protocol, [json.dumps(whole)])  # by a server without streams
+    assert whole.items() <= unstreamed.items()
+
+
+@pytest.mark.parametrize(
+    ("protocol", "event"),
+    [
+        (openai.CHAT, {"choices": [{"index": 1, "delta": {"content": "more"}}]}),
+        (anthropic.MESSAGES, {"type": "content_block_start", "content_block": {"type": "mcp_x"}}),
+        (responses.RESPONSES, {"type": "added", "item": {"type": "web_search_call"}}),
+    ],
+)
+async def test_a_second_answer_or_a_tool_of_the_provider_is_cut_off(protocol, event):
+    with pytest.raises(RequestFailed, match=r"more than one answer|tool of the provider"):
+        await relayed(protocol, [event, *MOCKS[protocol]()])
+
+
+@EACH
+async def test_any_stream_gives_an_answer_or_a_failure(protocol):
+    dice = random.Random(30)
+
+    def spoiled(value):
+        if dice.random() < 0.04:
+            return dice.choice([None, 1, "x", [], {}, [1], [{}], {"x": []}])
+        if isinstance(value, dict):
+            return {key: spoiled(one) for key, one in value.items()}
+        return [spoiled(one) for one in value] if isinstance(value, list) else value
+
+    for number in range(200):
+        events = MOCKS[protocol](tools=[{"name": "weather"}] * (number % 2))
+        with suppress(RequestFailed, ProviderRefused):
+            _, whole = await relayed(
+                protocol, [f"data: {json.dumps(spoiled(e))}\n\n" for e in events]
+            )
+            assert whole is None or isinstance(whole, dict)
+
+
+async def test_a_kill_switch_cuts_a_passed_answer_off(nursery):
+    why = None
+
+    async def endless(stream):
+        await stream.receive_some()
+        event = b'data: {"choices": [{"delta": {"content": "on "}}]}\n\n'
+        await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n" + event)
+        await trio.sleep_forever()
+
+    def halt(_lines):
+        nonlocal why
+        why = "kill_switch"
+        alarm.ring()
+
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    await nursery.start(trio.serve_listeners, endless, [listener])
+    url = f"http://127.0.0.1:{listener.socket.getsockname()[1]}/v1"
+    route = f'name = "claude-sonnet-5"\nprovider = "openai"\nmodel = "m"\nbase_url = "{url}"'
+    router = Router(read(f"[[router.routes]]\n{route}").section(RouterConfig).spec, NoSecrets())
+    asked = request_of(openai.CHAT)
+    prompt = AskModel.of_program(AskModel.read(asked.prompt), asked.original).prompt
+    on_text.set(halt)
+    with pytest.raises(ActFailed, match="kill_switch") as caught:
+        await router.prompt("ann", router.route("ann", prompt), prompt, still_allowed=lambda: why)
+    assert (caught.value.code, asked.original.is_relayed) == (FaultCode.UNKNOWN, True)
