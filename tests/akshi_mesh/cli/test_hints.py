@@ -360,6 +360,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "service install": "tests/akshi_mesh/features/service/test_commands.py",
     "service remove": "tests/akshi_mesh/features/service/test_commands.py",
     "stop --home X": "tests/akshi_mesh/features/node/test_backup.py",
+    "task resume --all": "tests/promises/test_orderly_end.py",
     "testnet demo --corpus DIR": "tests/testnet/test_demo.py",
     "testnet demo --question TEXT": "tests/testnet/test_demo.py",
 }
