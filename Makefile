@@ -17,11 +17,6 @@ NATS_SERVER := .venv-agents/nats-server
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
-# Long tests: the pages of the manual, and real machines, installers, compilers, browsers, brokers and models.
-STORIES := tests/stories tests/howto $(addprefix tests/test_,container.py install.py readme.py) \
-	$(addprefix tests/testnet/test_,behind_nat.py found_again.py kill.py kill_points.py machines.py up.py) \
-	$(addprefix tests/akshi_mesh/gateways/,dashboard/test_browser.py dashboard/test_chat.py test_mcp_conformance.py) \
-	$(addprefix tests/akshi_mesh/features/agents/test_,every_language.py libraries.py)
 SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
@@ -59,10 +54,10 @@ types: $(DEV) ## check types and imports
 
 # One process runs all tests of a file, in an order that the seed fixes: make suite SEED=7.
 suite: $(DEV) ## all tests but the slow ones
-	$(PYTEST_ALL) $(addprefix --ignore=,$(STORIES))
+	$(PYTEST_ALL)
 
 stories: $(DEV) ## the slow tests: the manual, browsers, brokers and models
-	$(PYTEST_ALL) $(STORIES)
+	$(PYTEST_ALL) --slow stories
 
 fix: $(DEV) ## format the code, and mend what ruff can
 	$(BIN)/ruff format .
@@ -86,7 +81,7 @@ sim: $(RUNTIME) ## simulate whole meshes with faults
 
 # Each kill point of a question; then attackers at full effort, a minute each: 90 minutes in all.
 night: $(DEV) ## kill and attack nodes, for 90 minutes
-	$(BIN)/python -m pytest tests/testnet/every_kill_point.py
+	$(BIN)/python -m pytest --slow night
 	$(BIN)/python -u -m tests.attacks.pressure --seconds 60
 	$(BIN)/python -u -m tests.attacks.neighbour --seconds 20
 
@@ -95,24 +90,24 @@ bench: $(DEV) ## measure speed and memory
 
 # Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2; ADK and Strands as clients.
 frameworks: $(DEV) $(FRAMEWORKS) $(STRANDS) ## run other people's frameworks against a node
-	$(BIN)/python -m pytest tests/frameworks/unchanged.py tests/frameworks/a2a_clients.py
+	$(BIN)/python -m pytest --slow frameworks
 
-# The client scenarios of MCP's conformance suite. `make test` does not collect this file.
+# The client scenarios of MCP's conformance suite.
 conformance: $(DEV) $(CLIENTS) ## run MCP's conformance suite
-	$(BIN)/python -m pytest tests/akshi_mesh/features/mcp/conformance.py
+	$(BIN)/python -m pytest --slow conformance
 
 # A node of each release, installed from the history, works with one of this tree.
 releases: $(DEV) ## run nodes and programs of each release with this tree
-	$(BIN)/python -m pytest tests/releases/live.py
+	$(BIN)/python -m pytest --slow releases
 
 # make fixtures COMMIT=0ab1d61e: that release writes its surface, home, backup and bundles.
 fixtures: $(DEV) ## record a release: COMMIT=…
 	$(BIN)/python -m tests.releases.record $(or $(COMMIT),$(error name the release: COMMIT=…))
 
 # The TLA+ models, their walks through the code, and the second implementation: docs/explanation/proofs.md.
-# make verify ONLY=Delivery: the tests with this word. `make test` does not collect these files.
+# make verify ONLY=Delivery: the tests with this word.
 verify: $(DEV) java $(TLC) $(VERIFY_JS) ## check the TLA+ models, and walk the code along them
-	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" tests/verify/models.py tests/verify/second_implementation.py
+	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" --slow verify
 
 java:
 	@command -v java >/dev/null || $(call from_debian,default-jre-headless,the TLA+ models)
@@ -264,9 +259,9 @@ microvm: $(RUNTIME) ## install QEMU, and build the image of tier 3
 	$(BIN)/python -m compileall -q -l sandbox sandbox/jail sandbox/microvm sandbox/worker
 	$(BIN)/akshi-node microvm
 
-# The tests that boot a guest. `make test` does not collect this file.
+# The tests that boot a guest.
 test-microvm: $(DEV) $(IMAGE) ## the tests that boot a guest
-	$(BIN)/python -m pytest tests/sandbox/microvm/guests.py
+	$(BIN)/python -m pytest --slow microvm
 
 $(IMAGE): sandbox/microvm/image.py
 	$(MAKE) --no-print-directory microvm

@@ -11,6 +11,7 @@ import signal
 import sys
 from collections import Counter
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -68,23 +69,28 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
         return (yield)
 
 
-# Files that take 20 s and more.
-LONG = {
-    "test_assistant",
-    "test_container",
-    "test_every_language",
-    "test_fuzzed",
-    "test_howtos",
-    "test_journal_hostile",
-    "test_providers",
-    "test_world",
-}
+def pytest_addoption(parser: pytest.Parser) -> None:
+    about = "run the files that are marked as slow with this job, in place of all others"
+    parser.addoption("--slow", metavar="JOB", help=about)
+
+
+def job_of(path: Path) -> str | None:
+    """Return the job of a file of slow tests. Its text says it: an import would take too long."""
+    found = re.search(r'pytest\.mark\.slow\b(?:\("(\w+)")?', path.read_text(encoding="utf-8"))
+    return found and (found[1] or "stories")
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Leave out the files of other jobs. A file that the command line names always runs."""
+    if collection_path.match("test_*.py") and job_of(collection_path) != config.option.slow:
+        return True
+    return None
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Begin with the longest tests, so that in the end no process waits for another."""
-    items.sort(key=lambda item: item.path.stem not in LONG)
+    items.sort(key=lambda item: not any(mark.kwargs for mark in item.iter_markers("slow")))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -1,12 +1,15 @@
 """`make quick`: run the tests that mirror the changed files.
 
 A change is what differs from the branch `main`, or from the commit in BASE, committed or not.
+Slow tests run only if their own file has changed.
 """
 
 import os
 import subprocess
 import sys
 from pathlib import Path
+
+from tests.conftest import job_of
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("identity", "sync", "sandbox", "akshi_mesh", "testnet", "bench")
@@ -32,7 +35,7 @@ def mirror(name):
         return [path] if (ROOT / path).exists() else []
     for folder in path.parents[:-2]:
         if found := sorted((ROOT / folder).glob("test_*.py")):
-            return [file.relative_to(ROOT) for file in found]
+            return [file.relative_to(ROOT) for file in found if not job_of(file)]
     return []
 
 

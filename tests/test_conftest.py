@@ -1,8 +1,10 @@
-"""The end of a run sums up what was skipped."""
+"""The end of a run sums up what was skipped, and each slow test has a job that runs it."""
 
+import re
+from pathlib import Path
 from types import SimpleNamespace
 
-from tests.conftest import pytest_terminal_summary
+from tests.conftest import job_of, pytest_terminal_summary
 
 
 def test_skipped_toolchains_are_one_line():
@@ -14,3 +16,12 @@ def test_skipped_toolchains_are_one_line():
         "4 skipped for missing toolchains: run `make tools`",
         "2 skipped here: only root",
     ]
+
+
+def test_make_runs_the_job_of_each_slow_file_and_all_stories_are_slow():
+    tests = Path(__file__).parent
+    jobs = {path: job_of(path) for path in tests.rglob("test_*.py")}
+    run = re.findall(r"--slow (\w+)", (tests.parent / "Makefile").read_text())
+    assert set(jobs.values()) == {None, *run}
+    stories = {path: job for path, job in jobs.items() if path.parent.name in {"stories", "howto"}}
+    assert [path.name for path, job in stories.items() if job is None] == []

@@ -11,6 +11,8 @@ import pytest
 
 from testnet.processes import agent
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[1]
 TOOLS = Path(sys.executable).parent
 

@@ -11,10 +11,14 @@ import sys
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from testnet.processes import COMMAND
 from tests.akshi_mesh.features.chat.world import Terminal
 from tests.promises import world
 from tests.testnet.pair import reserved_port
+
+pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")

@@ -17,7 +17,7 @@ from tests.howto.workbench import READER, ROOT, Workbench, ports_for
 from tests.promises import world
 from tests.strict_providers import serving_providers
 
-pytestmark = official.needs_servers
+pytestmark = [pytest.mark.slow(first=True), official.needs_servers]
 KEY = "sk-proj-Zq8Xv2LmT4rB7nYc1KdW9hGs5JfA3uEp"
 PATIENT = ("--timeout", "4m")  # a task may have to start three servers
 MEMORY = Path("/dev/shm")  # ten thousand files are written and deleted much faster there

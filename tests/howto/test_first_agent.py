@@ -10,6 +10,8 @@ import pytest
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for
 
+pytestmark = pytest.mark.slow
+
 PAGE = Page.read(ROOT / "docs" / "howto" / "first-agent.md")
 
 

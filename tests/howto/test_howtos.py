@@ -17,6 +17,8 @@ from tests.howto.model import model
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for
 
+pytestmark = pytest.mark.slow(first=True)
+
 HOWTOS = ROOT / "docs" / "howto"
 PAGES = {
     capability.value: Page.read(HOWTOS / f"{capability.value}.md") for capability in Capability

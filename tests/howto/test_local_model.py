@@ -20,6 +20,8 @@ from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for
 from tests.testnet.pair import reserved_port
 
+pytestmark = pytest.mark.slow
+
 PAGE = Page.read(ROOT / "docs" / "howto" / "local-model.md")
 PAGE_OF_CHAT = ROOT / "docs" / "howto" / "chat.md"
 MODEL_MS = 240_000  # for one answer on a busy machine

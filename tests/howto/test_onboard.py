@@ -10,6 +10,8 @@ from akshi_mesh.program.main import main
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench
 
+pytestmark = pytest.mark.slow
+
 PATH = ROOT / "llms.txt"
 
 

@@ -12,6 +12,8 @@ from tests.howto.model import model
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for
 
+pytestmark = pytest.mark.slow
+
 PAGE = Page.read(ROOT / "docs" / "howto" / "openai.md")
 MODEL_PORT = "11434"
 

@@ -9,7 +9,7 @@ import pytest
 from akshi_mesh.config.load import read_config
 from tests.releases.surface import AnyFiles
 
-# It runs under the first release, too (live.py).
+# It runs under the first release, too (test_live.py).
 PROGRAM = """
 import identity, sync
 from identity import *

@@ -21,6 +21,8 @@ from testnet.fleet import wait_connected
 from tests.brokers import needs_broker
 from tests.promises import world
 
+pytestmark = pytest.mark.slow
+
 SECRET = "marzipan-with-juniper-"
 
 

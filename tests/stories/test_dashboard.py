@@ -37,6 +37,8 @@ from tests.akshi_mesh.gateways.dashboard.test_browser import (
 from tests.promises import world
 from tests.promises.world import agent
 
+pytestmark = pytest.mark.slow
+
 KEY = "sk-x7Qm2LpV9cRt4WzB8nYe"
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 CLERK = """import akshi

@@ -1,9 +1,13 @@
 """One node deploys to five, of which one is away; and to the members of a fleet, by their tag."""
 
+import pytest
+
 from akshi_mesh.features.deploy import operations
 from testnet.fleet import running_fleet
 from tests.akshi_mesh.features.deploy.packing import BROKEN, package, states
 from tests.promises import world
+
+pytestmark = pytest.mark.slow
 
 NAMES = ("a", "b", "c", "d", "e")
 

@@ -3,9 +3,13 @@
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.promises import world
 from tests.testnet.pair import wait_until
+
+pytestmark = pytest.mark.slow
 
 DYING = Path(__file__).parents[1] / "faults" / "dying_node.py"
 

@@ -1,9 +1,13 @@
 """A deployment goes on after both of its nodes were restored into other folders."""
 
+import pytest
+
 from akshi_mesh.process.home import Home
 from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.forks import ForkedNode
 from tests.promises import world
+
+pytestmark = pytest.mark.slow
 
 
 def restored(node, parent):

@@ -19,6 +19,8 @@ from akshi_mesh.features.deploy import operations
 from tests.akshi_mesh.features.deploy.packing import BROKEN, package, states
 from tests.promises import world
 
+pytestmark = pytest.mark.slow
+
 FREE_PORT = "[clients]\nport = 0\n"
 
 

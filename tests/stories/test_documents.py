@@ -3,8 +3,12 @@
 import os
 import shutil
 
+import pytest
+
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
+
+pytestmark = pytest.mark.slow
 
 NOTES = 1_500
 

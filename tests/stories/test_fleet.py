@@ -32,7 +32,7 @@ from tests.attacks.test_member_at_broker import try_all_reply_subjects
 from tests.brokers import needs_broker, tls_settings
 from tests.forks import ForkedNode
 
-pytestmark = needs_broker
+pytestmark = [pytest.mark.slow, needs_broker]
 PATIENCE_S = 90
 OFF = '[mesh]\nlisten = "off"\n'
 

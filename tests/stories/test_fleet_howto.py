@@ -5,10 +5,14 @@ import tempfile
 from contextlib import ExitStack, closing
 from pathlib import Path
 
+import pytest
+
 from testnet.broker import find_nats_server
 from tests.brokers import needs_broker
 from tests.howto.page import Page
 from tests.howto.workbench import ROOT, Workbench, ports_for
+
+pytestmark = pytest.mark.slow
 
 
 @needs_broker

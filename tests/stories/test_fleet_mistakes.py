@@ -9,7 +9,7 @@ from tests.forks import ForkedNode
 from tests.memberships import fresh_key
 from tests.promises import world
 
-pytestmark = needs_broker
+pytestmark = [pytest.mark.slow, needs_broker]
 
 
 @pytest.fixture

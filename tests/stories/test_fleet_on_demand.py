@@ -2,12 +2,16 @@
 
 import sys
 
+import pytest
+
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as tasks
 from testnet.fleet import running_fleet, wait_connected
 from tests.brokers import needs_broker
 from tests.promises import world
 from tests.promises.world import Node, wait_until
+
+pytestmark = pytest.mark.slow
 
 # A node whose links are idle after two seconds, in place of three minutes.
 IMPATIENT = """import sys

@@ -3,11 +3,15 @@
 import sys
 from pathlib import Path
 
+import pytest
+
 from testnet.broker import configured_broker, mesh_broker, running_broker
 from testnet.fleet import running_fleet
 from tests.brokers import needs_broker
 from tests.promises import world
 from tests.promises.world import Node, wait_until
+
+pytestmark = pytest.mark.slow
 
 CLERK = """
 def answer(task):

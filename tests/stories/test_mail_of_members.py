@@ -1,12 +1,14 @@
 """Mail between the members of a fleet: of a revoked one, and for a pool."""
 
+import pytest
+
 from testnet.fleet import running_fleet
 from tests.brokers import needs_broker
 from tests.promises import world
 from tests.promises.world import Node, wait_until
 from tests.stories.test_mail import hand_over, send, wait_for
 
-pytestmark = needs_broker
+pytestmark = [pytest.mark.slow, needs_broker]
 CONFIG = {"bob": world.agent("echo", "echo")}
 
 

@@ -19,6 +19,8 @@ from testnet.processes import COMMAND, NodeProcess, Testnet
 from tests.brokers import needs_broker
 from tests.promises.world import Node
 
+pytestmark = pytest.mark.slow
+
 WAIT_S = 120.0
 CLERK = """
 import time

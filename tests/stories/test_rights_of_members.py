@@ -3,10 +3,14 @@
 import json
 import shlex
 
+import pytest
+
 from akshi_mesh.features.task import operations as tasks
 from testnet.fleet import running_fleet
 from tests.promises import world
 from tests.promises.world import HOSTILE, JSON_LOGS, Node, agent
+
+pytestmark = pytest.mark.slow
 
 BUDGET = '[agents.spend]\ndaily = "9.00EUR"\nrails = ["ledger"]\n'
 BUYER, ASKER = (

@@ -1,7 +1,11 @@
 """`stop` interrupts the task of a peer, which then says why it waits, and what helps."""
 
+import pytest
+
 from tests.promises import world
 from tests.stories.test_mail import send, wait_for
+
+pytestmark = pytest.mark.slow
 
 TRAVELLER = """
 import akshi

@@ -24,6 +24,8 @@ from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
 from tests.testnet.pair import reserved_port
 
+pytestmark = pytest.mark.slow(first=True)
+
 PAGE = Page.read(ROOT / "docs" / "tutorial" / "first-mesh.md")
 COMMANDS_MAX = 8
 FACTS = ("940", "third")  # of the model's answers, whose other words depend on the processor

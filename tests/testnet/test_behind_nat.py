@@ -10,6 +10,8 @@ import pytest
 
 from tests.brokers import needs_broker
 
+pytestmark = pytest.mark.slow
+
 
 @needs_broker
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can set up routers")

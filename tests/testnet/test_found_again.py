@@ -3,12 +3,16 @@
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
 from testnet.processes import NodeProcess
 from tests.forks import ForkedNode
 from tests.testnet.pair import wait_until
+
+pytestmark = pytest.mark.slow
 
 CONFIG = """\
 [discovery]

@@ -7,6 +7,8 @@ import time
 from collections import Counter
 from pathlib import Path
 
+import pytest
+
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.shapes import TaskCounts
 from akshi_mesh.features.journal import operations as journals
@@ -14,6 +16,8 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import agent, mesh_journal
 from tests.testnet.pair import GONE_S, Pair, Site, conserved, resume_what_waits, wait_until
+
+pytestmark = pytest.mark.slow
 
 TASKS = 300
 KILLS = 20

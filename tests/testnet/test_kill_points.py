@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 
 import apsw
+import pytest
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.features.journal import operations as journals
@@ -16,6 +17,8 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import mesh_journal
 from tests.testnet.pair import GONE_S, Pair, Site, wait_until
+
+pytestmark = pytest.mark.slow
 
 CALLER = Path(__file__).parent.parent / "agents" / "caller.wasm"
 DIES_AT = Path(__file__).with_name("dies_at.py")

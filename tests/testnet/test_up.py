@@ -19,6 +19,8 @@ from tests.forks import Fork
 from tests.promises.world import typed
 from tests.testnet.pair import descendants, wait_until
 
+pytestmark = pytest.mark.slow
+
 LIMIT_S = 120.0
 WITH_FORKS = """
 import sys

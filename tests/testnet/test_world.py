@@ -9,6 +9,8 @@ from testnet.world.faults import Plan
 from testnet.world.oracle import Oracle
 from testnet.world.world import RunReport, World
 
+pytestmark = pytest.mark.slow(first=True)
+
 NODES = 3
 # One for each kind of faults; `make sim` runs more of them, with five nodes.
 SEEDS = range(12, 18)

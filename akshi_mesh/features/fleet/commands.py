@@ -93,9 +93,7 @@ def init(
         Path | None, Option(metavar="FILE", help="The key of a fleet that needs a new registrar.")
     ] = None,
 ) -> None:
-    """Make a fleet with this node as its registrar.
-
-    It also writes the configuration of the fleet's broker.
+    """Make this node a fleet's registrar, and configure its broker.
 
     Example: akshi-node fleet init --name acme --broker nats://broker.example.com:4222
     """

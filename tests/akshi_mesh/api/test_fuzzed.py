@@ -27,6 +27,8 @@ from akshi_mesh.feature import each
 from tests.promises import world
 from tests.promises.world import Node
 
+pytestmark = pytest.mark.slow(first=True)
+
 EXAMPLES: Final = 4
 # They work; after `fleet_init` the node would connect to a broker that is not this test's.
 LEFT_OUT: Final = {"stop", "restart", "fleet_init"}

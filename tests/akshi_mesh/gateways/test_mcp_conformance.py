@@ -28,6 +28,8 @@ from tests.akshi_mesh.gateways import stock
 from tests.akshi_mesh.gateways.dashboard.serving import FakeApi
 from tests.akshi_mesh.gateways.test_clients import OneClient
 
+pytestmark = pytest.mark.slow
+
 SCENARIOS: Final = {
     "2025-11-25": (
         "server-initialize",

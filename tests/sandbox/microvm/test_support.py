@@ -1,4 +1,4 @@
-"""The image, the probe and the settings of tier 3. Nothing boots here: see guests.py."""
+"""The image, the probe and the settings of tier 3. Nothing boots here: see test_guests.py."""
 
 import lzma
 import os

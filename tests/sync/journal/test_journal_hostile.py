@@ -45,6 +45,8 @@ from sync.messages import LinkUp
 from tests.forging import one_bit_off
 from tests.sync.journal_mesh import NETWORK, Mesh, Node
 
+pytestmark = pytest.mark.slow(first=True)
+
 
 def linked() -> tuple[Mesh, Node, Node]:
     mesh = Mesh(2)

@@ -23,6 +23,8 @@ from akshi_mesh.features.agents.authoring.build import LANGUAGES, ToolMissing
 from tests.promises import world
 from tests.testnet.pair import wait_until
 
+pytestmark = pytest.mark.slow(first=True)
+
 ROOT = Path(__file__).parents[4]
 AGENTS = ROOT / ".venv-agents"
 TOOLS = (AGENTS / "bin", AGENTS / "js" / "node_modules" / ".bin")

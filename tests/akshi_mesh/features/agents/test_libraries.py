@@ -27,6 +27,8 @@ from sandbox.errors import InvalidAgent
 from sandbox.runtimes.python import source
 from sandbox.runtimes.python.source import LIBRARIES, read_source
 
+pytestmark = pytest.mark.slow
+
 PURE = "py3-none-any"
 NATIVE = "cp314-cp314-manylinux2014_x86_64"
 QUICK = "try:\n    from _quick import two\nexcept ImportError:\n    two = 2\n"

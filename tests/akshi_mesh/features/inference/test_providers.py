@@ -30,6 +30,8 @@ from tests.akshi_mesh.features.inference.test_service import KEY, USAGE, delta, 
 from tests.akshi_mesh.http.world import NoSecrets, OneSecret, answer, saying, serving
 from tests.promises.world import children, proc_status, wait_until
 
+pytestmark = pytest.mark.slow(first=True)
+
 ALL = [
     ("openai", "gpt-4.1"),
     ("openai", "gpt-6-astra"),

@@ -24,6 +24,8 @@ from akshi_mesh.gateways.dashboard.view import static_file
 from tests.promises import world
 from tests.promises.world import EXAMPLES, HOSTILE, Node, agent, wait_until
 
+pytestmark = pytest.mark.slow
+
 # The same engine; the first draws no window around the pages.
 CHROMIUM = shutil.which("chromium-headless-shell") or shutil.which("chromium")
 DESK, PHONE = {"width": 1280, "height": 800}, {"width": 360, "height": 740}

@@ -17,6 +17,8 @@ from tests.akshi_mesh.gateways.dashboard.test_browser import (
 )
 from tests.promises.world import wait_until
 
+pytestmark = pytest.mark.slow
+
 # ruff: noqa: F811 - fixtures of another file
 
 

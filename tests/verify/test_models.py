@@ -1,4 +1,4 @@
-"""Each model holds, can fail, and is what the code does. `make test` does not collect this file."""
+"""Each model holds, can fail, and is what the code does."""
 
 from functools import cache
 
@@ -8,6 +8,8 @@ from structlog.testing import capture_logs
 from tests.verify import allowlist, approvals, delivery, ends, envelopes, journals, placing
 from tests.verify.tlc import HOLDS, MODELS, VIOLATED, Graph, Instance, states_found
 from tests.verify.walk import Differs, planted, walk
+
+pytestmark = pytest.mark.slow("verify")
 
 ALL = {
     one.MODEL.name: one.MODEL

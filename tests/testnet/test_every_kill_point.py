@@ -2,7 +2,11 @@
 
 from pathlib import Path
 
+import pytest
+
 from tests.testnet.test_kill_points import die_during_questions
+
+pytestmark = pytest.mark.slow("night")
 
 
 def test_a_death_at_any_place_of_a_question_or_its_reply_changes_nothing(tmp_path: Path) -> None:

@@ -14,6 +14,8 @@ import pytest
 from tests.promises import world
 from tests.promises.world import ROOT
 
+pytestmark = pytest.mark.slow("frameworks")
+
 PYTHONS = {"adk": ROOT / ".venv-frameworks", "strands": ROOT / ".venv-frameworks" / "strands"}
 GUIDE = """
 def answer(task):

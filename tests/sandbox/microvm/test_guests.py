@@ -25,6 +25,8 @@ from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, ORDINARY, SYSTEM
 from tests.sandbox.runtimes.native_world import Clerk, folder, native
 from tests.sandbox.runtimes.test_native import ASK, WEATHER
 
+pytestmark = pytest.mark.slow("microvm")
+
 __all__ = ("folder",)
 CACHE = shared_cache(os.environ)
 

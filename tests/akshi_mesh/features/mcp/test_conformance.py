@@ -1,6 +1,6 @@
 """The client scenarios that MCP's conformance suite requires, against our client and our login.
 
-`make conformance` runs this file; `make test` does not collect it. The suite starts a command for
+`make conformance` runs this file. The suite starts a command for
 each scenario. That command only passes the scenario on to this process, which has the imports.
 """
 
@@ -21,6 +21,8 @@ from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import ActFailed
 from tests.akshi_mesh.features.mcp.signed_in import LoginWorld
 from tests.akshi_mesh.gateways import stock
+
+pytestmark = pytest.mark.slow("conformance")
 
 REQUIRED: Final = {"2025-11-25": 18, "2026-07-28": 32}
 # They need a client that passes a server's questions on to a person; the how-to page names them.

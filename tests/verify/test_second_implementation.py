@@ -1,6 +1,6 @@
 """docs/spec/js/verify.js accepts what real nodes sign, and refuses it when it is damaged.
 
-`make verify` runs this file; `make test` does not collect it.
+`make verify` runs this file.
 """
 
 import hashlib
@@ -34,6 +34,8 @@ from tests.sync.task_nodes import arrived
 from tests.testnet.pair import Pair, wait_until
 from tests.vectors.load import vectors
 from tests.verify.tlc import ROOT
+
+pytestmark = pytest.mark.slow("verify")
 
 TOOLS = ROOT / ".venv-agents"
 PROGRAM = hashlib.sha256(Path(verify_audit.__file__).read_bytes()).hexdigest()

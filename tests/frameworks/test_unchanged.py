@@ -1,6 +1,6 @@
 """Ordinary programs of three frameworks as agents of a real node: `make frameworks`.
 
-They need an environment of their own, so this file has a name that `make test` does not collect.
+They need an environment of their own: `make frameworks`.
 """
 
 import shutil
@@ -18,6 +18,8 @@ from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.features.inference.scripted_model import Calls, serving_model
 from tests.promises import world
 from tests.promises.world import ROOT, Node
+
+pytestmark = pytest.mark.slow("frameworks")
 
 FRAMEWORKS = ("pydantic_ai", "openai_agents", "langgraph")
 PYTHON = ROOT / ".venv-frameworks" / "bin" / "python"

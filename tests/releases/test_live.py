@@ -1,6 +1,6 @@
 """A running node of each release works with today's: `make releases`.
 
-`make test` does not collect this file, since it installs each release from the history.
+`make releases` runs this file, which installs each release from the history.
 """
 
 import subprocess
@@ -16,6 +16,8 @@ from tests.memberships import Signers, members_of
 from tests.releases.nodes import FIXTURES, RELEASES, Node, python_of, wait_for
 from tests.releases.record import GUEST_CONFIG, add_agent, deploy_guest, dialling, new_node, trust
 from tests.releases.test_aliases import PROGRAM
+
+pytestmark = pytest.mark.slow("releases")
 
 FIRST = "c7dbeb3"
 VERSIONS = {FIRST: "0.1.0", "0ab1d61e": "0.1.0", "87278921": "0.2.0"}
