@@ -31,6 +31,7 @@ from akshi_mesh.features.trust import service as trust
 from akshi_mesh.features.trust.effects import TrustEffects, build_effects
 from akshi_mesh.features.trust.permissions import PeerPolicy, WorkPermissions
 from akshi_mesh.http.fetcher import Fetcher
+from akshi_mesh.kept_defaults import KeptDefaults
 from akshi_mesh.maintenance import Maintenance, watch_clock
 from akshi_mesh.node_context import NodeContext, P, ResultT, Run
 from akshi_mesh.process.home import Home
@@ -85,7 +86,9 @@ class NodeServices(NodeContext):
         start_zygote: Callable[[], Awaitable[object]],
         stopping: Callable[[float], None],
     ) -> None:
-        super().__init__(home, config, database, key)
+        self._kept = kept = KeptDefaults(database)
+        kept.settle(config)
+        super().__init__(home, kept.apply(config), database, key)
         self._random = Random(secrets.randbits(128))  # noqa: S311 - no secret depends on it
         self._services: dict[str, object] = {}  # by feature
         self._build_mesh(known)
@@ -114,7 +117,7 @@ class NodeServices(NodeContext):
             not_begun=self._agent_host.attempts.not_begun,
             journals=self.journal.listed,
             approvals_waiting=self._approvals.views.waiting,
-            read_config=read_config,
+            read_config=lambda: kept.apply(read_config()),
             check_config=self.effects.check_peers,
             stopping=stopping,
         )
@@ -216,6 +219,7 @@ class NodeServices(NodeContext):
             approvals=self._approvals.local,
             note_past=self._audit.note_past,
             on_added=maintenance.attest_new,
+            kept=self._kept,
         )
         self.ports = self._agent_host.ports
         on_cancel.attach(self)

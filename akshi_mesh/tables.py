@@ -2,6 +2,7 @@
 
 from akshi_mesh.feature import each
 from akshi_mesh.transport.authenticator import SCHEMA as TIMESTAMPS
+from sync.storage.migrations import KEPT_DEFAULTS
 from sync.support import SCHEMA as PEER_SUPPORT
 from sync.tasks.schema import SCHEMA as TASKS
 
@@ -9,5 +10,6 @@ TABLES = (
     *TASKS,
     TIMESTAMPS,
     PEER_SUPPORT,
+    KEPT_DEFAULTS,
     *(table for service in each("service") for table in service.TABLES),
 )

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields, is_dataclass
 from pathlib import PurePosixPath
-from typing import ClassVar, Final, Literal
+from typing import ClassVar, Final, Literal, get_args
 
 from identity.cid import is_wasm_cid
 from identity.trust import Capability, matches
@@ -16,6 +16,7 @@ from sandbox.formats.a2a.profile import SKILLS_MAX, Profile, Skill
 from sandbox.pacing.rate import Rate
 from sandbox.rules.approvals import HASHED_IF_SET, ApprovalRule
 from sandbox.rules.budget import SpendPolicy
+from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.names import NAME_PATTERN
 
@@ -240,6 +241,7 @@ _NOT_AGENTS = frozenset({"rail", "route"})
 # The names under which services of the node get their secrets.
 SERVICES: Final = frozenset({"notify", "telemetry"})
 _NOT_FILES = frozenset({"dev", "proc", "sys"})  # kernel interfaces that look like files
+WasmFeature = Literal["gc", "exceptions", "function-references"]  # off, unless an agent has them
 # The source of agents with a `url`.
 A2A_SERVER = str(PurePosixPath(__file__).parent / "runtimes/python/guest/a2a_server.py")
 
@@ -302,6 +304,8 @@ class AgentSpec:
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a text is a name
     version: str = field(default="", metadata=_NOT_HASHED)  # for people; the CID decides what runs
     has_workers: bool = field(default=False, metadata=_NOT_HASHED)  # its owner has written them
+    defaults: Defaults | None = field(default=None, metadata=_NOT_HASHED)
+    wasm_features: tuple[WasmFeature, ...] = field(default=(), metadata=HASHED_IF_SET)
     # These limits are the defaults, so they begin anew whenever a task makes headway.
     renews_fuel: bool = field(default=False, metadata=_NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=_NOT_HASHED)
@@ -325,6 +329,8 @@ class AgentSpec:
             raise self._malformed("wasi", 'want "none": WASI cannot be given inside the jail')
         if self.wasm_cid is not None and not is_wasm_cid(self.wasm_cid):
             raise self._malformed("wasm_cid", "want a CID, such as `agents inspect` prints")
+        if self.wasm_features and self.source:
+            raise self._malformed("wasm_features", "only an agent with a wasm_path has them")
         if self.url and not _URL.fullmatch(self.url):
             raise self._malformed("url", "want https://host/path in plain characters")
         if self.version and not VERSION_PATTERN.fullmatch(self.version):
@@ -357,7 +363,17 @@ class AgentSpec:
     @property
     def keeps_slots(self) -> bool:
         """Return whether `workers` counts the tasks that wait, too."""
-        return self.has_workers or self.workers > 1
+        return self.has_workers or self.workers > 1 or self.has_old_defaults
+
+    @property
+    def has_old_defaults(self) -> bool:
+        """Return whether the agent has the defaults of release 0.1."""
+        return self.defaults == OLD_DEFAULTS
+
+    @property
+    def allowed_features(self) -> frozenset[str]:
+        """The features of WebAssembly that are switched on if its component needs them."""
+        return frozenset(get_args(WasmFeature) if self.has_old_defaults else self.wasm_features)
 
     @property
     def is_pinned(self) -> bool:

@@ -55,6 +55,7 @@ class AgentInfo(TypedDict):
 
     `schedule` is the rule by which it gets tasks from its own node, or empty. `early_call` names
     an import of a Python agent that makes a host call: each task repeats the imports from there on.
+    `defaults` is the release whose defaults the agent has, such as "0.1".
     """
 
     name: str
@@ -83,6 +84,7 @@ class AgentInfo(TypedDict):
     log_lines_left_out: int
     early_call: str
     version: str
+    defaults: str
 
 
 class JournalInfo(TypedDict):

@@ -1,5 +1,6 @@
 """Compare the known advisories with the installed engine and its settings."""
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import date
 from pathlib import Path
@@ -15,6 +16,8 @@ SHIPPED: Final = Path(__file__).with_name("wasmtime.json")
 OLD_DAYS: Final = 30  # wasmtime has a release each month, and advisories about as often
 
 State = Literal["reaches", "does not reach", "not affected"]
+FeatureUsers = Mapping[str, Collection[str]]  # the optional features of WebAssembly, by agent
+NO_USERS: Final[FeatureUsers] = {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,21 +62,25 @@ def read_catalog(own: Path | None = None) -> Catalog:
     return shipped if own is None else shipped.joined(_read(own, absent=shipped))
 
 
-def compare(catalog: Catalog, engine: EngineVersion) -> AdvisoryStatus:
-    """Return what the advisories mean for `engine` with the settings of a worker."""
-    exposures = [_exposure(fault, catalog, engine.number) for fault in catalog.faults()]
+def compare(
+    catalog: Catalog, engine: EngineVersion, users: FeatureUsers = NO_USERS
+) -> AdvisoryStatus:
+    """Return what the advisories mean for `engine` with the settings of a worker, or of `users`."""
+    exposures = [_exposure(fault, catalog, engine.number, users) for fault in catalog.faults()]
     exposures.sort(key=lambda one: (one.published, one.id), reverse=True)
     return AdvisoryStatus(engine, catalog.as_of, catalog.source, tuple(exposures))
 
 
-def _exposure(fault: list[Advisory], catalog: Catalog, engine: str) -> Exposure:
+def _exposure(
+    fault: list[Advisory], catalog: Catalog, engine: str, users: FeatureUsers
+) -> Exposure:
     names = {name for one in fault for name in one.names}
     affecting = [one for one in fault if one.affects(engine)]
     shown = max(affecting or fault, key=lambda one: one.id)  # RUSTSEC before GHSA and CVE
     state: State = "not affected"
     why = "withdrawn" if shown.record.get("withdrawn") else f"engine {engine} does not have it"
     if affecting:
-        state, why = _assessed(names, catalog)
+        state, why = _assessed(names, catalog, users)
     return Exposure(
         id=shown.id,
         aliases=tuple(sorted(names - {shown.id})),
@@ -85,7 +92,7 @@ def _exposure(fault: list[Advisory], catalog: Catalog, engine: str) -> Exposure:
     )
 
 
-def _assessed(names: set[str], catalog: Catalog) -> tuple[State, str]:
+def _assessed(names: set[str], catalog: Catalog, users: FeatureUsers) -> tuple[State, str]:
     found = [catalog.assessments[name] for name in sorted(names & catalog.assessments.keys())]
     if not found:
         return "reaches", "nobody has assessed it"
@@ -93,6 +100,10 @@ def _assessed(names: set[str], catalog: Catalog) -> tuple[State, str]:
     engine = dict(settings.ENGINE)
     if on := [name for name in assessment.while_off if engine.get(name) is not False]:
         return "reaches", f"{', '.join(on)} is not switched off"
+    for agent, features in sorted(users.items()):
+        engine = settings.engine_with(features)
+        if any(engine[name] for name in assessment.while_off):
+            return "reaches", f"agent {agent} has WebAssembly's {', '.join(sorted(features))}"
     return "reaches" if assessment.reaches else "does not reach", assessment.why
 
 

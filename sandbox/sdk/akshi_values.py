@@ -262,6 +262,11 @@ class Ended:
 
     @property
     def text(self) -> str:
+        """The texts of the answer, one in each line; `all_text` if it has none."""
+        return joined(self.parts) or self.all_text
+
+    @property
+    def all_text(self) -> str:
         """The texts of the answer, its data as JSON, and its links; one in each line.
 
         Without a text in its parts, a completed task has answered in its status.
@@ -288,6 +293,11 @@ class ToolAnswer:
 
     @property
     def text(self) -> str:
+        """The texts of the result, one in each line; `all_text` if it has none."""
+        return joined(self.content) or self.all_text
+
+    @property
+    def all_text(self) -> str:
         """The texts, embedded texts and links; then `structured` as JSON, if it says more."""
         lines = [text for text in map(text_in, self.content) if text is not None]
         if self.structured and not _is_told(self.structured, lines, self.content):

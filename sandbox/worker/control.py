@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Self
 
-_ORDER = struct.Struct("<IIQI")
+_ORDER = struct.Struct("<IIQII")
 _REPORT = struct.Struct("<IIi")
 ORDER_BYTES = _ORDER.size
 REPORT_BYTES = _REPORT.size
@@ -44,14 +44,17 @@ class SpawnOrder:
     number: int  # the node's number for the child
     memory_bytes: int
     template: int = 0  # for FORK: its number
+    features: int = 0  # for WORK and COMPILE: see `settings.bits_of`
 
     def pack(self) -> bytes:
-        return _ORDER.pack(self.purpose, self.number, self.memory_bytes, self.template)
+        return _ORDER.pack(
+            self.purpose, self.number, self.memory_bytes, self.template, self.features
+        )
 
     @classmethod
     def unpack(cls, data: bytes) -> Self:
-        purpose, number, memory_bytes, template = _ORDER.unpack(data)
-        return cls(Purpose(purpose), number, memory_bytes, template)
+        purpose, *numbers = _ORDER.unpack(data)
+        return cls(Purpose(purpose), *numbers)
 
 
 class ChildEvent(IntEnum):

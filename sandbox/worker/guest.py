@@ -36,11 +36,19 @@ class WasmEngine:
 
     `shares_memory`: new instances map the first state of their memory from the file that the
     component was loaded from. `has_threads`: it compiles on all cores, which a jail forbids.
+    `features`: those of `settings.FEATURES` that are switched on.
     """
 
-    def __init__(self, *, shares_memory: bool = False, has_threads: bool = False) -> None:
+    def __init__(
+        self,
+        *,
+        shares_memory: bool = False,
+        has_threads: bool = False,
+        features: frozenset[str] = frozenset(),
+    ) -> None:
+        self._features = features
         configuration = wasmtime.Config()
-        for name, value in settings.ENGINE:
+        for name, value in settings.engine_with(features).items():
             setattr(configuration, name, value)
         configuration.memory_init_cow = shares_memory
         configuration.parallel_compilation = has_threads
@@ -81,7 +89,7 @@ class WasmEngine:
             what = "no program for WASI: " if wasm.startswith(CORE_MAGIC) else ""
             why = _last_line(error)
             raise contract.ContractBroken(
-                settings.unsupported_feature(why) or what + why
+                settings.unsupported_feature(why, self._features) or what + why
             ) from error
         contract.check(compiled, self.engine)
         return bytes(compiled.serialize())

@@ -1,8 +1,9 @@
 """The settings of wasmtime, as data: the node needs their hash without loading wasmtime."""
 
 import re
+from collections.abc import Collection
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 INTERFACE_VERSION: Final = "0.1.0"  # of package akshi:agent, sandbox/wit/akshi.wit
 # The folder with what becomes a part of each component that imports WASI, see sandbox/wasi/.
@@ -42,19 +43,65 @@ BUNDLE_MEMORY_BYTES = 512 << 20
 # s on an idle one (measured).
 COMPILE_CPU_S_MAX = 120
 
-# For each feature that `ENGINE` switches off: words in wasmtime's refusal, and its name for people.
-_SWITCHED_OFF: Final = (
-    (re.compile(r"\bexceptions?\b|legacy_exceptions"), "exception handling"),
-    (re.compile(r"\bfunction references\b"), "typed function references"),
-    (re.compile(r"\bgc\b"), "garbage collection (GC or externref)"),
+
+class OptionalFeature(NamedTuple):
+    """A feature of WebAssembly that `ENGINE` switches off, and that an owner may allow."""
+
+    name: str  # in `wasm_features` of an agent
+    title: str
+    words: re.Pattern[str]  # in wasmtime's refusal
+    settings: tuple[str, ...]  # those of `ENGINE` that it needs
+
+
+FEATURES: Final = (
+    OptionalFeature(
+        "exceptions",
+        "exception handling",
+        re.compile(r"\bexceptions?\b|legacy_exceptions"),
+        ("wasm_exceptions", "gc_support"),
+    ),
+    OptionalFeature(
+        "function-references",
+        "typed function references",
+        re.compile(r"\bfunction references\b"),
+        ("wasm_function_references",),
+    ),
+    OptionalFeature(
+        "gc",
+        "garbage collection (GC or externref)",
+        re.compile(r"\bgc\b"),
+        ("wasm_gc", "wasm_function_references", "gc_support"),
+    ),
 )
 
 
-def unsupported_feature(refusal: str) -> str | None:
-    """Return a message for people if wasmtime's `refusal` is about a feature that is off."""
+def engine_with(features: Collection[str]) -> dict[str, bool | int]:
+    """Return the settings of `ENGINE`, with these features switched on."""
+    needed = (name for one in FEATURES if one.name in features for name in one.settings)
+    return dict(ENGINE) | dict.fromkeys(needed, True)
+
+
+def bits_of(features: Collection[str]) -> int:
+    """Return features as one number, for an order to the zygote."""
+    return sum(1 << at for at, one in enumerate(FEATURES) if one.name in features)
+
+
+def features_of(bits: int) -> frozenset[str]:
+    """Return the features in a result of `bits_of`."""
+    return frozenset(one.name for at, one in enumerate(FEATURES) if bits >> at & 1)
+
+
+def unsupported_feature(refusal: str, features: Collection[str] = ()) -> str | None:
+    """Return a message for people if wasmtime's `refusal` is about a feature beyond `features`."""
     if "`" in refusal.replace("`gc` proposal", ""):  # it quotes a name that the author chose
         return None
-    for words, feature in _SWITCHED_OFF:
-        if words.search(refusal):
-            return f"it uses WebAssembly's {feature}, which a node does not run; build it without"
+    for one in FEATURES:
+        if one.name not in features and one.words.search(refusal):
+            remedy = f'add "{one.name}" to wasm_features in its [[agents]], or build it without'
+            return f"it uses WebAssembly's {one.title}, which is off; {remedy}"
     return None
+
+
+def feature_named_in(message: str) -> frozenset[str]:
+    """Return the feature that a message of `unsupported_feature` names; none for another text."""
+    return frozenset(one.name for one in FEATURES if f'"{one.name}" to wasm_features' in message)

@@ -24,7 +24,7 @@ from wasmtime import WasmtimeError
 
 from sandbox.kernel import libc, seccomp
 from sandbox.rules.sql import STOP
-from sandbox.worker import child, confine, database, fork_permits, template
+from sandbox.worker import child, confine, database, fork_permits, settings, template
 from sandbox.worker.confine import go_behind
 from sandbox.worker.contract import ContractBroken
 from sandbox.worker.control import (
@@ -147,7 +147,7 @@ class ZygoteProcess:
                     inherited=inherited,
                 )
                 try:
-                    self._run_child(order.purpose, parameters, for_template)
+                    self._run_child(order, parameters, for_template)
                 finally:
                     os._exit(child.EXIT_BUG)
             for_template.close()
@@ -156,9 +156,12 @@ class ZygoteProcess:
             self._adopt(pid, _Child(order.number, group), theirs)
 
     def _run_child(
-        self, purpose: Purpose, parameters: child.ChildParameters, orders: socket.socket
+        self, order: SpawnOrder, parameters: child.ChildParameters, orders: socket.socket
     ) -> NoReturn:
-        match purpose:
+        if order.features:  # only this child has such an engine
+            engine = WasmEngine(features=settings.features_of(order.features))
+            self._load, self._compile = engine.load, engine.compile
+        match order.purpose:
             case Purpose.WORK:
                 child.work(parameters, self._load)
             case Purpose.PYTHON_WORK:

@@ -26,6 +26,9 @@ PAGES_A_STEP: Final = 4_096  # copied at a time
 _TABLES: Final = """CREATE TABLE IF NOT EXISTS store_tables (
     name TEXT PRIMARY KEY, columns TEXT NOT NULL
 ) STRICT, WITHOUT ROWID"""
+KEPT_DEFAULTS: Final = """CREATE TABLE IF NOT EXISTS kept_defaults (
+    kind TEXT, name TEXT, PRIMARY KEY (kind, name)
+) STRICT, WITHOUT ROWID"""
 _FOUND: Final = """
     SELECT t.name, group_concat(c.name, ' ') FROM sqlite_schema t, pragma_table_info(t.name) c
     WHERE t.type = 'table' AND t.name NOT LIKE 'sqlite~_%' ESCAPE '~' GROUP BY t.name"""
@@ -87,8 +90,16 @@ def _progress_count(database: "Database") -> None:
         )
 
 
-def _questions(_: "Database") -> None:
-    """Format 7: the outbox may hold questions and replies, which an older release cannot read."""
+def _questions(database: "Database") -> None:
+    """Format 7: the outbox may hold questions and replies, which an older release cannot read.
+
+    Only a home of release 0.1 takes this step, so it is marked here: akshi_mesh/kept_defaults.py.
+    """
+    database.execute(KEPT_DEFAULTS)
+    database.execute("INSERT OR IGNORE INTO kept_defaults VALUES ('home', '')")
+    if _columns(database, "agent_modules"):
+        sql = "INSERT OR IGNORE INTO kept_defaults SELECT 'agent', agent FROM agent_modules"
+        database.execute(sql)
 
 
 def _journal_holes(database: "Database") -> None:

@@ -534,7 +534,9 @@ def text(words: str) -> Any:
 def test_the_text_of_a_result_has_all_its_content_once(
     akshi: Any, content: Any, structured: Any, told: str
 ) -> None:
-    assert akshi.ToolAnswer(content, False, structured).text == told
+    answer = akshi.ToolAnswer(content, False, structured)
+    texts = [one["text"] for one in content if "text" in one]
+    assert (answer.all_text, answer.text) == (told, "\n".join(texts) or told)
 
 
 def test_the_text_of_a_task_has_its_status_data_and_links(akshi: Any) -> None:

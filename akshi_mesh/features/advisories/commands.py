@@ -13,6 +13,7 @@ from akshi_mesh.errors import BadNews, Refused, UsageError
 
 if TYPE_CHECKING:
     from sandbox.advisories.catalog import Catalog
+    from sandbox.advisories.status import FeatureUsers
 
 Shipped = Annotated[
     bool, Option("--shipped", help="Use only the list in the package, as a release does.")
@@ -35,7 +36,8 @@ def list_(session: Session, *, shipped: Shipped = False) -> None:
     from sandbox.advisories.engine import installed_engine
     from sandbox.advisories.status import compare
 
-    status = compare(_catalog(session, shipped=shipped), installed_engine())
+    users = _feature_users(session, shipped=shipped)
+    status = compare(_catalog(session, shipped=shipped), installed_engine(), users)
     session.rows(
         [asdict(one) for one in status.exposures],
         lambda one: (
@@ -65,7 +67,8 @@ def check(
     from akshi_mesh.process.advisories import advisory_findings
 
     own = None if shipped else session.home.advisories_path
-    findings = list(advisory_findings(own, age_days_max=max_age_days))
+    users = _feature_users(session, shipped=shipped)
+    findings = list(advisory_findings(own, users, age_days_max=max_age_days))
     is_ok = all(found["ok"] for found in findings)
     print_report(session, {"ok": is_ok, "findings": findings}, what="the check")
 
@@ -133,6 +136,18 @@ def dismiss(
     assessments = {**others, advisory: Assessment(reaches=False, why=why)}
     _store(session, replace(known, assessments=assessments), shipped=shipped)
     session.answer({"id": advisory, "why": why}, text=f"{advisory} does not reach this node")
+
+
+def _feature_users(session: Session, *, shipped: bool) -> "FeatureUsers":
+    from akshi_mesh.process.advisories import feature_users
+
+    if shipped:
+        return {}
+    try:
+        return feature_users(session.home, session.last_config().agents)
+    except UsageError as wrong:
+        output.note(f"the wasm_features of agents are not counted: {wrong}")
+        return {}
 
 
 def _catalog(session: Session, *, shipped: bool) -> "Catalog":

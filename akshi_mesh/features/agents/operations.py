@@ -9,6 +9,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.shapes import AgentInfo, Done
 from identity.keys import Did
+from sandbox.rules.defaults import Defaults
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import AgentService, StoppedAgents
@@ -461,17 +462,20 @@ async def add_file(
     trial: bool = True,
     native: NativeStart | None = None,
     cid: str | None = None,
+    defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add a Python file, its folder, a component or a program of this machine as an agent.
 
     It gets only `allow` and `budget`. By default it has the name of the file, and an `agent.py`
     that of its folder. With `once`, as in `agents add` and the dashboard, the name is always that
     of the file, and code that is an agent already is refused. With `cid`, only that code is taken.
-    A `native` program is not tried.
+    A `native` program is not tried. `defaults` is written as its key of that name.
     """
     from akshi_mesh.features.agents.changes import create
 
-    terms = create.FileTerms(allow=allow, budget=budget, trial=trial, native=native, cid=cid)
+    terms = create.FileTerms(
+        allow=allow, budget=budget, trial=trial, native=native, cid=cid, defaults=defaults
+    )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
 
 
@@ -517,17 +521,24 @@ async def add(
     inherit: bool = False,
     trial: bool = True,
     deployer: str = "",
+    defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add the agent of a package to runtime.toml, and start it if the node runs.
 
     It gets only `allow` and `budget`, and with `settings` the limits and the schedule that it
     wants. `inherit` lets it have the data of an earlier agent with its name. `deployer` is the
-    node that has sent it; then it stays only if it becomes ready.
+    node that has sent it; then it stays only if it becomes ready. `defaults` is its key.
     """
     from akshi_mesh.features.agents.changes import install
 
     terms = install.Terms(
-        signer=signer, allow=allow, budget=budget, settings=settings, trial=trial, deployer=deployer
+        defaults=defaults,
+        signer=signer,
+        allow=allow,
+        budget=budget,
+        settings=settings,
+        trial=trial,
+        deployer=deployer,
     )
     return await agents.local.run(install.add, upload, name, terms, inherits=inherit)
 

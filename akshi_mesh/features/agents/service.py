@@ -34,6 +34,7 @@ from sandbox.capabilities.spend import budget
 from sandbox.errors import AuditUnavailable, InvalidAgent, ModuleRefused, UnknownAgent
 from sandbox.ports import ModuleProblem
 from sandbox.rules.approvals import RULE_DEFAULT, ApprovalRule
+from sandbox.rules.defaults import NEW_DEFAULTS
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.remedies import allow_command
 from sandbox.runtimes.python.source import shared_digest
@@ -59,6 +60,8 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     # The `shared_digest` of the Python runtime with which agents ran last.
     "CREATE TABLE IF NOT EXISTS python_runtimes (digest BLOB PRIMARY KEY) STRICT",
     RECORDS,
+    # The features of WebAssembly that are on for its component, with spaces between.
+    "CREATE TABLE IF NOT EXISTS agent_features (agent TEXT PRIMARY KEY, names TEXT) STRICT",
 )
 LINES_A_TURN: Final = 16
 
@@ -252,6 +255,8 @@ class StoppedAgents:
         assert self.files is not None
         spec = self._spec(name)
         written = await self.local.run(lambda node: node.written(name))
+        if spec.has_old_defaults:  # so that it is named among what the package lacks
+            written = {"defaults": spec.defaults, **written}
         packed = await self.files.pack(spec, written, version, include)
         detail = f"{packed.version} {packed.digest}"
         self.components.audit.note(AuditEvent.AGENT, subject=name, code="packed", detail=detail)
@@ -542,19 +547,29 @@ class AgentService(StoppedAgents):
             "log_lines_left_out": usage.unlogged,
             "early_call": self.early_call(agent.cid),
             "version": spec.version,
+            "defaults": spec.defaults or NEW_DEFAULTS,
         }
 
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
     """Construct the service of a stopped node; `host.py` constructs that of a running one."""
     from akshi_mesh.features.agents.changes.local import EditedNode
+    from akshi_mesh.kept_defaults import KeptDefaults
 
     async def trial(spec: AgentSpec) -> str:
         from akshi_mesh.features.agents.packages.trial import try_alone
 
-        return await try_alone(Path(spec.path), spec.memory_mb)
+        features = kept.of_agent(spec).allowed_features
+        return await try_alone(Path(spec.path), spec.memory_mb, features=features)
 
-    specs = {spec.name: spec for spec in node.config.agents}
+    def forget(name: str) -> None:
+        import trio
+
+        specs.pop(name, None)
+        trio.from_thread.run_sync(kept.forget_agent, name)
+
+    kept = KeptDefaults(node.database)
+    specs = {spec.name: kept.of_agent(spec) for spec in node.config.agents}
     components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
     agents = StoppedAgents(specs, components, files=files_offline(node))
     records = AgentRecords(node.database, node.home)
@@ -570,6 +585,6 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
         settle=partial(components.settle, records),
         approve=agents.approve_code,
         trial=trial,
-        forget=lambda name: specs.pop(name, None),
+        forget=forget,
     )
     return agents

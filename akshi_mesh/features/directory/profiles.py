@@ -138,8 +138,9 @@ class AgentProfiles:
         spec, fresh_s = reading.spec, FILE_FRESH_S
         with contained("directory.not_read", agent=spec.name):
             if not spec.url:
-                description = await trio.to_thread.run_sync(docstring_of, spec)
-                reading.docstring = Profile.read({"description": description})
+                if not spec.has_old_defaults:  # its author wrote the docstring for nobody else
+                    description = await trio.to_thread.run_sync(docstring_of, spec)
+                    reading.docstring = Profile.read({"description": description})
             elif self._may_ask_server(spec):
                 fresh_s = CARD_RETRY_S
                 card = await self._fetch_card(spec)

@@ -3,13 +3,14 @@
 import json
 import math
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final, Literal
 
 from akshi_mesh.config.model import Config, Name
 from akshi_mesh.config.section import Distinct, Fits, Parsed, Section, WrongValue
 from akshi_mesh.features.inference.providers import (
+    CONCURRENCY_DEFAULT,
     PROVIDERS,
     Dialect,
     ProviderName,
@@ -23,6 +24,7 @@ from sandbox.errors import MalformedInput
 from sandbox.models.provider_bodies import LIMITS
 from sandbox.pacing.rate import Rate
 from sandbox.rules.budget import Money
+from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
 from sandbox.rules.endpoint import EndpointRule, Url
 from sandbox.rules.secrets import SecretBinding, SecretSource
 
@@ -91,6 +93,7 @@ class RouteConfig:
     like: Model | None = None
     num_ctx: Annotated[int, Between(1, 100 * TOKENS_MAX)] | None = None
     extra_body: Annotated[str, Parsed(_extra_body, takes=dict)] = "{}"
+    defaults: Defaults | None = None
     price_tiers: Annotated[
         tuple[PriceTier, ...], Length(0, TIERS_MAX), Distinct("above_tokens")
     ] = ()
@@ -174,6 +177,8 @@ class RouteConfig:
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
+        is_old = self.defaults == OLD_DEFAULTS
+        cuts = {"truncate": True, "shift": True} if is_old and known.protocol == "ollama" else {}
         return RouteSpec(
             name=self.name,
             provider=known.protocol,
@@ -194,8 +199,9 @@ class RouteConfig:
             reasoning_effort=self.reasoning_effort,
             num_ctx=self.num_ctx,
             omit_fields=frozenset(self.omit_fields),
-            extra_body=self.extra_body,
-            concurrency=self.concurrency or known.concurrency,
+            extra_body=json.dumps(cuts | json.loads(self.extra_body)) if cuts else self.extra_body,
+            concurrency=self.concurrency or (CONCURRENCY_DEFAULT if is_old else known.concurrency),
+            keeps_temperature=is_old and self.dialect is None,
         )
 
     def secret(self) -> SecretSource | None:
@@ -262,6 +268,17 @@ class RouterConfig:
 
 SECTIONS: Final = {"router": RouterConfig}
 AGENT_SECTIONS: Final = {"route_profile": RouteProfile}
+
+
+def with_kept_defaults(config: Config, is_kept: Callable[[str, str], bool]) -> Config:
+    """Return `config` with the old defaults for the routes that keep them (`kept_defaults.py`)."""
+    router = config.section(RouterConfig)
+    routes = tuple(
+        replace(one, defaults=one.defaults or OLD_DEFAULTS) if is_kept("route", one.name) else one
+        for one in router.routes
+    )
+    sections = {**config.sections, RouterConfig: replace(router, routes=routes)}
+    return config if routes == router.routes else replace(config, sections=sections)
 
 
 def check(root: Section, config: Config) -> None:

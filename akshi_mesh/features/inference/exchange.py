@@ -159,7 +159,9 @@ class Exchange:
 
     @property
     def _dialect(self) -> str:
-        if self._inquiry.prompt.embed or PLAIN in self.mends:
+        spec, prompt = self._spec, self._inquiry.prompt
+        has_temperature = spec.keeps_temperature and prompt.temperature is not None
+        if prompt.embed or PLAIN in self.mends or (has_temperature and spec.dialect == "anthropic"):
             return PLAIN
         return "openai" if RESPONSES in self.mends else self._spec.dialect
 

@@ -38,6 +38,7 @@ class RouteSpec:
         local: what the owner says about the place of the model, if anything.
         is_elastic: the owner has set no `max_tokens`, so that is only the usual limit.
         extra_body: fields for each request, as a JSON object.
+        keeps_temperature: a prompt with one goes plainly to Claude, whose dialect leaves it out.
     """
 
     name: str
@@ -56,6 +57,7 @@ class RouteSpec:
     num_ctx: int | None = None
     extra_body: str = "{}"
     concurrency: int = CONCURRENCY_DEFAULT
+    keeps_temperature: bool = False
     omit_fields: frozenset[str] = frozenset()
     silence_s: float | None = None
     is_elastic: bool = False

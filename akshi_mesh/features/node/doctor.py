@@ -106,7 +106,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield _configured(config)
         yield from home_hooks().model_findings(config)
     yield from _isolation(config)
-    yield from _advisories(session.home)
+    yield from _advisories(session.home, config)
     yield from _running(session, config)
     if session.home.exists:
         with suppress(OperatorError, AkshiError, OSError):  # a line above has the reason
@@ -119,7 +119,7 @@ def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
 
     host = scan()
     findings = [*_program(), *_home(home), _configured(config), _host(host), *_files()]
-    findings += _advisories(home)
+    findings += _advisories(home, config)
     return {"at_ms": at_ms, "isolation": isolation_at_start(config, host), "findings": findings}
 
 
@@ -207,10 +207,11 @@ def _host(host: "HostReport") -> "Finding":
     )
 
 
-def _advisories(home: "Home") -> "Iterator[Finding]":
-    from akshi_mesh.process.advisories import advisory_findings
+def _advisories(home: "Home", config: "Config | None") -> "Iterator[Finding]":
+    from akshi_mesh.process.advisories import advisory_findings, feature_users
 
-    return advisory_findings(home.advisories_path)
+    users = feature_users(home, config.agents if config else ())
+    return advisory_findings(home.advisories_path, users)
 
 
 def _files() -> "Iterator[Finding]":

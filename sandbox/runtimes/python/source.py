@@ -33,6 +33,8 @@ _UNREAD: Final = frozenset({"__pycache__", "node_modules", LIBRARIES})
 _DISTRIBUTION_FILES: Final = frozenset({"METADATA", "entry_points.txt"})
 # The runtime asks this module what to prepare, and the agent's own modules need nothing.
 _NOTHING_PREPARED: Final = {"akshi_main": (False, "akshi_main.py", "def prepared(): return {}")}
+# The SDK and the guest look for this module. It is part of the code that a task keeps to its end.
+_OLD_DEFAULTS: Final = {"akshi_defaults_0_1": (False, "akshi_defaults_0_1.py", "")}
 
 
 Module = tuple[bool, str, str]  # whether it is a package, its file, its text
@@ -59,13 +61,13 @@ def agent_source(agent: AgentSpec) -> Source:
     Raises:
         InvalidAgent, OSError: as `read_source`.
     """
-    return read_source(Path(agent.source), url=agent.url)
+    return read_source(Path(agent.source), url=agent.url, has_old_defaults=agent.has_old_defaults)
 
 
-def read_source(path: Path, *, url: str = "") -> Source:
+def read_source(path: Path, *, url: str = "", has_old_defaults: bool = False) -> Source:
     """Read a file, or all modules of a folder, and its libraries; this takes milliseconds.
 
-    `url` is the A2A server that this source asks.
+    `url` is the A2A server that this source asks. `has_old_defaults` does not change the CID.
 
     Raises:
         InvalidAgent: too large or deep, not UTF-8, or nothing in it can answer tasks.
@@ -94,6 +96,8 @@ def read_source(path: Path, *, url: str = "") -> Source:
     parts = json.dumps({"main": main, "modules": released.a2a_guest(url) if url else own}).encode()
     if any("zoneinfo" in text for _, _, text in own.values()):  # the zones are as large as the SDK
         own |= [_data(TIME_ZONES, (GUEST / TIME_ZONES).read_bytes())]
+    if has_old_defaults:
+        own |= _OLD_DEFAULTS
     order = json.dumps({"main": main.removesuffix(".py"), "modules": own | _NOTHING_PREPARED})
     return Source(order.encode(), hashlib.sha256(parts).digest())
 

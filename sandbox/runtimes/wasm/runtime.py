@@ -95,6 +95,7 @@ class WasmImage:
     sha256: bytes  # of the wasm file, computed by this node
     code: Memfile
     code_id: str = ""  # for `WasmRuntime.kept`; empty if the code is not kept
+    features: frozenset[str] = frozenset()  # the optional ones of WebAssembly that it needs
 
     @cached_property
     def cid(self) -> str:
@@ -129,9 +130,20 @@ class PythonImage:
 
 
 class WasmRuntime:
-    """The `Runtime` for components and for Python files. It stores their code in `kept`."""
+    """The `Runtime` for components and for Python files. It stores their code in `kept`.
 
-    def __init__(self, zygote: Zygote, compiler: "Compiler", kept: KeptCode | None = None) -> None:
+    `on_features` gets each prepared agent, with the optional features of WebAssembly that it needs.
+    """
+
+    def __init__(
+        self,
+        zygote: Zygote,
+        compiler: "Compiler",
+        kept: KeptCode | None = None,
+        *,
+        on_features: Callable[[str, frozenset[str]], None] = lambda _agent, _features: None,
+    ) -> None:
+        self._on_features = on_features
         self._zygote = zygote
         self._compiler = compiler
         self._kept = kept
@@ -150,7 +162,10 @@ class WasmRuntime:
     async def prepare(self, agent: AgentSpec) -> WasmImage | PythonImage:
         code = await trio.to_thread.run_sync(_read_code, agent)
         code_id = await self._keep(agent.name, code)
-        return replace(await self._image(agent, code), code_id=code_id)
+        image = await self._image(agent, code)
+        features = image.features if isinstance(image, WasmImage) else frozenset()
+        self._on_features(agent.name, features)
+        return replace(image, code_id=code_id)
 
     async def kept(self, agent: AgentSpec, code_id: str) -> Image:
         """Return an image of the code with this id, for `start`. The caller does not close it.
@@ -203,7 +218,8 @@ class WasmRuntime:
         while True:
             try:
                 if "wasm" in code.parts:
-                    return await self._compiler.component(code.parts["wasm"], Path(agent.path))
+                    wasm, allowed = code.parts["wasm"], agent.allowed_features
+                    return await self._compiler.component(wasm, Path(agent.path), allowed)
                 return await self._python_image(agent, code)
             except ZygoteLost:
                 await trio.sleep(_ZYGOTE_PAUSE_S)
@@ -235,7 +251,7 @@ class WasmRuntime:
         try:
             if isinstance(image, PythonImage):
                 return await image.template.worker(limits)
-            return await start_worker(self._zygote, image.code, limits)
+            return await start_worker(self._zygote, image.code, limits, features=image.features)
         except ZygoteLost as lost:
             await trio.sleep(_ZYGOTE_PAUSE_S)
             # The caller tries again if it still needs `image`.
@@ -255,11 +271,12 @@ async def start_worker(
     bundle: Memfile | None = None,
     *,
     purpose: Purpose = Purpose.WORK,
+    features: frozenset[str] = frozenset(),
 ) -> WorkerProcess:
     """Fork a jailed worker that has loaded `code` and waits for its first task.
 
     `bundle`: the modules of a Python agent; then `code` is the Python runtime, and `purpose` says
-    whether the worker is a template.
+    whether the worker is a template. `features`: those with which `code` was compiled.
 
     Raises:
         InvalidAgent, StartFailed, JailMissing: as `Runtime.start`.
@@ -270,6 +287,7 @@ async def start_worker(
         [file.descriptor for file in (code, bundle) if file],
         memory_bytes=worker_bytes(limits),
         accepted=FROM_WORKER,
+        features=features,
     )
     try:
         if purpose is Purpose.PYTHON_TEMPLATE:
@@ -440,14 +458,31 @@ class Compiler:
         wasm, digest = await trio.to_thread.run_sync(_read_wasm, wasm_path)
         return await self.component(CodePart(digest, lambda: wasm), wasm_path)
 
-    async def component(self, wasm: CodePart, path: Path) -> WasmImage:
-        """Do as `compiled` with these bytes; `path` names them in errors."""
+    async def component(
+        self, wasm: CodePart, path: Path, allowed: frozenset[str] = frozenset()
+    ) -> WasmImage:
+        """Do as `compiled` with these bytes; `path` names them in errors.
 
+        Of the `allowed` features of WebAssembly, only those that it is refused for are switched on.
+        """
+        features = frozenset[str]()
+        while True:
+            try:
+                return await self._component(wasm, path, features)
+            except InvalidAgent as refusal:
+                # wasmtime does not name the feature in each refusal.
+                more = settings.feature_named_in(refusal.why) & allowed or allowed
+                if more <= features:
+                    raise
+                features |= more
+
+    async def _component(self, wasm: CodePart, path: Path, features: frozenset[str]) -> WasmImage:
         async def compile_() -> bytes:
-            return await self._compile(await trio.to_thread.run_sync(wasm.read), path=path)
+            data = await trio.to_thread.run_sync(wasm.read)
+            return await self._compile(data, path=path, features=features)
 
-        code = await self._cached(wasm.digest, compile_)
-        return WasmImage(wasm.digest, await Memfile.written(code))
+        code = await self._cached(wasm.digest + " ".join(sorted(features)).encode(), compile_)
+        return WasmImage(wasm.digest, await Memfile.written(code), features=features)
 
     async def python(self, code: Code, path: Path) -> tuple[Memfile, Memfile]:
         """Return the compiled runtime, which the compiler owns, and the modules of a Python agent.
@@ -527,7 +562,12 @@ class Compiler:
         return code
 
     async def _compile(
-        self, data: bytes, *before: Memfile, path: Path, purpose: Purpose = Purpose.COMPILE
+        self,
+        data: bytes,
+        *before: Memfile,
+        path: Path,
+        purpose: Purpose = Purpose.COMPILE,
+        features: frozenset[str] = frozenset(),
     ) -> bytes:
         threads = compiler_threads() if purpose is Purpose.PYTHON_RUNTIME else 0
         with await Memfile.written(data) as payload:
@@ -536,6 +576,7 @@ class Compiler:
                 [file.descriptor for file in (*before, payload)],
                 memory_bytes=COMPILE_MEMORY_BYTES + threads * _THREAD_BYTES,
                 accepted=FROM_COMPILER,
+                features=features,
             )
         with trio.move_on_after(COMPILE_S_MAX):
             async with child:

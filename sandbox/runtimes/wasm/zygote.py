@@ -33,6 +33,7 @@ from sandbox.worker.control import (
     Purpose,
     SpawnOrder,
 )
+from sandbox.worker.settings import bits_of
 
 log = structlog.get_logger()
 
@@ -230,6 +231,7 @@ class Zygote:
         memory_bytes: int,
         accepted: frozenset[FrameKind] = frozenset(),
         template: WorkerProcess | None = None,
+        features: frozenset[str] = frozenset(),
     ) -> WorkerProcess:
         """Start a jailed child.
 
@@ -239,6 +241,7 @@ class Zygote:
             memory_bytes: the memory that it may map, besides the files that it loads.
             accepted: the frames that it may send.
             template: for FORK, the process that forks.
+            features: the optional features of WebAssembly that its engine has.
 
         Raises:
             StartFailed: no process could be started.
@@ -248,7 +251,8 @@ class Zygote:
         number, pending = self._next_number, _PendingChild(accepted)
         self._next_number = (self._next_number + 1) % (1 << 32)
         self._pending[number] = pending
-        order = SpawnOrder(purpose, number, memory_bytes, template.number if template else 0)
+        parent = template.number if template else 0
+        order = SpawnOrder(purpose, number, memory_bytes, parent, bits_of(features))
         try:
             await self._send(order.pack(), descriptors)
         except BaseException:

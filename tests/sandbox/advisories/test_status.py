@@ -150,3 +150,10 @@ def test_a_damaged_list_is_refused_or_compared(where, wrong):
         return
     assert len(compare(catalog, installed_engine()).exposures) == len(catalog.advisories)
     assert Catalog.parse(catalog.encode()) == catalog
+
+
+def test_an_advisory_reaches_the_node_while_an_agent_has_its_feature():
+    engine, users = EngineVersion("51.0.0", is_read=True), {"a": ["function-references"], "b": []}
+    assert compare(read_catalog(), engine, users).reaching == ()
+    (found,) = compare(read_catalog(), engine, users | {"c": ["gc"]}).reaching
+    assert found.why == "agent c has WebAssembly's gc"

@@ -65,3 +65,19 @@ def test_code_that_was_compiled_with_other_settings_is_not_used(monkeypatch):
     before = engine_id()
     monkeypatch.setattr(settings, "ENGINE", settings.ENGINE[:-1])
     assert engine_id() != before
+
+
+@pytest.mark.parametrize(
+    ("wat", "feature", "other"),
+    [
+        ("(type (struct))", "gc", "exceptions"),
+        ("(func (try_table))", "exceptions", "gc"),
+        ("(type $t (func)) (func (param (ref $t)))", "function-references", "exceptions"),
+    ],
+)
+def test_an_allowed_feature_compiles_and_allows_no_other(wat, feature, other):
+    wasm = components.component(components.SILENT, extra=wat)
+    assert WasmEngine(features=frozenset({feature})).compile(wasm)
+    with pytest.raises(ContractBroken) as refused:
+        WasmEngine(features=frozenset({other})).compile(wasm)
+    assert settings.feature_named_in(str(refused.value)) == {feature}

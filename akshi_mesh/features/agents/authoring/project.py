@@ -83,6 +83,11 @@ class NativeProject:
             return None
         return next((int(port) for port in _PORT.findall(text) if int(port) < 1 << 16), 0)
 
+    def calls_serve(self) -> bool:
+        """Return whether its sources seem to take overlapping tasks from `akshi_agent.serve`."""
+        text = self._text()
+        return "akshi_agent" in text and "serve(" in text and "overlap=False" not in text
+
     def uses(self) -> dict[Capability, tuple[str, ...]]:
         """Return the capabilities that its own sources seem to use, with the hosts they name."""
         text = self._text()

@@ -1,16 +1,17 @@
 """Start a new agent once, in its jail and without any right, to see whether it can start.
 
 It gets an empty task at most, and each of its requests is refused. So after that, only a missing
-library counts as a failure.
+library counts as a failure. The same holds if the network that it will have may be what it lacks.
 """
 
 import array
 import fcntl
 import math
 import os
+import re
 import socket
 import termios
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,8 +21,10 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.authoring.testing import show_progress
 from akshi_mesh.features.agents.packages.trial import NO_MODULE, try_alone
+from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import Fault, FaultCode, JailMissing, ProgramNotStarted
 from sandbox.jail.life import EXIT_MEMORY
@@ -43,6 +46,11 @@ _TAIL_BYTES: Final = 4_096
 _CARDS: Final = ("/.well-known/agent-card.json", "/.well-known/agent.json")
 _LISTENING: Final = "0A"  # in /proc/net/tcp
 _MISSING: Final = ("No module named", "Cannot find module", "Cannot find package")
+_NETWORK: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.A2A})
+_NO_NETWORK: Final = re.compile(
+    r"(?i)connection refused|econnrefused|connecterror|network is unreachable|name resolution"
+)
+_MISTAKE: Final = re.compile(r"(Syntax|Indentation|Name|Import|Reference)Error|can't open file")
 _ANYWAY: Final = "--no-trial adds it as it is"
 
 
@@ -70,11 +78,20 @@ def try_agent(source: Path) -> None:
 # --- tier 2 ---------------------------------------------------------------------------------------
 
 
-def try_program(spec: AgentSpec, *, hidden: Sequence[str], is_server: bool) -> int | None:
+@dataclass(frozen=True, slots=True)
+class TriedProgram:
+    """What a trial has shown of a native program; None is not known."""
+
+    port: int | None = None  # on which it is an A2A server, or 0
+    overlaps: bool | None = None  # it asks for several tasks at once
+
+
+def try_program(
+    spec: AgentSpec, *, hidden: Sequence[str], is_server: bool, gets: Collection[Capability] = ()
+) -> TriedProgram:
     """Run a native program until it waits for a task.
 
-    Return the port on which it is an A2A server, 0 if it is none, or None if that is not known.
-    `is_server` says that its sources look like such a server.
+    `is_server` says that its sources look like an A2A server. `gets` is what it may use later.
 
     Raises:
         UsageError: it ends with an error, or can get no task.
@@ -82,8 +99,9 @@ def try_program(spec: AgentSpec, *, hidden: Sequence[str], is_server: bool) -> i
     jail = probe()
     if spec.tier != 2 or jail.level != "full":  # never with less isolation than its owner wants
         output.note(f"it was not tried: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
-        return None
-    return trio.run(_ProgramTrial(spec, tuple(hidden), is_server or bool(spec.a2a_port)).run)
+        return TriedProgram()
+    is_server, lacks_network = is_server or bool(spec.a2a_port), not _NETWORK.isdisjoint(gets)
+    return trio.run(_ProgramTrial(spec, tuple(hidden), is_server, lacks_network).run)
 
 
 @dataclass(eq=False)
@@ -93,7 +111,9 @@ class _ProgramTrial:
     spec: AgentSpec
     hidden: tuple[str, ...]
     is_server: bool
+    lacks_network: bool  # which the agent will have
     _wants_task: bool = False
+    _wants_many: bool = False
     _was_refused: bool = False
     _code: int | None = None
     _has_ended: trio.Event = field(default_factory=trio.Event)
@@ -102,7 +122,7 @@ class _ProgramTrial:
     def log_guest_line(self, *, agent: str, task_id: bytes, level: str, text: str) -> None:
         """Do nothing: the trial reads the output itself."""
 
-    async def run(self) -> int | None:
+    async def run(self) -> TriedProgram:
         image = await NativeRuntime(lines=self).prepare(self.spec)
         network = ProgramNetwork(image.authority, self._respond, LoopShare())
         ours, theirs = socket.socketpair()
@@ -123,11 +143,11 @@ class _ProgramTrial:
                 outcome = failure.why
         if isinstance(outcome, str):
             raise UsageError(f"{self.spec.name} cannot start: {outcome}; {_ANYWAY}")
-        return outcome
+        return TriedProgram(outcome, None if outcome is None else self._wants_many)
 
     async def _respond(self, request: WebRequest) -> WebResponse:
         if request.host == tasks.HOST and request.path in tasks.PATHS:
-            self._wants_task = True
+            self._wants_task, self._wants_many = True, request.target.endswith("tasks=many")
             await trio.sleep_forever()
         self._was_refused = True
         return refusal(Fault(FaultCode.UNAVAILABLE, "this is a trial"))
@@ -144,7 +164,7 @@ class _ProgramTrial:
         self._has_ended.set()
 
     async def _watch(self, program: Program, sockets: JailSockets) -> int | str | None:
-        """Return as `try_program`, or the reason why the program cannot start."""
+        """Return `TriedProgram.port`, or the reason why the program cannot start."""
         was_sent = False
         with suppress(trio.BrokenResourceError):
             await program.stdin.send_all(b" ")  # it is gone when the program reads its task
@@ -173,7 +193,7 @@ class _ProgramTrial:
                 f"it listens on port {ports[0]}, but has no A2A card at {LOOPBACK}{_CARDS[0]};"
                 " a program gets tasks by A2A, on standard input, or from akshi_agent.serve"
             )
-        if self.is_server and not self._was_refused:
+        if self.is_server and not self._may_need_network():
             return f"it does not listen within {START_S:g} s{self._last_words()}; check --command"
         output.note(f"it has not asked for a task within {START_S:g} s")
         return None
@@ -200,6 +220,10 @@ class _ProgramTrial:
             return None
         if code == EXIT_MEMORY:
             return f"it needs over {self.spec.memory_mb} MiB; raise memory_mb in [agents.limits]"
+        if code and self._may_need_network():
+            ending = f"it ends with exit code {code}{self._last_words()}"
+            output.note(escape_text(f"the trial has no network, so it proves nothing; {ending}"))
+            return None
         if code == 0 and self.spec.a2a_port:
             return f"it ends without listening on port {self.spec.a2a_port}; check --command"
         if code == 0 and self.is_server:
@@ -208,6 +232,12 @@ class _ProgramTrial:
             return 0
         remedy = "correct that, or name what starts it in --command"
         return f"it ends with exit code {code}{self._last_words()}; {remedy}"
+
+    def _may_need_network(self) -> bool:
+        """Return whether the trial may have caused a failure; it sees no call to a closed port."""
+        printed = (self._printed["err"] + self._printed["out"]).decode(errors="replace")
+        is_cut_off = self.lacks_network and not _MISTAKE.search(self._last_words())
+        return self._was_refused or is_cut_off or bool(_NO_NETWORK.search(printed))
 
     def _last_words(self) -> str:
         """Return the line that says most: Node prints its version after an error."""

@@ -42,6 +42,7 @@ class FileTerms:
     trial: bool
     native: NativeStart | None
     cid: str | None
+    defaults: str | None
 
 
 def from_builtin(
@@ -104,6 +105,9 @@ def from_file(
     spec = with_agent(edit, name, source, allowed, **native)
     if terms.budget is not None:
         edit.set((*edit.agent(name), "spend", "daily"), read_budget(terms.budget))
+    if terms.defaults:
+        edit.set((*edit.agent(name), "defaults"), terms.defaults)
+    node.forget(name)  # an earlier one
     cid = file_cid(spec)
     if terms.cid not in (None, cid):
         raise UsageError(f"{source} has changed meanwhile; add it again")

@@ -64,6 +64,7 @@ class Terms:
     trial: bool
     deployer: str
     deny: Sequence[str] = ()
+    defaults: str | None = None
 
 
 def add(
@@ -76,6 +77,7 @@ def add(
     store, edit = PackageStore(node.home, name), node.edit()
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
+    node.forget(name)  # an earlier one
     edit.append(("agents",), entry(name, package.manifest.main or name, {}))
     return _install(node, edit, name, package, terms, old=None)
 
@@ -160,6 +162,8 @@ def _install(
         set_budget(edit, name, terms.budget)
     elif terms.budget is not None:
         edit.remove((*agent, "spend"))
+    if terms.defaults:
+        edit.set((*agent, "defaults"), terms.defaults)
     if terms.settings:
         for key, value in table_of(manifest.limits).items():
             edit.set((*agent, "limits", key), value)

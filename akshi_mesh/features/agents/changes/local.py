@@ -34,7 +34,7 @@ class EditedNode:
         settle: finishes or drops interrupted changes, as these agents of the file say.
         approve: approves this CID for an agent, whose files must have it.
         trial: returns why the code of an agent cannot start, or an empty text. Raises JailMissing.
-        forget: drops a removed agent from a stopped node, which has read the file only once.
+        forget: drops what the node knows of a removed agent beside the file.
     """
 
     home: Home

@@ -29,7 +29,7 @@ from akshi_mesh.features.agents.authoring.libraries import (
 )
 from akshi_mesh.features.agents.authoring.project import NativeProject
 from akshi_mesh.features.agents.authoring.requirements import read_text, script_requirements
-from akshi_mesh.features.agents.authoring.trial import try_agent, try_program
+from akshi_mesh.features.agents.authoring.trial import TriedProgram, try_agent, try_program
 from akshi_mesh.features.agents.commands.allow import (
     asked_budget,
     config_path,
@@ -48,6 +48,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS
 from sandbox.errors import InvalidAgent
+from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.program import files_outside
 from sandbox.runtimes.python.source import LIBRARIES, Source, read_source
@@ -63,6 +64,10 @@ _SDK: Final = {
 }
 _WEB: Final = frozenset({"requests", "httpx", "urllib3", "urllib.request", "http.client"})
 _HOST: Final = re.compile(r"(https?://[A-Za-z0-9][A-Za-z0-9.-]*(?::\d{1,5})?)(?=[/?#]|$)")
+_OVERLAP: Final = (
+    "its tasks overlap in one process while they wait; if they share globals or files, write"
+    " workers = 1 in its [agents.limits]"
+)
 
 Uses = Mapping[Capability, tuple[str, ...]]  # with the hosts that the source names
 _TARGETS: Final = {
@@ -85,6 +90,7 @@ class Choices:
     inherits: bool = False
     signer: str | None = None
     takes_settings: bool = False
+    defaults: Defaults | None = None
 
 
 def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAgent:
@@ -138,11 +144,15 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
             undo.callback(shutil.rmtree, folder / ENVIRONMENT, ignore_errors=True)
             warn_of_outside_files(folder, project.command)  # a wheel can replace the program
         cid = ProgramFolder(folder).cid(project.command)
-        port = _a2a_port(session, project, choices, {"tier": tier, "command": project.command})
+        tried = _tried(session, project, choices, {"tier": tier, "command": project.command})
+        port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
         native = NativeStart(tuple(project.command), tier, port)
         done = _add(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
+    overlaps = project.calls_serve() if tried.overlaps is None else tried.overlaps
+    if (port or overlaps) and choices.defaults != OLD_DEFAULTS:
+        output.note(_OVERLAP)
     return done
 
 
@@ -161,18 +171,23 @@ def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> 
     return tier or 2
 
 
-def _a2a_port(
+def _tried(
     session: Session, project: NativeProject, choices: Choices, native: Mapping[str, Any]
-) -> int:
-    """Try a program, and return the port on which it is an A2A server, or 0."""
-    named, port = project.a2a_port(), None
-    if choices.has_trial:
-        given = {"a2a_port": choices.a2a_port} if choices.a2a_port else {}
-        # With a model, as its variables are in the environment only then. No request gets through.
-        allowed: Allowed = {Capability.INFERENCE: ()}
-        edit = ConfigEdit(config_path(session))
-        spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
-        port = try_program(spec, hidden=[str(session.home.path)], is_server=named is not None)
+) -> TriedProgram:
+    if not choices.has_trial:
+        return TriedProgram()
+    given = {"a2a_port": choices.a2a_port} if choices.a2a_port else {}
+    # With a model, as its variables are in the environment only then. No request gets through.
+    allowed: Allowed = {Capability.INFERENCE: ()}
+    edit = ConfigEdit(config_path(session))
+    spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
+    hidden, is_server = [str(session.home.path)], project.a2a_port() is not None
+    return try_program(spec, hidden=hidden, is_server=is_server, gets=read_allowed(choices.allow))
+
+
+def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int:
+    """Return the port on which a program is an A2A server, or 0; `port` is that of its trial."""
+    named = project.a2a_port()
     if choices.a2a_port or port == 0 or (port is None and named is None):
         return choices.a2a_port
     port = port or named
@@ -232,6 +247,7 @@ def _add(
             trial=False,  # it was tried before a person was asked
             native=native,
             cid=cid,
+            defaults=choices.defaults,
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use {', '.join(allowed) or 'no capability'}")

@@ -13,6 +13,7 @@ from akshi_mesh.features.agents.authoring.dev import (
     NameOption,
 )
 from akshi_mesh.features.agents.commands.printing import state_text
+from sandbox.rules.defaults import Defaults
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.commands.add import Choices
@@ -128,6 +129,10 @@ def add(
     trial: TrialOption = True,
     signer: SignerOption = None,
     settings: SettingsOption = False,
+    defaults: Annotated[
+        Defaults | None,
+        Option(metavar="RELEASE", help="0.1 for a program that relies on the defaults of 0.1."),
+    ] = None,
 ) -> None:
     """Add an agent to runtime.toml, and start it if the node runs.
 
@@ -148,6 +153,7 @@ def add(
         raise UsageError("--a2a-port: want 1 to 65535")
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
+    choices = replace(choices, defaults=defaults)
     if signer is not None or packages.is_package(file):
         if command is not None or a2a_port is not None or tier not in (None, 1):
             raise UsageError("a package runs in tier 1, without --command and --a2a-port")

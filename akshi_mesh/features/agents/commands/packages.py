@@ -160,6 +160,7 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
             settings=takes_settings,
             inherit=choices.inherits,
             trial=choices.has_trial,
+            defaults=choices.defaults,
         )
     given, path = read_allowed(allow), config_path(session)
     output.note(f"{done.name} is in {path}, and may use {', '.join(given) or 'no capability'}")

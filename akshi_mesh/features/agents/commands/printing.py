@@ -3,8 +3,10 @@
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.cli import output
 from akshi_mesh.features.agents.operations import AgentCaps
+from sandbox.rules.defaults import NEW_DEFAULTS, OLD_DEFAULTS
 
 MIB = 1 << 20
+OLD_DEFAULTS_TEXT = "of release 0.1: tasks and tools do not overlap, an Assistant does not stream"
 
 
 def print_usage(agent: AgentInfo) -> None:
@@ -12,10 +14,12 @@ def print_usage(agent: AgentInfo) -> None:
     refused = sum(agent["calls_refused"].values())
     left_out = output.plural(agent["log_lines_left_out"], "line")
     early_call = agent.get("early_call")  # a node of an earlier release has none
+    has_old_defaults = agent.get("defaults") == OLD_DEFAULTS
     output.print_table(
         [
             ("state", state_text(agent)),
             *((("version", agent["version"]),) if agent.get("version") else ()),
+            *((("defaults", OLD_DEFAULTS_TEXT),) if has_old_defaults else ()),
             ("module", agent["wasm_cid"] or "-"),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
             ("tasks", f"{agent['tasks_completed']} completed, {agent['tasks_failed']} failed"),
@@ -39,6 +43,9 @@ def print_usage(agent: AgentInfo) -> None:
             ),
         ]
     )
+    if has_old_defaults:
+        key = f'write defaults = "{NEW_DEFAULTS}" in [[agents]] of {agent["name"]}'
+        output.hint(f"for today's defaults, {key}, then: akshi-node reload")
 
 
 def print_caps(agent: AgentCaps) -> None:

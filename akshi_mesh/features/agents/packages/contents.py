@@ -36,6 +36,7 @@ _PACKED: Final = frozenset(
 _NOT_PACKED: Final = {
     "filesystem": "its directories",
     "mcp_servers": "the commands, tools and paths of its MCP servers",
+    "defaults": "the release whose defaults it has (agents add --defaults)",
     "approval": "its approval rules",
 }
 _PRIVATE_KEY: Final = b"PRIVATE KEY-----"

@@ -8,11 +8,11 @@ import os
 import secrets
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -46,15 +46,19 @@ def answer(task):
 """
 
 
-async def why_not_starting(runtime: WasmRuntime, source: Path, memory_mb: int) -> str:
+async def why_not_starting(
+    runtime: WasmRuntime, source: Path, memory_mb: int, features: Collection[str] = ()
+) -> str:
     """Return why a component or a Python agent cannot start with this memory; empty if it can.
+
+    A component may use the `features` of WebAssembly.
 
     Raises:
         JailMissing: this machine cannot try it.
     """
     try:
         if source.suffix == COMPILED:
-            return await _Trial(runtime, memory_mb).run(source, None)
+            return await _Trial(runtime, memory_mb, tuple(features)).run(source, None)
         with tempfile.TemporaryDirectory() as folder:
             trial = Path(folder, "trial_of_the_start.py")
             main = await trio.to_thread.run_sync(_write_trial, source, trial)
@@ -66,12 +70,16 @@ async def why_not_starting(runtime: WasmRuntime, source: Path, memory_mb: int) -
 
 
 async def try_alone(
-    source: Path, memory_mb: int, on_progress: Callable[[str], None] = lambda _: None
+    source: Path,
+    memory_mb: int,
+    on_progress: Callable[[str], None] = lambda _: None,
+    *,
+    features: Collection[str] = (),
 ) -> str:
     """Do the same as `why_not_starting`, where no node runs."""
     async with _own_runtime(on_progress) as runtime:
         try:
-            return await why_not_starting(runtime, source, memory_mb)
+            return await why_not_starting(runtime, source, memory_mb, features)
         except JailMissing as failure:
             missing = failure  # raised outside of the nursery, so that it is in no group
     raise missing
@@ -111,12 +119,15 @@ class _Trial:
 
     runtime: WasmRuntime
     memory_mb: int
+    features: tuple[Any, ...] = ()
     _was_refused: bool = False
     _ended: list[Answer] = field(default_factory=list)  # of started calls, until it asks for them
 
     async def run(self, path: Path, module: str | None) -> str:
         """Start a worker, and let it import `module` if there is one."""
-        spec = replace(spec_of("tried", str(path), {}), memory_mb=self.memory_mb)
+        spec = replace(
+            spec_of("tried", str(path), {}), memory_mb=self.memory_mb, wasm_features=self.features
+        )
         limits = limits_of(spec)
         with closing(await self.runtime.prepare(spec)) as image:
             worker = await self.runtime.start(image, limits)

@@ -34,7 +34,9 @@ from akshi_mesh.features.agents.running.attempts import (
 )
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
+from akshi_mesh.kept_defaults import KeptDefaults
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.advisories import note_features
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
 from identity.trust import Scope
@@ -87,6 +89,7 @@ class AgentHost:
         approvals: asks a person.
         note_past: writes an audit record, and raises no error if it cannot.
         on_added: called when an agent is new or has other rights.
+        kept: the agents that keep the defaults of an earlier release.
     """
 
     def __init__(
@@ -102,6 +105,7 @@ class AgentHost:
         approvals: ApprovalPort,
         note_past: Callable[..., None],
         on_added: Callable[[AgentSpec], Awaitable[None]],
+        kept: KeptDefaults,
     ) -> None:
         def note_database(agent: str, why: str) -> None:
             note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
@@ -110,6 +114,7 @@ class AgentHost:
         self._zygote = zygote
         self._start_zygote = start_zygote
         self._on_added = on_added
+        self._kept = kept
         self._adding = trio.Lock()  # one agent at a time
         self._log = AgentLog()
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
@@ -244,7 +249,8 @@ class AgentHost:
             routes=node.hooks.model_routes,
             on_card=node.hooks.card_seen,
         )
-        wasm = self._wasm = WasmRuntime(self._zygote, compiler, KeptCode(node.home.code_path))
+        kept, on_features = KeptCode(node.home.code_path), partial(note_features, node.database)
+        wasm = self._wasm = WasmRuntime(self._zygote, compiler, kept, on_features=on_features)
         self._trials = WasmRuntime(self._zygote, compiler)  # keeps no code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
@@ -257,6 +263,11 @@ class AgentHost:
             for on_stopped in node.agent_stopped:
                 on_stopped(name)
 
+        def configured(name: str) -> AgentSpec | None:
+            spec = in_file.find(name)
+            return spec and self._kept.of_agent(spec)
+
+        in_file = ConfiguredAgents(lambda: node.config, node.home)
         service = AgentService(
             node.agents,
             self._components,
@@ -272,7 +283,7 @@ class AgentHost:
             on_stop=on_stop,
             on_removed=self._fail_tasks,
             schedules=node.hooks.schedules,
-            configured=ConfiguredAgents(lambda: node.config, node.home).find,
+            configured=configured,
             run_agent=self._run_agent,
             cleaned=node.cleaned,
             early_call=self._wasm.early_call,
@@ -291,7 +302,8 @@ class AgentHost:
             async with self._adding:
                 if not self._zygote.is_running:
                     await self._start_zygote()
-            return await why_not_starting(self._trials, Path(spec.path), spec.memory_mb)
+            features = self._kept.of_agent(spec).allowed_features
+            return await why_not_starting(self._trials, Path(spec.path), spec.memory_mb, features)
 
         return EditedNode(
             home=node.home,
@@ -303,6 +315,7 @@ class AgentHost:
             settle=partial(self._components.settle, self._records),
             approve=service.approve_code,
             trial=trial,
+            forget=lambda name: trio.from_thread.run_sync(self._kept.forget_agent, name),
         )
 
     def _fail_tasks(self, agent: str, why: str) -> None:

@@ -8,6 +8,7 @@ none is while a lock is held, and none that refers to a future, a queue or an ev
 import _thread
 import concurrent.futures
 import functools
+import importlib.util
 import math
 import queue
 import threading
@@ -28,6 +29,7 @@ stack = []  # jobs that run, the innermost last
 current = None  # the job whose code runs; None in the main code and in coroutines
 loop = None  # the event loop that waits below the jobs
 block = None  # set by `akshi_calls`: waits up to some seconds for the end of an open call
+overlaps = True  # False with the defaults of release 0.1; then requests of coroutines block, too
 _locks = weakref.WeakSet()
 _semaphores = weakref.WeakSet()
 _sleep, _wait, _acquire = time.sleep, threading.Condition.wait, threading.Semaphore.acquire
@@ -87,6 +89,20 @@ class Pool(concurrent.futures.Executor):
                 job.drop()
             elif wait:
                 job.future.exception()
+
+
+class _PoolOfRelease01(Pool):
+    """With the defaults of release 0.1, a job runs when it is submitted."""
+
+    def submit(self, function, /, *arguments, **named):
+        future = super().submit(function, *arguments, **named)
+        job = _jobs.pop()
+        future.set_running_or_notify_cancel()
+        try:
+            future.set_result(job.function())
+        except Exception as failure:
+            future.set_exception(failure)
+        return future
 
 
 class _Future(concurrent.futures.Future):
@@ -292,7 +308,9 @@ def _refuse_thread(_thread) -> None:
 
 
 def install() -> None:
-    concurrent.futures.ThreadPoolExecutor = Pool
+    global overlaps
+    overlaps = importlib.util.find_spec("akshi_defaults_0_1") is None
+    concurrent.futures.ThreadPoolExecutor = Pool if overlaps else _PoolOfRelease01
     threading.Condition.wait = _waiting_wait
     threading.Semaphore.acquire = threading.Semaphore.__enter__ = _watched_acquire
     threading.Lock = _LockKind("Lock", (), {})

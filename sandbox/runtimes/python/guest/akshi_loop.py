@@ -1,6 +1,7 @@
 """An event loop for one thread. Its connections carry HTTP requests, as those of `akshi_web` do."""
 
 import asyncio
+import concurrent.futures
 import math
 import selectors
 import ssl
@@ -39,7 +40,7 @@ class Loop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         akshi_jobs.forbid_repeat()
-        self._pool = akshi_jobs.Pool()
+        self._pool = concurrent.futures.ThreadPoolExecutor()
         self._job_left_s = None  # during a turn on top of a job: how long that turn may wait
         self._held_turns = 0  # in which no timer fires, since answers have come before it
         self._skips_timers = False
@@ -176,15 +177,23 @@ class _Transport(asyncio.Transport):
         if data.startswith(_HELLO):
             self._connection.over_tls(data[len(_HELLO) :].decode())
             return
-        if self._connection.keep(data) and self._asking is None:
+        if not self._connection.keep(data) or self._asking is not None:
+            return
+        if akshi_jobs.overlaps:
             self._asking = self._loop.create_task(self._ask())
+            return
+        try:
+            self._deliver(self._connection.recv(-1))
+        except OSError as refusal:
+            self._end(refusal)
 
     async def _ask(self) -> None:
         try:
-            response = await akshi_calls.awaited(self._connection.recv, -1)
+            self._deliver(await akshi_calls.awaited(self._connection.recv, -1))
         except Exception as refusal:
             self._end(refusal)
-            return
+
+    def _deliver(self, response: bytes) -> None:
         if not self._is_closing:
             self._loop.call_soon(self._protocol.data_received, response)
             self._loop.call_soon(self._protocol.eof_received)

@@ -93,3 +93,39 @@ def test_a_node_without_a_model_says_so(add) -> None:
     assert added
     assert "models add" in said
     assert "uses journal, and may not" in said
+
+
+CONNECTS = "import socket\nsocket.create_connection(('127.0.0.1', 8080))\ninput()"
+WITH_WEB = (*TIER_2, "--allow", "http_fetch")
+
+
+@needs_jail
+@pytest.mark.parametrize(
+    ("text", "options", "is_added"),
+    [
+        (CONNECTS, TIER_2, True),
+        ("raise SystemExit('the shop is closed')", WITH_WEB, True),
+        ("raise SystemExit('the shop is closed')", TIER_2, False),
+        ("def (", WITH_WEB, False),
+    ],
+    ids=["refused", "own words", "no network wanted", "syntax"],
+)
+def test_a_failure_that_the_missing_network_may_cause_is_a_note(add, text, options, is_added):
+    added, said = add(text, *options)
+    assert (bool(added), "it proves nothing" in said) == (is_added, is_added)
+
+
+@needs_jail
+@pytest.mark.parametrize(
+    ("arguments", "options", "overlaps"),
+    [
+        ("str", (), True),
+        ("str", ("--no-trial",), True),
+        ("str, overlap=False", (), False),
+        ("str", ("--defaults", "0.1"), False),
+    ],
+)
+def test_one_line_says_that_tasks_will_overlap(add, arguments, options, overlaps):
+    (added,), said = add(f"from akshi_agent import serve\nserve({arguments})", *TIER_2, *options)
+    assert said.count("its tasks overlap") == overlaps
+    assert added.get("defaults") == ("0.1" if "--defaults" in options else None)
