@@ -95,12 +95,15 @@ class Node:
     def _words(self, *words):
         return [self.python, "-I", "-c", _MAIN, str(self._behind_ns), *words, "--home", self.home]
 
-    def command(self, *words, typed="", env=None):
-        """Run a command that must succeed, and return what it prints."""
+    def run(self, *words, typed="", env=None):
         env = os.environ | (env or {})
-        done = subprocess.run(
+        return subprocess.run(
             self._words(*words), input=typed, capture_output=True, text=True, env=env, check=False
         )
+
+    def command(self, *words, typed="", env=None):
+        """Run a command that must succeed, and return what it prints."""
+        done = self.run(*words, typed=typed, env=env)
         assert done.returncode == 0, (words, done.stdout, done.stderr)
         return done.stdout.strip()
 

@@ -6,13 +6,17 @@
     answers.json                  what her node answered before it ended, and when
     bundle.tar.gz, task.tar.gz    her audit log as a bundle, and the part about one task
     backup.akshi                  her backup, if the release has the command
+    defaults.txt                  its default values (defaults.py)
+    programs.tar.xz, results.json  another home, with the programs of programs.py, and their results
 
-With `--database`, only node.db is kept, as formats/N.db.xz. Formats 1 to 5 were in no release;
-7bdc7104, fbb697b3, a88c7195, 5a80ef88 and b4cb7ca8 wrote them. The keys in the files guard nothing.
+With `--programs`, only the last two are written. With `--database`, only node.db is kept, as
+formats/N.db.xz. Formats 1 to 5 were in no release; 7bdc7104, fbb697b3, a88c7195, 5a80ef88 and
+b4cb7ca8 wrote them. The keys in the files guard nothing.
 """
 
 import json
 import lzma
+import re
 import shutil
 import subprocess
 import sys
@@ -21,7 +25,9 @@ import tempfile
 import time
 from pathlib import Path
 
+from tests.releases import programs
 from tests.releases.nodes import FIXTURES, ROOT, Node, drop_runtime, installed, python_of, wait_for
+from tests.releases.outside import serving
 
 SECRET = "fixture-0123456789abcdef"
 PAYING = """
@@ -222,7 +228,7 @@ def live(work, commit, *, with_python):
 
 
 def _anonymous(member):
-    is_left_out = member.name.startswith(("./cache/", "./run/")) or "reserve" in member.name
+    is_left_out = re.match(r"\.(/home)?/(cache|run)/", member.name) or "reserve" in member.name
     return None if is_left_out else member.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
 
@@ -255,13 +261,35 @@ def record_database(alice):
     (FIXTURES / f"formats/{number}.db.xz").write_bytes(lzma.compress(data))
 
 
+def record_programs(work, commit):
+    work.mkdir()
+    node = Node(work / "home", python_of(commit))
+    defaults = subprocess.check_output([node.python, "-I", Path(__file__).with_name("defaults.py")])
+    (FIXTURES / commit / "defaults.txt").write_bytes(defaults)
+    node.command("init")
+    programs.write_files(work)
+    with serving(programs.patience_s(commit)) as server:
+        (node.home / "runtime.toml").write_text(programs.config(commit, server.url))
+        with node.running():
+            results = programs.results(node, commit, server.url)
+    (FIXTURES / commit / "results.json").write_text(json.dumps(results, indent=1) + "\n")
+    drop_runtime(node.home, commit)
+    for file in (work / "home.log", node.home / "runtime.toml"):  # the test has another port
+        file.unlink()
+    with tarfile.open(FIXTURES / commit / "programs.tar.xz", "w:xz") as archive:
+        archive.add(work, ".", filter=_anonymous)
+
+
 def main(commit, *flags):
     # Not the user's own folder for such files: its path would stand in the fixtures.
     with tempfile.TemporaryDirectory(prefix="akshi-", dir="/tmp") as work:
-        alice, facts = live(Path(work), commit, with_python="--database" not in flags)
-        record_database(alice)
-        if "--database" not in flags:
+        if "--programs" not in flags:
+            alice, facts = live(Path(work), commit, with_python=not flags)
+            record_database(alice)
+        if not flags:
             record_release(alice, facts, commit)
+        if "--database" not in flags and (installed(commit) / "sandbox/runtimes/python").exists():
+            record_programs(Path(work, "programs"), commit)
 
 
 if __name__ == "__main__":

@@ -32,12 +32,14 @@ SDK_NAMES = {
 }
 
 
-def commands():
+def app():
     package = "program" if (ROOT / "akshi_mesh/program").exists() else "cli"  # up to 0.2.0
-    app = import_module(f"akshi_mesh.{package}.commands").app
-    if IS_FIRST:
-        app = import_module("typer.main").get_command(app)
-    return _command(app, "command akshi-node")
+    found = import_module(f"akshi_mesh.{package}.commands").app
+    return import_module("typer.main").get_command(found) if IS_FIRST else found
+
+
+def commands():
+    return _command(app(), "command akshi-node")
 
 
 def _command(command, name):

@@ -1,0 +1,129 @@
+"""The web server and the model that the programs of a release talk with."""
+
+import json
+import threading
+from collections import defaultdict
+from contextlib import contextmanager, suppress
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+CONTEXT_TOKENS = 4_096
+
+
+class Outside(ThreadingHTTPServer):
+    """Holds a request for `patience_s`, or until those that may overlap with it have come."""
+
+    def __init__(self, patience_s):
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.patience_s = patience_s
+        self.count, self.note = 0, "nothing yet"
+        self._came, self._changed = defaultdict(int), threading.Condition()
+
+    def meet(self, name, wanted, patience_s=None):
+        """Return whether `wanted` requests with this name were open at the same time."""
+        with self._changed:
+            self._came[name] += 1
+            self._changed.notify_all()
+            wait_s = patience_s or self.patience_s
+            has_met = self._changed.wait_for(lambda: self._came[name] >= wanted, wait_s)
+            self._came[name] -= not has_met
+        return has_met
+
+    def page(self, path):
+        match path.strip("/").split("/"):
+            case ["meet", name]:
+                return "together" if self.meet(name, 3) else "alone"
+            case ["count"]:
+                count = self.count
+                self.meet("count", 3)
+                return str(count)
+            case ["count", number]:
+                self.count = int(number)
+            case ["save", note]:
+                self.meet("note", 2)
+                self.note = note
+            case ["show"]:
+                note = self.note
+                if note == "nothing yet":
+                    self.meet("note", 2)
+                return note
+        return "done"
+
+
+def _said(body):
+    """Return the message of a model, which its name scripts."""
+    last = body["messages"][-1]
+    if body["model"] == "counting":
+        return {"content": f"{len(body['messages'])} messages"}
+    if not body.get("tools"):
+        return {"content": "Ann earns 91000 a year."}
+    if last["role"] == "tool":
+        return {"content": last["content"].splitlines()[1]}  # between the marks
+    calls = [("save", '{"note": "milk"}'), ("show", "{}")]
+    return {
+        "tool_calls": [
+            {"index": at, "id": name, "type": "function"}
+            | {"function": {"name": name, "arguments": arguments}}
+            for at, (name, arguments) in enumerate(calls)
+        ]
+    }
+
+
+class _Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self._send(200, "text/plain", self.server.page(self.path))
+
+    def do_POST(self):
+        body = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        if self.path == "/api/chat":
+            self._as_ollama(body)
+        elif body["model"] == "small" and body["max_tokens"] >= CONTEXT_TOKENS:
+            why = (  # the words of vLLM
+                f"This model's maximum context length is {CONTEXT_TOKENS} tokens. However, you"
+                f" requested {body['max_tokens'] + 9} tokens (9 in the messages,"
+                f" {body['max_tokens']} in the completion). Please reduce the length of the"
+                " messages or completion."
+            )
+            self._send(400, "application/json", json.dumps({"error": {"message": why}}))
+        else:
+            self._as_openai(body)
+
+    def _as_ollama(self, body):
+        text = f"it {'cuts' if body.get('truncate', True) else 'refuses'} a long prompt"
+        if body["model"] == "ollama" and self.server.meet("ollama", 3, patience_s=20):
+            text += ", and has three at once"
+        answer = {"message": {"role": "assistant", "content": text}, "done": True}
+        self._send(200, "application/x-ndjson", json.dumps(answer) + "\n")
+
+    def _as_openai(self, body):
+        said = {"role": "assistant", **_said(body)}
+        choice = {"index": 0, "finish_reason": "tool_calls" if "tool_calls" in said else "stop"}
+        usage = {"prompt_tokens": 9, "completion_tokens": 9, "total_tokens": 18}
+        answer = {"id": "1", "model": body["model"], "created": 0, "usage": usage}
+        if body.get("stream"):
+            event = json.dumps(answer | {"choices": [choice | {"delta": said}]})
+            self._send(200, "text/event-stream", f"data: {event}\n\ndata: [DONE]\n\n")
+        else:
+            whole = json.dumps(answer | {"choices": [choice | {"message": said}]})
+            self._send(200, "application/json", whole)
+
+    def _send(self, status, kind, text):
+        with suppress(ConnectionError):
+            self.send_response(status)
+            self.send_header("content-type", kind)
+            self.send_header("content-length", str(len(text.encode())))
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+    def log_message(self, *_):
+        pass
+
+
+@contextmanager
+def serving(patience_s):
+    with Outside(patience_s) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()

@@ -1,0 +1,76 @@
+"""The programs of a release give its results, in its home, after the upgrade."""
+
+import json
+import tarfile
+from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from tests.releases import programs
+from tests.releases.nodes import FIXTURES, Node, wait_for
+from tests.releases.outside import serving
+
+RESULTS = {
+    path.parent.name: json.loads(path.read_text())
+    for path in sorted(FIXTURES.glob("*/results.json"))
+}
+
+
+@contextmanager
+def running(release, work):
+    """Yield the running node in the home of a release, with the results of its programs."""
+    with tarfile.open(FIXTURES / release / "programs.tar.xz") as archive:
+        archive.extractall(work, filter="tar")
+    node = Node(work / "home")
+    with serving(programs.patience_s(release)) as server:
+        config = programs.config(release, server.url)
+        (node.home / "runtime.toml").write_text(config)
+        with node.running():
+            assert (node.home / "runtime.toml").read_text() == config  # it may be read-only
+            results = programs.results(node, release, server.url)
+            yield SimpleNamespace(node=node, server=server, results=results)
+
+
+@pytest.fixture(scope="module")
+def upgraded(tmp_path_factory):
+    with running(programs.OLD, tmp_path_factory.mktemp("programs")) as found:
+        yield found
+
+
+@pytest.mark.parametrize("program", RESULTS[programs.OLD])
+def test_a_program_of_0_1_gives_the_result_that_it_gave_there(upgraded, program):
+    """To mend a failure, bring the default back; never edit results.json."""
+    assert upgraded.results[program] == RESULTS[programs.OLD][program]
+
+
+@pytest.mark.parametrize("release", sorted(RESULTS.keys() - {programs.OLD}))
+def test_the_programs_of_a_later_release_give_its_results(release, tmp_path):
+    with running(release, tmp_path) as found:
+        assert found.results == RESULTS[release]
+
+
+def test_agents_show_names_the_way_to_the_new_defaults_and_it_works(upgraded):
+    node, url = upgraded.node, upgraded.server.url
+    shown = node.run("agents", "show", "pools")
+    assert "of release 0.1" in shown.stdout
+    assert 'defaults = "0.3"' in shown.stderr
+    file = node.home / "runtime.toml"
+    file.write_text(file.read_text().replace('"pools"\n', '"pools"\ndefaults = "0.3"\n'))
+    node.command("reload")
+    upgraded.server.patience_s = 5
+    wait_for(lambda: "together" in node.ask("self/pools", f"threads {url}/meet/new"))
+    names = ("pools", "tools", "fetcher")  # the release has had an agent with the last name, too
+    assert [node.post("agents_show", agent=one)["defaults"] for one in names] == [
+        "0.3",
+        "0.1",
+        "0.3",
+    ]
+
+
+def test_the_advisories_of_a_feature_count_while_an_agent_has_it(upgraded):
+    node = upgraded.node
+    assert "agent externref has WebAssembly's gc" in node.run("doctor").stdout
+    for name in ("externref", "struct", "try_table"):
+        node.post("agents_remove", agent=name)
+    node.command("advisories", "check")  # none is about `call_ref`, and other agents need nothing
