@@ -420,3 +420,9 @@ def test_watchdog_ends_a_stalled_process_and_no_answer_is_lost(models, monkeypat
     assert KEY not in Path(f"/proc/{models.side.pid}/environ").read_text()
     os.kill(models.side.pid, signal.SIGKILL)  # the tests that follow get a jailed one
     wait_until(lambda: models.side.pid is None, "the end of the side process")
+
+
+@pytest.mark.parametrize(("line", "is_marked"), [("", True), ("prompt_cache = false", False)])
+def test_a_prompt_with_tools_is_marked_for_the_cache_of_claude(models, line, is_marked):
+    models.ask(models.of("anthropic", "claude-sonnet-5", line), SKY | strict.TOOLS)
+    assert ("cache_control" in models.body["messages"][-1]["content"][-1]) == is_marked
