@@ -261,8 +261,7 @@ class Assistant:
         ]
         self._asks_back = ask_back
         self._streams = stream and returns is str
-        self._overlaps = overlap
-        self._reads_history = history
+        self._overlaps, self._reads_history = overlap, history
         self._returns = returns
         # Providers want an object, so any other type is the only property of one.
         self._schema = None if returns is str else schema_of(returns)

@@ -110,11 +110,8 @@ class AgentHost:
         def note_database(agent: str, why: str) -> None:
             note_past(AuditEvent.AGENT, subject=agent, code="database", detail=why, agent=agent)
 
-        self._node = node
-        self._zygote = zygote
-        self._start_zygote = start_zygote
-        self._on_added = on_added
-        self._kept = kept
+        self._node, self._on_added, self._kept = node, on_added, kept
+        self._zygote, self._start_zygote = zygote, start_zygote
         self._adding = trio.Lock()  # one agent at a time
         self._log = AgentLog()
         self._components = ApprovedComponents(node.database, node.audit, wall_ms=wall_ms)
