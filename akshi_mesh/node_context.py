@@ -56,6 +56,9 @@ class Waiting:
     place: str  # the name of the node
     what: str
     is_open: bool
+    sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
+    reason: str = ""  # such as "this tool may change things"
+    parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
 
 
 class NodeContext(ABC):

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from akshi_mesh.gateways.dashboard.wording import in_words
+from akshi_mesh.features.approvals.wording import in_words
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 from tests.akshi_mesh.gateways.dashboard.test_approvals import api_with, question
 

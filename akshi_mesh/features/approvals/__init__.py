@@ -2,4 +2,5 @@
 
 local.py    the questions of this node's agents
 remote.py   sends them to operators on other nodes, and receives the questions of other nodes
+wording.py  a request in words, for the terminal, the browser and notifications
 """

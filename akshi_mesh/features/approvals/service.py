@@ -40,6 +40,7 @@ from akshi_mesh.features.approvals.remote import (
     RemoteApprovals,
 )
 from akshi_mesh.features.approvals.rules import RuleFile, scope_of
+from akshi_mesh.features.approvals.wording import in_short
 from akshi_mesh.node_context import NodeContext, Waiting
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
@@ -494,7 +495,17 @@ def build(node: NodeContext) -> ApprovalService:
             async for change in changes:
                 asked = change.question
                 is_open = asked["state"] == "pending" and asked["answer"] is None
-                yield Waiting(asked["id"], asked["agent"], asked["name"], asked["summary"], is_open)
+                words = in_short(asked)
+                yield Waiting(
+                    asked["id"],
+                    asked["agent"],
+                    asked["name"],
+                    asked["summary"],
+                    is_open,
+                    sentence=words.sentence,
+                    reason=words.warning or words.reason,
+                    parts=words.parts,
+                )
 
     service = ApprovalService(
         node.database,

@@ -1,23 +1,15 @@
-"""Write in words what agents ask for and what happened; and a whole request as named parts.
+"""Write in words what happened, and what nodes and agents may do."""
 
-A person must see everything that they allow. So every value of the canonical request is in
-`parts`, whatever it is called; only its name and its form are for people.
-"""
-
-import json
-import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlsplit
 
-from akshi_mesh.escape import TRACEBACK, readable
-from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
+from akshi_mesh.escape import TRACEBACK
+from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
-from sandbox.hostcall import FUNCTIONS
 
-_AMOUNT: Final = re.compile(r"(?<![\w.])(\d{1,15}(?:\.\d{1,6})?)([A-Z]{3,8})\b")
 _TRUST: Final = {
     "added": "You trust",
     "changed": "You changed the rights of",
@@ -37,151 +29,6 @@ _DEPLOYED: Final = {
     "deploy-failed": "did not start",
     "deploy-refused": "was refused",
 }
-WHOLE_CHARS_MAX: Final = 120  # of a text that a row of a list shows completely
-PATH_CHARS_MAX: Final = 80  # of a name that stands before each of the values below it
-ROW_CHARS_MAX: Final = 1_000  # of a request that a row of a list puts into words
-_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
-    "journal.append": ("tag", "text"),
-    "journal.read": ("cursor", "limit"),
-    "journal.search": ("words", "limit"),
-    "database.query": ("statement", "values"),
-    "database.execute": ("statement", "values"),
-    "mcp.list-tools": ("server",),
-    "mcp.call-tool": ("server", "tool", "arguments"),
-    "filesystem.read-file": ("path",),
-    "filesystem.read-piece": ("path", "offset", "length"),
-    "filesystem.list-files": ("path", "after", "limit"),
-    "a2a.send": ("agent", "message"),
-    "a2a.wait": ("tasks", "limit"),
-    "a2a.cancel": ("task",),
-}
-
-
-@dataclass(frozen=True, slots=True)
-class Wording:
-    """A request in words.
-
-    Attributes:
-        wants: continues the sentence "clerk wants to …".
-        parts: every value of the request, with its name.
-        is_whole: True if `wants` contains all of it.
-    """
-
-    wants: str
-    parts: tuple[tuple[str, str], ...]
-    is_whole: bool = False
-
-
-def in_words(info: ApprovalInfo) -> Wording:
-    """Return the request of `info` in words."""
-    function = info["function"]
-    plain = _plain(info)
-    if info["capability"] == "deploy":  # each line is a name and a value
-        lines = (line.partition(": ") for line in info["request"].split("\n"))
-        rows = tuple((readable(name), _readable(value)) for name, _, value in lines)
-        return Wording(readable(plain), rows)
-    try:
-        _, *arguments, checked = json.loads(info["request"])
-        kinds, names = FUNCTIONS[function], _NAMES.get(function, ("",))
-        found = [
-            (name, json.loads(value) if kind == "j" else value)
-            for name, kind, value in zip(names, kinds, arguments, strict=True)
-        ]
-        found.append(("target", checked["at"]))
-    except (ValueError, TypeError, LookupError, RecursionError):  # cut, or of another release
-        return Wording(plain, (("", _readable(info["request"])),))
-    values = [value for _, value in found]
-    parts = tuple(
-        (readable(name), _readable(text))
-        for argument, value in found
-        for name, text in _flat(value, argument)
-        if argument != "target" or (value and value not in _texts(values[:-1]))
-    )
-    phrase = _PHRASES.get(function)
-    try:
-        wants = phrase(info, dict(parts)) if phrase else plain
-    except KeyError:
-        wants = plain
-    is_short = all("\n" not in text and len(text) <= WHOLE_CHARS_MAX for _, text in parts)
-    is_whole = function == "journal.append" and info["tier"] != "high" and is_short
-    return Wording(readable(wants), parts, is_whole=is_whole)
-
-
-def in_short(info: ApprovalInfo) -> Wording:
-    """Return the request for a row of a list, without all parts of a long one.
-
-    A list can have hundreds of rows, and reading one request of 32 KB takes up to 30 ms.
-    """
-    if len(info["request"]) <= ROW_CHARS_MAX:
-        return in_words(info)
-    return Wording(readable(_plain(info)), ())
-
-
-def _plain(info: ApprovalInfo) -> str:
-    if info["capability"] == "deploy":
-        return f"have your consent to {info['summary']}"
-    return f"use {info['capability']}: {info['summary']}"
-
-
-def _texts(values: Iterable[Any]) -> list[str]:
-    return [text for value in values for _, text in _flat(value)]
-
-
-def _flat(value: Any, above: str = "") -> Iterator[tuple[str, str]]:
-    """Yield each value in `value` with the path to it. A long path is not repeated in full."""
-    if len(above) > PATH_CHARS_MAX and isinstance(value, dict | list) and value:
-        yield above, "…"
-        above = f"…{above[-PATH_CHARS_MAX // 2 :]}"
-    if isinstance(value, dict) and value:
-        for key, inner in value.items():
-            yield from _flat(inner, f"{above}.{key}" if above else str(key))
-    elif isinstance(value, list) and value:
-        for number, inner in enumerate(value, 1):
-            yield from _flat(inner, f"{above} {number}".strip())
-    else:
-        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
-        hidden = decoded(text)
-        if not (hidden and above.endswith("body_base64")):  # the usual form of a body
-            yield above, text
-        if hidden:
-            yield f"{above.removesuffix('_base64')}, as text", hidden
-
-
-def _readable(text: str) -> str:
-    return "\n".join(map(readable, text.split("\n")))
-
-
-Parts = Mapping[str, str]
-
-
-def _fetch(info: ApprovalInfo, parts: Parts) -> str:
-    host = info["target"].partition("//")[2].partition("/")[0]
-    return f"read a page of {host}" if parts.get("method") == "GET" else f"send a request to {host}"
-
-
-def _append(_: ApprovalInfo, parts: Parts) -> str:
-    tag = f" with the tag “{parts['tag']}”" if parts["tag"] else ""
-    return f"write “{_cut(parts['text'])}”{tag} into its journal"
-
-
-def _pay(info: ApprovalInfo, _: Parts) -> str:
-    return f"pay {money(info['price'])} to {info['payee']}"
-
-
-_PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
-    "http-fetch.fetch": _fetch,
-    "journal.append": _append,
-    "spend.charge": _pay,
-    "mcp.call-tool": lambda _, parts: f"use the tool {parts['tool']} of {parts['server']}",
-    "a2a.send": lambda info, _: f"give a task to {info['target']}",
-    "inference.prompt": lambda info, _: f"ask the model {info['target']}",
-    "filesystem.read-file": lambda _, parts: f"read the file {parts['path']}",
-    "filesystem.read-piece": lambda _, parts: f"read a piece of the file {parts['path']}",
-}
-
-
-def _cut(text: str) -> str:
-    return text if len(text) <= WHOLE_CHARS_MAX else f"{text[:WHOLE_CHARS_MAX]}…"
 
 
 def read_from(line: AuditLine) -> str:
@@ -245,11 +92,6 @@ def reason(why: str) -> str:
     before, _, trace = why.partition(TRACEBACK)  # `before` names the peer that says it
     last = before + trace.strip().rpartition("\n")[2]
     return last.replace("approval-denied: approval_denied", "the request was denied", 1)
-
-
-def money(text: str) -> str:
-    """Return `text` with a space in each amount, such as `0.40 EUR`."""
-    return _AMOUNT.sub(r"\1 \2", text)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,11 +11,12 @@ from starlette.responses import Response
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
+from akshi_mesh.features.approvals.wording import Wording, in_short, in_words
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-from akshi_mesh.gateways.dashboard.wording import Wording, in_short, in_words, read_from
+from akshi_mesh.gateways.dashboard.wording import read_from
 from sandbox.pacing.rate import settle
 
 WORD_CHARS_MAX: Final = 200  # a word to the agent
@@ -49,7 +50,8 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
         "parts": words.parts,
         "is_whole": words.is_whole,
         "risks": risks,
-        "reason": ", ".join(name for name, tier, _ in risks if tier == info["tier"]),
+        "reason": words.reason,
+        "warning": words.warning,
         "for_you": info["originator"] == view.node["did"] and not info["client"],
         "whom": info["client"] or view.names.get(info["originator"], "an unknown node"),
         "outcome": OUTCOMES["always" if operations.is_always(info) else info["state"]],

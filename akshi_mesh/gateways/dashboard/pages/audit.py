@@ -8,6 +8,7 @@ from urllib.parse import urlencode
 
 from starlette.responses import Response, StreamingResponse
 
+from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import in_words
@@ -16,7 +17,6 @@ from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import (
     EVENTS,
     change_in_words,
-    money,
 )
 
 PAGE: Final = 50

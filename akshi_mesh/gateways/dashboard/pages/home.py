@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.feature import has
+from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
@@ -18,7 +19,7 @@ from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
-from akshi_mesh.gateways.dashboard.wording import happening, money
+from akshi_mesh.gateways.dashboard.wording import happening
 
 if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo

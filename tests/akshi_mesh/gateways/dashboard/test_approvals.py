@@ -9,11 +9,11 @@ import pytest
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.operations import AlwaysRule
+from akshi_mesh.features.approvals.wording import in_words
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.node.operations import Reloaded
 from akshi_mesh.features.task import operations as task_operations
-from akshi_mesh.gateways.dashboard.wording import in_words
 from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
 
 HASH = "ab" * 32

@@ -1,0 +1,226 @@
+"""Write a request in words: one sentence, each of its values, and a plain reason.
+
+The terminal, the browser and notifications all show these words. A person must see everything that
+they allow. So every value of the canonical request is in `parts`, whatever it is called; only its
+name and its form are for people.
+"""
+
+import json
+import re
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from akshi_mesh.escape import readable
+from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
+from sandbox.hostcall import FUNCTIONS
+
+_AMOUNT: Final = re.compile(r"(?<![\w.])(\d{1,15}(?:\.\d{1,6})?)([A-Z]{3,8})\b")
+WHOLE_CHARS_MAX: Final = 120  # of a text that a row of a list shows completely
+PATH_CHARS_MAX: Final = 80  # of a name that stands before each of the values below it
+ROW_CHARS_MAX: Final = 1_000  # of a request that a row of a list puts into words
+_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
+    "journal.append": ("tag", "text"),
+    "journal.read": ("cursor", "limit"),
+    "journal.search": ("words", "limit"),
+    "database.query": ("statement", "values"),
+    "database.execute": ("statement", "values"),
+    "mcp.list-tools": ("server",),
+    "mcp.call-tool": ("server", "tool", "arguments"),
+    "filesystem.read-file": ("path",),
+    "filesystem.read-piece": ("path", "offset", "length"),
+    "filesystem.list-files": ("path", "after", "limit"),
+    "a2a.send": ("agent", "message"),
+    "a2a.wait": ("tasks", "limit"),
+    "a2a.cancel": ("task",),
+}
+# What a risk field means, by the start of its name; the first match counts.
+_REASONS: Final = (
+    ("mcp.reads", "this tool reads your data"),
+    ("mcp.list-tools", "it learns which tools there are"),
+    ("mcp.", "this tool may change things"),
+    ("http_fetch.payment", "it spends money"),
+    ("http_fetch.secret", "it uses a secret"),
+    ("http_fetch.method.DELETE", "it may delete things"),
+    ("http_fetch.headers.", "it sends an unusual header"),
+    ("http_fetch.", "it sends data to a web server"),
+    ("inference.paid", "it spends money"),
+    ("inference.remote", "the prompt leaves this machine"),
+    ("spend.charge", "it spends money"),
+    ("journal.append", "an entry cannot be removed"),
+    ("database.execute", "it changes the agent's database"),
+    ("a2a.send", "another agent acts on it"),
+    ("filesystem.", "it reads your files"),
+)
+_UNLISTED: Final = "the node rates such a call as risky"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Wording:
+    """A request in words. No text has a control character, except the line ends of a value.
+
+    Attributes:
+        sentence: such as "clerk on server wants to use the tool write_file of files".
+        wants: its end, after "wants to".
+        parts: every value of the request, with its name.
+        reason: why the act is risky, such as "this tool may change things".
+        warning: what the node says about a question that waits, or empty. Show it on top.
+        is_whole: True if the sentence contains all of the request.
+    """
+
+    sentence: str
+    wants: str
+    parts: tuple[tuple[str, str], ...]
+    reason: str
+    warning: str
+    is_whole: bool
+
+
+def in_words(info: ApprovalInfo) -> Wording:
+    """Return the request of `info` in words."""
+    function = info["function"]
+    plain = _plain(info)
+    if info["capability"] == "deploy":  # each line is a name and a value
+        lines = (line.partition(": ") for line in info["request"].split("\n"))
+        rows = tuple((readable(name), _readable(value)) for name, _, value in lines)
+        return _wording(info, plain, rows)
+    try:
+        _, *arguments, checked = json.loads(info["request"])
+        kinds, names = FUNCTIONS[function], _NAMES.get(function, ("",))
+        found = [
+            (name, json.loads(value) if kind == "j" else value)
+            for name, kind, value in zip(names, kinds, arguments, strict=True)
+        ]
+        found.append(("target", checked["at"]))
+    except (ValueError, TypeError, LookupError, RecursionError):  # cut, or of another release
+        return _wording(info, plain, (("", _readable(info["request"])),))
+    values = [value for _, value in found]
+    parts = tuple(
+        (readable(name), _readable(text))
+        for argument, value in found
+        for name, text in _flat(value, argument)
+        if argument != "target" or (value and value not in _texts(values[:-1]))
+    )
+    phrase = _PHRASES.get(function)
+    try:
+        wants = phrase(info, dict(parts)) if phrase else plain
+    except KeyError:
+        wants = plain
+    is_short = all("\n" not in text and len(text) <= WHOLE_CHARS_MAX for _, text in parts)
+    is_whole = function == "journal.append" and info["tier"] != "high" and is_short
+    return _wording(info, wants, parts, is_whole=is_whole)
+
+
+def in_short(info: ApprovalInfo) -> Wording:
+    """Return the request for a row of a list, without all parts of a long one.
+
+    A list can have hundreds of rows, and reading one request of 32 KB takes up to 30 ms.
+    """
+    if len(info["request"]) <= ROW_CHARS_MAX:
+        return in_words(info)
+    return _wording(info, _plain(info), ())
+
+
+def _wording(
+    info: ApprovalInfo, wants: str, parts: tuple[tuple[str, str], ...], *, is_whole: bool = False
+) -> Wording:
+    where = "" if info["name"] == "self" else f" on {info['name']}"
+    warning = info["why"] if info["state"] == "pending" else ""
+    return Wording(
+        sentence=readable(f"{info['agent']}{where} wants to {wants}"),
+        wants=readable(wants),
+        parts=parts,
+        reason=_reason(info),
+        warning=readable(warning),
+        is_whole=is_whole and not warning,
+    )
+
+
+def _reason(info: ApprovalInfo) -> str:
+    """Return what the fields of the highest tier mean, each meaning once."""
+    if info["capability"] == "deploy":
+        return "it changes what runs on this node"
+    rated = (field.rpartition(": ") for field in info["fields"])
+    worst = [name for name, _, rating in rated if rating.startswith(info["tier"])]
+    if info["tier"] == "low" or not worst:
+        return "the rules of this agent ask for such calls"
+    meanings = (
+        next((words for start, words in _REASONS if name.startswith(start)), _UNLISTED)
+        for name in worst
+    )
+    return "; ".join(dict.fromkeys(meanings))
+
+
+def _plain(info: ApprovalInfo) -> str:
+    if info["capability"] == "deploy":
+        return f"have your consent to {info['summary']}"
+    if info["function"] == "mcp.call-tool" and "/" in info["target"]:
+        server, _, tool = info["target"].partition("/")
+        return f"use the tool {tool} of {server}"
+    return f"use {info['capability']}: {info['summary']}"
+
+
+def _texts(values: Iterable[Any]) -> list[str]:
+    return [text for value in values for _, text in _flat(value)]
+
+
+def _flat(value: Any, above: str = "") -> Iterator[tuple[str, str]]:
+    """Yield each value in `value` with the path to it. A long path is not repeated in full."""
+    if len(above) > PATH_CHARS_MAX and isinstance(value, dict | list) and value:
+        yield above, "…"
+        above = f"…{above[-PATH_CHARS_MAX // 2 :]}"
+    if isinstance(value, dict) and value:
+        for key, inner in value.items():
+            yield from _flat(inner, f"{above}.{key}" if above else str(key))
+    elif isinstance(value, list) and value:
+        for number, inner in enumerate(value, 1):
+            yield from _flat(inner, f"{above} {number}".strip())
+    else:
+        text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
+        hidden = decoded(text)
+        if not (hidden and above.endswith("body_base64")):  # the usual form of a body
+            yield above, text
+        if hidden:
+            yield f"{above.removesuffix('_base64')}, as text", hidden
+
+
+def _readable(text: str) -> str:
+    return "\n".join(map(readable, text.split("\n")))
+
+
+Parts = Mapping[str, str]
+
+
+def _fetch(info: ApprovalInfo, parts: Parts) -> str:
+    host = info["target"].partition("//")[2].partition("/")[0]
+    return f"read a page of {host}" if parts.get("method") == "GET" else f"send a request to {host}"
+
+
+def _append(_: ApprovalInfo, parts: Parts) -> str:
+    tag = f" with the tag “{parts['tag']}”" if parts["tag"] else ""
+    return f"write “{_cut(parts['text'])}”{tag} into its journal"
+
+
+def _pay(info: ApprovalInfo, _: Parts) -> str:
+    return f"pay {money(info['price'])} to {info['payee']}"
+
+
+_PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
+    "http-fetch.fetch": _fetch,
+    "journal.append": _append,
+    "spend.charge": _pay,
+    "mcp.call-tool": lambda _, parts: f"use the tool {parts['tool']} of {parts['server']}",
+    "a2a.send": lambda info, _: f"give a task to {info['target']}",
+    "inference.prompt": lambda info, _: f"ask the model {info['target']}",
+    "filesystem.read-file": lambda _, parts: f"read the file {parts['path']}",
+    "filesystem.read-piece": lambda _, parts: f"read a piece of the file {parts['path']}",
+}
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= WHOLE_CHARS_MAX else f"{text[:WHOLE_CHARS_MAX]}…"
+
+
+def money(text: str) -> str:
+    """Return `text` with a space in each amount, such as `0.40 EUR`."""
+    return _AMOUNT.sub(r"\1 \2", text)
