@@ -54,14 +54,29 @@ def changing(path: Path) -> Iterator["ConfigEdit"]:
             edit.write()
 
 
+def commit(edit: "ConfigEdit") -> None:
+    """Write an `edit` whose making took long, as with a trial.
+
+    Raises:
+        UsageError: as `changing`, or the file has changed meanwhile.
+    """
+    with _locked(edit.path):
+        edit.write()
+
+
+def undo(edit: "ConfigEdit") -> None:
+    """Take back the written `edit`, unless a later change stands on it."""
+    with _locked(edit.path):
+        edit.undo()
+
+
 @contextmanager
 def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
-    """Take back the written `edit` if the block raises, unless a later change stands on it."""
+    """Call `undo` if the block raises."""
     try:
         yield
     except BaseException:
-        with _locked(edit.path):
-            edit.undo()
+        undo(edit)
         raise
 
 

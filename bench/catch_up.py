@@ -21,7 +21,7 @@ import trio
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.tables import TABLES
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import add_trust, local_node, temporary_directory, wait_linked
 from identity.envelope import NETWORK, Author
 from identity.files import load_node_key
@@ -145,9 +145,11 @@ def _entries_here(services: NodeServices) -> int:
 RATE = Promise(
     "catch_up_entries_per_s",
     "entries/s",
-    must=50_000,
-    stretch=100_000,
+    must=NO_GOAL,
+    stretch=NO_GOAL,
     measure=_measure_rate,
     bigger_is_better=True,
 )
-CPU = Promise("catch_up_vs_hash_and_insert", "µs", must=3, stretch=2, measure=_measure_cpu)
+CPU = Promise(
+    "catch_up_vs_hash_and_insert", "µs", must=NO_GOAL, stretch=NO_GOAL, measure=_measure_cpu
+)

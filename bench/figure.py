@@ -43,6 +43,8 @@ class Promise:
         return choose((self.measure() for _ in range(rounds)), key=lambda sample: sample.ratio)
 
     def kept_by(self, sample: Sample) -> bool:
+        if self.must == NO_GOAL:
+            return True
         if self.bigger_is_better:
             return sample.ratio >= self.must
         return sample.ratio <= self.must

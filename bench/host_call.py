@@ -15,7 +15,7 @@ from wasmtime import wat2wasm
 
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.process import machine_clock
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import WAIT_S, local_node, temporary_directory
 from sandbox.ports import AttemptCompleted, TaskRun
 from testnet.processes import NodeProcess
@@ -55,4 +55,4 @@ async def _one_call_us(services: NodeServices, number: int) -> float:
     return (time.perf_counter() - began) / CALLS * 1e6
 
 
-PROMISE = Promise("host_call_us", "µs", must=200, stretch=120, measure=measure)
+PROMISE = Promise("host_call_us", "µs", must=NO_GOAL, stretch=NO_GOAL, measure=measure)

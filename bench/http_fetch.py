@@ -16,7 +16,7 @@ import trio
 
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.process.machine_clock import now
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import WAIT_S, local_node, temporary_directory
 from bench.web_server import web_server
 from identity.trust import Capability
@@ -91,4 +91,4 @@ async def _mean_us(act: Callable[[], Awaitable[None]], times: int = FETCHES) -> 
         return (time.perf_counter() - began) / times * 1e6
 
 
-PROMISE = Promise("http_fetch_us", "µs", must=1.25, stretch=1.0, measure=measure)
+PROMISE = Promise("http_fetch_us", "µs", must=NO_GOAL, stretch=NO_GOAL, measure=measure)

@@ -11,11 +11,12 @@ goes back to sleep counts (`voluntary_ctxt_switches` of the kernel).
 
 import time
 from collections import Counter
+from functools import partial
 from pathlib import Path
 
 from akshi_mesh.features.task import operations as task_operations
-from bench.figure import Promise, Sample
-from bench.local_node import POLL_S, WAIT_S, cpu_s, process_tree, pss_mb, temporary_directory
+from bench.figure import NO_GOAL, Promise, Sample
+from bench.local_node import POLL_S, WAIT_S, cpu_s, echo, process_tree, pss_mb, temporary_directory
 from bench.start import many_absent_peers
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal, running_nodes
 
@@ -24,9 +25,9 @@ SETTLED_S = 10.0  # the work after a start and after a new link
 QUIET_S = 20.0
 
 
-def measure() -> Sample:
+def measure(*, is_python: bool = False) -> Sample:
     with temporary_directory() as path:
-        node = NodeProcess.create("a", path / "a", agent("echo"))
+        node = NodeProcess.create("a", path / "a", echo(is_python=is_python))
         node.launch()
         try:
             node.wait_ready()
@@ -89,4 +90,7 @@ def _settled(node: NodeProcess) -> list[int]:
 
 MANY = Promise("idle_5000_peers_percent", "%", must=1, stretch=0.3, measure=_measure_many_peers)
 MEMORY = Promise("idle_rss_mb", "MB", must=90, stretch=70, measure=measure)
+PYTHON_MEMORY = Promise(
+    "python_idle_rss_mb", "MB", NO_GOAL, NO_GOAL, partial(measure, is_python=True)
+)
 WAKE_UPS = Promise("idle_wakeups_per_s", "1/s", must=2, stretch=1, measure=measure_wake_ups)

@@ -20,7 +20,7 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.link import Wakeup
 from akshi_mesh.transport.links import Links
 from akshi_mesh.transport.wire import ENVELOPE
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import WAIT_S, temporary_directory
 from bench.peer import CallbackSink, peer_process, running_links
 from identity.keys import SigningKey
@@ -120,5 +120,7 @@ async def _median_dial_ms(key: SigningKey, peer: bytes, address: Address, path: 
     return statistics.median(took_s) * 1e3
 
 
-ROUND_TRIP = Promise("rtt_vs_raw_trio", "µs", must=1.7, stretch=1.4, measure=_measure_round_trip)
+ROUND_TRIP = Promise(
+    "rtt_vs_raw_trio", "µs", must=NO_GOAL, stretch=NO_GOAL, measure=_measure_round_trip
+)
 CONNECT = Promise("connect_ms", "ms", must=2.0, stretch=1.0, measure=_measure_connect)

@@ -6,6 +6,7 @@ a millisecond would hide what is measured.
 
 import contextlib
 import gc
+import json
 import os
 import select
 import tempfile
@@ -27,7 +28,7 @@ from sandbox.runtimes.scan import scan
 from sandbox.runtimes.wasm.zygote import Zygote
 from sync.storage.database import Database
 from sync.tasks.events import AgentReady
-from testnet.processes import NodeProcess
+from testnet.processes import NodeProcess, agent
 
 WAIT_S = 20.0  # for steps that take milliseconds; beyond this the measurement has failed
 POLL_S = 0.001
@@ -101,6 +102,12 @@ async def wait_until(condition: Callable[[], bool], *, poll_s: float = POLL_S) -
     with trio.fail_after(WAIT_S):
         while not condition():  # noqa: ASYNC110 - see above
             await trio.sleep(poll_s)
+
+
+def echo(*, is_python: bool) -> str:
+    """Return the `[[agents]]` entry of an agent that returns its text: in Python, or in Zig."""
+    source = json.dumps(str(Path(__file__).with_name("agents") / "plain.py"))
+    return f'[[agents]]\nname = "echo"\nsource = {source}\n' if is_python else agent("echo")
 
 
 def process_tree(pid: int) -> list[int]:

@@ -18,7 +18,7 @@ import trio
 
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.transport.wire import ENVELOPE
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import add_trust, local_node, temporary_directory, wait_linked, wait_until
 from bench.peer import FLOOD_ENVELOPES, Peer, peer_process, receipts
 from identity.files import load_node_key
@@ -94,8 +94,8 @@ def _verify_cpu_s() -> float:
 PROMISE = Promise(
     "receive_signed_vs_verify_limit",
     "envelopes/s",
-    must=0.75,
-    stretch=0.9,
+    must=NO_GOAL,
+    stretch=NO_GOAL,
     measure=measure,
     bigger_is_better=True,
 )

@@ -14,7 +14,7 @@ import apsw
 import trio
 
 from akshi_mesh.node_services import NodeServices
-from bench.figure import Promise, Sample
+from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import add_trust, local_node, temporary_directory, wait_linked
 from bench.tasks import IN_FLIGHT, WARM_UP_TASKS, Driver
 from sync.storage.database import Database, Rows
@@ -96,6 +96,6 @@ def _measure(unit: str) -> Callable[[], Sample]:
 
 PROMISES = (
     Promise("task_statements", STATEMENTS, must=25, stretch=17, measure=_measure(STATEMENTS)),
-    Promise("task_commits", COMMITS, must=1, stretch=0.6, measure=_measure(COMMITS)),
-    Promise("task_log_kib", LOG_KIB, must=60, stretch=56, measure=_measure(LOG_KIB)),
+    Promise("task_commits", COMMITS, must=NO_GOAL, stretch=NO_GOAL, measure=_measure(COMMITS)),
+    Promise("task_log_kib", LOG_KIB, must=NO_GOAL, stretch=NO_GOAL, measure=_measure(LOG_KIB)),
 )

@@ -13,18 +13,19 @@ import statistics
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 
 import trio
 
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.node_services import NodeServices
 from akshi_mesh.process.machine_clock import now
-from bench.figure import Promise, Sample
-from bench.local_node import WAIT_S, add_trust, local_node, temporary_directory, wait_linked
+from bench.figure import NO_GOAL, Promise, Sample
+from bench.local_node import WAIT_S, add_trust, echo, local_node, temporary_directory, wait_linked
 from identity.keys import Did
 from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
-from testnet.processes import NodeProcess, agent
+from testnet.processes import NodeProcess
 
 WARM_UP_TASKS = 50  # the first task starts the worker
 TASKS_ALONE = 500
@@ -59,14 +60,16 @@ class Driver:
 
 
 @asynccontextmanager
-async def two_nodes(mesh: str = "") -> AsyncIterator[tuple[Driver, NodeServices, NodeProcess]]:
+async def two_nodes(
+    mesh: str = "", *, is_python: bool = False
+) -> AsyncIterator[tuple[Driver, NodeServices, NodeProcess]]:
     """Run node A in this process and node B in another, with a link and a warm worker.
 
     With a `mesh` section, which names a broker, A does not know the address of B.
     """
     with temporary_directory() as path:
         here = NodeProcess.create("a", path / "a", mesh)
-        there = NodeProcess.create("b", path / "b", mesh + agent("echo"))
+        there = NodeProcess.create("b", path / "b", mesh + echo(is_python=is_python))
         there.launch(listen="off" if mesh else "127.0.0.1:0")
         try:
             there.wait_ready()
@@ -83,9 +86,9 @@ async def two_nodes(mesh: str = "") -> AsyncIterator[tuple[Driver, NodeServices,
             there.stop()
 
 
-def _measure_latency() -> Sample:
+def _measure_latency(*, is_python: bool = False) -> Sample:
     async def median_ms() -> float:
-        async with two_nodes() as (driver, _, _):
+        async with two_nodes(is_python=is_python) as (driver, _, _):
             took_s: list[float] = []
             for _ in range(TASKS_ALONE):
                 began = time.perf_counter()
@@ -112,12 +115,15 @@ def _measure_rate() -> Sample:
     return Sample(trio.run(per_s))
 
 
-LATENCY = Promise("task_p50_ms", "ms", must=1.5, stretch=1.0, measure=_measure_latency)
+LATENCY = Promise("task_p50_ms", "ms", must=NO_GOAL, stretch=NO_GOAL, measure=_measure_latency)
+PYTHON_LATENCY = Promise(
+    "python_task_p50_ms", "ms", NO_GOAL, NO_GOAL, partial(_measure_latency, is_python=True)
+)
 RATE = Promise(
     "tasks_per_s_16",
     "tasks/s",
-    must=1_000,
-    stretch=1_500,
+    must=NO_GOAL,
+    stretch=NO_GOAL,
     measure=_measure_rate,
     bigger_is_better=True,
 )

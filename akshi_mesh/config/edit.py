@@ -12,8 +12,8 @@ meaning.
 
 import codecs
 import copy
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
+from contextlib import suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -125,15 +125,6 @@ class ConfigEdit:
             raise UsageError(f"{self.path}: {failure.strerror}") from failure
         self._data = data
         return config
-
-    @contextmanager
-    def undone_on_failure(self) -> Iterator[None]:
-        """Put the file back as it was before `write` if the block raises."""
-        try:
-            yield
-        except BaseException:
-            self.undo()
-            raise
 
     def undo(self) -> None:
         """Put the file back as it was before `write`, unless it has changed since then."""

@@ -100,8 +100,9 @@ def run_rounds(rounds: int, report: Callable[[str], None]) -> dict[str, list[Rou
     commands = {
         YARDSTICK: a2a,
         "uagents": [*OFFLINE, environment("uagents"), "-m", "bench.peers.with_uagents"],
-        "akshi, its own client": ours,
-        "akshi, client of a2a-sdk": [*ours, a2a[0]],
+        "akshi, agent in Python": [*ours, "python"],
+        "akshi, agent in Zig": [*ours, "zig"],
+        "the same, client of a2a-sdk": [*ours, "zig", a2a[0]],
     }
     played: dict[str, list[Round]] = {name: [] for name in commands}
     with ExitStack() as running:

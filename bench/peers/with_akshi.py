@@ -1,7 +1,7 @@
 """Two nodes of this project; an agent on the second one answers in its jail.
 
-    with_akshi                   our client asks the first node
-    with_akshi PYTHON            the client of `a2a-sdk` asks it, run by PYTHON
+    with_akshi python|zig            our client asks the first node; the agent is in this language
+    with_akshi python|zig PYTHON     the client of `a2a-sdk` asks it, run by PYTHON
 
 The nodes stay in the session of this process: on a busy machine, Linux gives each session the same
 share of the processors.
@@ -16,9 +16,9 @@ from pathlib import Path
 
 from akshi_mesh.client import connect
 from akshi_mesh.features.client import operations as clients
-from bench.local_node import temporary_directory
+from bench.local_node import echo, temporary_directory
 from bench.peers.orders import take_orders
-from testnet.processes import NodeProcess, Testnet, agent
+from testnet.processes import NodeProcess, Testnet
 
 # `akshi-node` without its own sessions.
 _NODE = """
@@ -54,14 +54,16 @@ async def ask(home: Path) -> None:
 def main() -> None:
     with temporary_directory() as path:
         here = NodeOfSession.create("here", path / "here", "[clients]\nport = 0\n")
-        there = NodeOfSession.create("there", path / "there", agent("echo"))
+        there = NodeOfSession.create(
+            "there", path / "there", echo(is_python=sys.argv[1] == "python")
+        )
         with Testnet([here, there]).running():
-            if len(sys.argv) == 1:
+            if len(sys.argv) == 2:
                 asyncio.run(ask(here.home.path))
                 return
             added = here.client.call(clients.add, "bench", allow=["a2a:there/echo"])
             (url,) = added.client.urls
-            command = [sys.argv[1], "-m", "bench.peers.with_a2a", url, added.token]
+            command = [sys.argv[2], "-m", "bench.peers.with_a2a", url, added.token]
             subprocess.run(command, check=True)
 
 

@@ -47,6 +47,8 @@ from sandbox.errors import (
 )
 from sandbox.jail.memory import TreeMemory
 from sandbox.pacing import drain
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
 from sandbox.ports import (
     AttemptCancelled,
     AttemptCompleted,
@@ -207,14 +209,14 @@ class Agent:
         self._admitted: dict[bytes, bool] = {}  # accepted tasks, each with whether it was cancelled
         self._waits: dict[bytes, trio.CancelScope] = {}  # of accepted tasks, for a slot
         self._expected_s = AHEAD_S  # the time that a task takes
-        self._changed = trio.Event()  # set and replaced whenever a waiting task should check again
+        self._changed = Signal()  # a waiting task should check again
         self._stopped_why = ""
         self._held_why = ""
         self._held_hint = ""
         self.module_problem: ModuleProblem | None = None  # the reason why its component may not run
         self._node_stops = False
         self._retry_at_s = math.inf  # finite while only an unrecorded start keeps it from running
-        self._retry_s = RETRY_S
+        self._failed_starts = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep a fresh worker ready while the agent may run, until cancelled.
@@ -227,7 +229,7 @@ class Agent:
             while not self._node_stops:
                 if self._is_paused:  # until `start` or `change`
                     with trio.move_on_at(self._retry_at_s):
-                        await self._changed.wait()
+                        await self._changed.watch().wait()
                     if self._retry_at_s <= trio.current_time():
                         self.try_again()
                 else:
@@ -265,7 +267,7 @@ class Agent:
 
     async def _end_of_service(self, scope: trio.CancelScope, spec: AgentSpec) -> None:
         while not self._is_paused and self.spec is spec:
-            await self._changed.wait()
+            await self._changed.watch().wait()
         scope.cancel()
 
     @property
@@ -505,8 +507,7 @@ class Agent:
         self._notify_changed()
 
     def _notify_changed(self) -> None:
-        self._changed.set()
-        self._changed = trio.Event()
+        self._changed.notify()
 
     @property
     def is_busy(self) -> bool:
@@ -602,7 +603,7 @@ class Agent:
         self._pool.dismiss_all()  # the idle workers may be dead, too
         with trio.move_on_after(self.spec.restart_backoff_s):
             while not (self._admitted[task_id] or self._is_paused):
-                await self._changed.wait()
+                await self._changed.watch().wait()
 
     def _seat(self, task: TaskRun, lease: Lease) -> Seat:
         return Seat(
@@ -664,7 +665,7 @@ class Agent:
                 raise AgentUnavailable(self.spec.name, why=self._stopped_why)
             if self._pool.image is not None:
                 return True
-            await self._changed.wait()
+            await self._changed.watch().wait()
 
     def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
         if session.attempt.has_asked and not isinstance(
@@ -714,18 +715,19 @@ class Agent:
                 is_approved = True
                 self._records.admitted(image.contents)
                 self._change_code(image)
-                self._retry_s = RETRY_S
+                self._failed_starts = 0
             else:
                 self._refuse(problem)
         except AuditUnavailable as unavailable:
             if not self._is_paused:
-                why = f"{unavailable}; the node tries again in {self._retry_s:g} s"
+                self._failed_starts += 1
+                retry_s = Backoff(RETRY_S, RETRY_S_MAX, jitter=0).pause_s(self._failed_starts)
+                why = f"{unavailable}; the node tries again in {retry_s:g} s"
                 if is_approved:
                     self.stop(why)
                 else:
                     self._refuse(ModuleProblem(why))
-                self._retry_at_s = trio.current_time() + self._retry_s
-                self._retry_s = min(2 * self._retry_s, RETRY_S_MAX)
+                self._retry_at_s = trio.current_time() + retry_s
         if self._is_paused:
             image.close()
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
@@ -808,7 +810,7 @@ class Supervisor:
         self._stopped_why: str | None = None
         self._held_why = ""
         self.on_room: Callable[[str], None] = lambda _agent: None  # `places` of it has grown
-        self._ran = trio.Event()  # set if a task has run since the last write of audit records
+        self._ran = Signal()  # a task has run since the last write of audit records
 
     @property
     def acts(self) -> drain.OpenActs:
@@ -889,13 +891,13 @@ class Supervisor:
         """
         if self._stopped_why is not None:
             return AttemptInterrupted(self._stopped_why)
-        self._ran.set()
+        self._ran.notify()
         try:
             if runner := self._runners.get(task.agent):
                 return await runner.run_task(task, is_begun=is_begun)
             return AttemptFailed("agent-stopped", f"no agent {task.agent} on this node")
         finally:
-            self._ran.set()
+            self._ran.notify()
 
     def cancel(self, task_id: bytes) -> bool:
         """Cancel a task; it is killed if it does not end in time. Return False if it is unknown."""
@@ -964,8 +966,8 @@ class Supervisor:
         """Write merged records while tasks run and until all are written; sleep otherwise."""
         while True:
             await self._ran.wait()
-            if not any(runner.is_busy for runner in self._runners.values()):
-                self._ran = trio.Event()
+            if any(runner.is_busy for runner in self._runners.values()):
+                self._ran.notify()
             await trio.sleep(FLUSH_S)
             self._flush_audit()
 

@@ -223,7 +223,7 @@ class Attempt:
                 if other.request.function is Next:
                     other.wake()
             if context.seat is not None:
-                context.seat.stir()
+                context.seat.notify()
         return answer
 
     async def _answer(self, call: Call) -> Answer:

@@ -56,7 +56,7 @@ class OpenHostCall:
         self._node = node = shared.agent_context.host_context
         self.me, self.resolve = node.me, node.resolve
         self.began_ms = node.wall_ms()
-        self._stirred: trio.Event | None = None
+        self._woken: trio.Event | None = None
 
     async def perform(self, target: str) -> str:
         """Perform the call at the checked `target`, and return the answer.
@@ -134,8 +134,8 @@ class OpenHostCall:
     def wake(self) -> None:
         """Make `wait_until` look again."""
         self.is_woken = True
-        if self._stirred is not None:
-            self._stirred.set()
+        if self._woken is not None:
+            self._woken.set()
 
     async def wait_until(
         self,
@@ -161,8 +161,8 @@ class OpenHostCall:
             waiting = replace(waiting, is_long=False, is_open_ended=False)
         with self.parkable(waiting), trio.move_on_after(max(0.0, wait_s)):
             while answer is None:
-                self.is_woken, self._stirred = False, trio.Event()
-                await self._stirred.wait()
+                self.is_woken, self._woken = False, trio.Event()
+                await self._woken.wait()
                 answer = look()
         if answer is None and is_expiry:
             self._shared.end_in(0.0)

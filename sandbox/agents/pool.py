@@ -80,10 +80,10 @@ class WorkerPool:
         self._fresh: deque[Worker] = deque()
         self._leased: list[Worker] = []
         self._spawning = trio.Lock()
-        self._want_fresh = trio.Event()
+        self._want_fresh = Signal()
         self._not_before_s = float("-inf")
         self._failures: deque[float] = deque()
-        self._pause_ended = trio.Event()  # set to end a pause early
+        self._pause_ended = Signal()  # set to end a pause early
 
     @property
     def image(self) -> Image | None:
@@ -111,7 +111,7 @@ class WorkerPool:
         self._note_use()
         if before is not None and before is not image:
             before.close()
-        self._want_fresh.set()
+        self._want_fresh.notify()
 
     def change(self, spec: AgentSpec) -> None:
         """Start workers with the limits of another `spec` from now on."""
@@ -131,7 +131,7 @@ class WorkerPool:
             AgentUnavailable: the agent has stopped.
         """
         while True:
-            self._want_fresh = trio.Event()
+            self._want_fresh.clear()
             async with self._spawning:
                 if not (self._fresh or self.is_resting):
                     self._fresh.append(await self._spawn())
@@ -175,7 +175,7 @@ class WorkerPool:
         async with self._spawning:
             worker = self._fresh.popleft() if self._fresh else await self._spawn()
         if self._warm and not self._spec.share_originators:
-            self._want_fresh.set()
+            self._want_fresh.notify()
         return self._leased_out(worker, whose)
 
     async def lease_of(self, image: Image, whose: str) -> Lease:
@@ -201,7 +201,7 @@ class WorkerPool:
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
         if not is_whole or lease.image is not self._image or served >= WORKER_TASKS_MAX:
             _dismiss(lease.worker)
-            self._want_fresh.set()
+            self._want_fresh.notify()
             return
         self._warm.append(_Warm(lease.worker, lease.whose, served))
         while len(self._warm) > self._spec.workers + IDLE_EXTRA:
@@ -212,15 +212,14 @@ class WorkerPool:
         self.dismiss_all()
         self.is_resting = False
         self.end_pause()
-        self._want_fresh.set()
+        self._want_fresh.notify()
         if self._image is not None:
             self._image.close()
             self._image = None
 
     def end_pause(self) -> None:
         """End the current pause, because the agent stops or is started again."""
-        self._pause_ended.set()
-        self._pause_ended = trio.Event()
+        self._pause_ended.notify()
 
     def dismiss_all(self) -> None:
         """End all workers without a task."""
@@ -230,7 +229,7 @@ class WorkerPool:
             _dismiss(worker)
         self._warm.clear()
         self._fresh.clear()
-        self._want_fresh.set()
+        self._want_fresh.notify()
 
     def count_failure(self, why: str) -> None:
         """Count a lost worker: each makes the next pause longer, and too many stop the agent."""
@@ -252,7 +251,7 @@ class WorkerPool:
         """Wait for the pause that earlier failures require, or until the agent stops."""
         if self._not_before_s > trio.current_time():
             with trio.move_on_at(self._not_before_s):
-                await self._pause_ended.wait()
+                await self._pause_ended.watch().wait()
 
     async def _spawn(self) -> Worker:
         """Start a fresh worker after the pause that earlier failures require."""

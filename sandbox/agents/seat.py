@@ -6,7 +6,7 @@
     waits      has a process; its answer needs a slot again
        │ after LINGER_S; at once if the wait is long, or the node has many processes
        ▼
-    dozes      has its open calls and its frames, which a new process gets when the answer comes
+    suspended  has its open calls and its frames, which a new process gets when the answer comes
        │ all open calls can be made anew: after LINGER_S, or at once if the wait is open-ended
        ▼
     parked     is a row, and its next attempt is a replay
@@ -37,6 +37,7 @@ from sandbox.agents.pool import Lease, WorkerPool
 from sandbox.capabilities.base import LONG_WAIT_MS
 from sandbox.errors import ActFailed, Nondeterministic, PortRefused, WorkerLost
 from sandbox.hostcall import Answer, Call, Frame
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 
 LINGER_S = LONG_WAIT_MS / 1_000
@@ -147,7 +148,7 @@ class Seat:
         self._is_behind = False  # it gave up its process, and no new one has got all frames
         self._since_s = trio.current_time()
         self._lingering: trio.CancelScope | None = None  # while the guest waits
-        self._stirred = trio.Event()
+        self._changed = Signal()
         self._node.processes += 1
         attempt.context.seat = self
         self._program: ProgramWorker | None = None
@@ -220,12 +221,12 @@ class Seat:
         elif self._lingering is None and self.session.nursery is not None:
             self._lingering = trio.CancelScope()
             self.session.nursery.start_soon(self._linger, self._lingering)
-            if not self._spec.keeps_slots and (self._may_doze or not self._is_crowded):
+            if not self._spec.keeps_slots and (self._may_suspend or not self._is_crowded):
                 self._free_slot()
 
-    def stir(self) -> None:
+    def notify(self) -> None:
         """Look again whether the task can be parked, because a started call has begun to wait."""
-        self._stirred.set()
+        self._changed.notify()
 
     async def _linger(self, scope: trio.CancelScope) -> None:
         now_s = trio.current_time()
@@ -233,14 +234,14 @@ class Seat:
         # If the disk refuses, the task waits in memory.
         with scope, suppress(PortRefused):
             while not scope.cancel_called:
-                self._stirred = trio.Event()
+                self._changed.clear()
                 now_s = trio.current_time()
                 is_kept = now_s < kept_s and not self._is_crowded
                 if await self._give_up(scope, is_late=now_s >= late_s, is_kept=is_kept):
                     return
                 next_s = min((at for at in (late_s, kept_s) if at > now_s), default=math.inf)
                 with trio.move_on_at(next_s):
-                    await self._stirred.wait()
+                    await self._changed.wait()
 
     @property
     def _keep_s(self) -> float:
@@ -253,7 +254,7 @@ class Seat:
         attempt = self._attempt
         waiting = attempt.waiting()
         is_long = is_late or (waiting is not None and waiting.is_long)
-        if self._may_doze and not is_kept and (is_long or self._is_crowded):
+        if self._may_suspend and not is_kept and (is_long or self._is_crowded):
             self._is_behind = True
             self._give_back(is_whole=False)
         if waiting is None or not is_long:
@@ -273,7 +274,7 @@ class Seat:
         return False
 
     @property
-    def _may_doze(self) -> bool:
+    def _may_suspend(self) -> bool:
         return self._frames is not None and not self._attempt.has_staged_sql
 
     @property

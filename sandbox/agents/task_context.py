@@ -96,7 +96,7 @@ class TaskSeat(Protocol):
 
     def waits(self) -> None: ...
 
-    def stir(self) -> None: ...
+    def notify(self) -> None: ...
 
     def stop_waiting(self) -> None: ...
 
@@ -556,7 +556,7 @@ class TaskContext:
         if self.seat is not None:
             if not call.is_started or self.agent.command:
                 self.seat.waits()
-            self.seat.stir()
+            self.seat.notify()
 
     async def store_earlier_answers(self) -> None:
         """Store the answers that wait in turns, before a transaction stores all of them at once."""

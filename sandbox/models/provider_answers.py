@@ -90,7 +90,7 @@ class PartialAnswer:
         whole.feed_text(answer.get("text"))
         for one in calls if isinstance(calls, list) else ():
             if not isinstance(one, dict):
-                raise RequestFailed("a tool call that is no object")
+                raise RequestFailed("a tool call that is not an object")
             call = whole._begin_call()
             call.id, call.name = _word(one.get("id")), _word(one.get("name"))
             whole._add_arguments(call, one.get("arguments"))

@@ -73,7 +73,7 @@ def checked(body: object, route: Route, *, is_responses: bool) -> Json:
         RequestFailed: it could cost more than was reserved, or make the provider fetch or act.
     """
     if not isinstance(body, dict):
-        raise RequestFailed("a request that is no object")
+        raise RequestFailed("a request that is not an object")
     limits = [body[key] for key in LIMITS if key in body]
     if not limits or not all(type(one) is int and 0 < one <= route.max_tokens for one in limits):
         raise RequestFailed("a request without the limit of its route")

@@ -10,6 +10,7 @@ from akshi_mesh.api.operation import Operation
 from akshi_mesh.config.agents import why_replaceable, why_reserved
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.journal import operations as journal_operations
@@ -223,7 +224,7 @@ class ConfiguredAgents:
         self._running = running
         self._read = config = running()
         self._home = home
-        self._path = Path(config.source) if config.source else home.config_path
+        self._path = config_file(config, home)
         self._state: object = None
 
     def find(self, name: str) -> AgentSpec | None:

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.config_change import config_file
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
@@ -577,7 +578,7 @@ def build_offline(node: "StoppedNode") -> StoppedAgents:
         components.settle(records, specs.values())
     agents.local = EditedNode(
         home=node.home,
-        path=lambda: Path(node.config.source or node.home.config_path),
+        path=lambda: config_file(node.config, node.home),
         me=lambda: node.me,
         is_running=False,
         owner_call=node.call,

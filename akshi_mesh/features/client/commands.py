@@ -67,26 +67,30 @@ def add(
     if session.as_json:
         return
     output.note("this is the token of the program; it is not shown again")
-    for url in made.client.urls:
-        output.note(f"A2A: {url}")
-    kinds = {right.partition(":")[0] for right in made.client.allow}
-    if kinds & {"inference", "titles", "a2a"}:
-        output.note(f"OpenAI: {made.mcp_url.removesuffix('mcp')}v1")
-    if "a2a" in kinds and "titles" not in kinds:
-        output.note(
-            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups;"
-            " else each of these is a task"
-        )
-    if "metrics" in kinds:
-        output.note(f"metrics: {made.mcp_url.removesuffix('mcp')}metrics")
-    if kinds - {"inference", "titles", "metrics"}:
-        output.note(f"MCP: {made.mcp_url}")
+    _note_addresses(made.client, made.mcp_url)
     missing, options = needs.missing(cap or (), spend)
     if missing:
         output.note(
             f"for its tasks, {needs.agents} may not use {', '.join(missing)};"
             f" to allow that, repeat this command with {' '.join(options)}"
         )
+
+
+def _note_addresses(client: ClientInfo, mcp_url: str) -> None:
+    for url in client.urls:
+        output.note(f"A2A: {url}")
+    kinds = {right.partition(":")[0] for right in client.allow}
+    if kinds & {"inference", "titles", "a2a"}:
+        output.note(f"OpenAI: {mcp_url.removesuffix('mcp')}v1")
+    if "a2a" in kinds and "titles" not in kinds:
+        output.note(
+            "Open WebUI: add --allow titles:MODEL, or turn off its titles, tags and follow-ups;"
+            " else each of these is a task"
+        )
+    if "metrics" in kinds:
+        output.note(f"metrics: {mcp_url.removesuffix('mcp')}metrics")
+    if kinds - {"inference", "titles", "metrics"}:
+        output.note(f"MCP: {mcp_url}")
 
 
 def _row(client: ClientInfo) -> Sequence[str]:

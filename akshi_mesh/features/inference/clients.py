@@ -35,6 +35,7 @@ from sandbox.hostcall import Call
 from sandbox.models.programs import ProgramPrompt
 from sandbox.models.protocol import NO_MODEL, argument_of
 from sandbox.pacing.rate import Rate
+from sandbox.pacing.signal import Signal
 from sandbox.ports import Ports, RememberedAnswer, TaskRun
 from sandbox.rules.approvals import RiskTable
 from sandbox.rules.budget import Money, SpendPolicy
@@ -115,7 +116,7 @@ class ModelClients:
         self._host_context: HostContext | None = None
         self._contexts: dict[str, AgentContext] = {}
 
-        self._asked = trio.Event()
+        self._asked = Signal()
         self._streams: trio.Nursery | None = None
 
     def change(self, *, risks: RiskTable, rate: Rate | None) -> None:
@@ -201,7 +202,6 @@ class ModelClients:
         try:
             while True:
                 await self._asked.wait()
-                self._asked = trio.Event()
                 await trio.sleep(FLUSH_S)
                 now_ms = self._wall_ms()
                 for context in self._contexts.values():
@@ -230,7 +230,7 @@ class ModelClients:
                     answer = await attempt.answer(call)
                 nursery.cancel_scope.cancel()
         finally:
-            self._asked.set()
+            self._asked.notify()
             approvals = self._ports.approvals
             if attempt.has_asked and approvals is not None:
                 why = "the program no longer waits"

@@ -25,6 +25,7 @@ from akshi_mesh.features.inference.side.frames import BYTES_MAX, HEADER, SideFra
 from sandbox.errors import JailMissing, ProgramNotStarted, RequestFailed
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LoopShare, settle
+from sandbox.pacing.signal import Signal
 from sandbox.runtimes.native.program import files_of, probe, require, running
 
 log = structlog.get_logger()
@@ -112,16 +113,18 @@ class SideProcess:
         self._numbers = itertools.count()
         self._lines: dict[int, Line] = {}
         self._out, self._queued = trio.open_memory_channel[bytes](math.inf)
-        self._is_wanted, self._changed, self._pong = trio.Event(), trio.Event(), trio.Event()
+        self._is_wanted = Signal()
+        self._changed = Signal()
+        self._pong = trio.Event()
         self._has_answered = False
         self._last_words = b""
 
     def need(self, dialects: Iterable[str]) -> None:
         """Load `dialects` now, so that no prompt waits for that; without any, end the process."""
         self._dialects = set(dialects)
-        self._changed.set()
+        self._changed.notify()
         if self._dialects:
-            self._is_wanted.set()
+            self._is_wanted.notify()
 
     @contextmanager
     def line(self, dialect: str, question: bytes) -> Iterator[Line]:
@@ -151,7 +154,7 @@ class SideProcess:
                 line.close()
             self._queued.close()
             self._out, self._queued = trio.open_memory_channel[bytes](math.inf)
-            self._is_wanted = trio.Event()
+            self._is_wanted.clear()
             if why:
                 log.warning("inference.side_process_ended", why=why)
             else:
@@ -196,7 +199,8 @@ class SideProcess:
         while self._dialects or self._lines:
             wanted = set(self._dialects)
             limit_s = STALL_S if wanted <= loaded else START_S
-            self._changed, self._pong = trio.Event(), trio.Event()
+            self._changed.clear()
+            self._pong = trio.Event()
             self._out.send_nowait(frame(SideFrame.PING, 0, " ".join(wanted).encode()))
             with trio.move_on_after(limit_s):
                 await self._pong.wait()

@@ -35,7 +35,7 @@ from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import Home, did_of
-from identity.files import create_anew, flush_to_disk, make_private_directory, move_away
+from identity.files import flush_to_disk, make_private_directory, move_away, replacing
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
@@ -79,24 +79,15 @@ def write_backup(session: Session, file: Path) -> int:
     """
     config = session.last_config()
     passphrase = ask_new()
-    beside = file.with_name(f".{file.name}.part")
-    try:
-        with create_anew(beside, 0o600) as target:
-            sealed = _EncryptingFile(target, passphrase)
-            with (
-                gzip.GzipFile(
-                    fileobj=cast("IO[bytes]", sealed), mode="wb", compresslevel=1
-                ) as packed,
-                tarfile.open(fileobj=packed, mode="w|") as archive,
-                output.progress("copying the node"),
-            ):
-                busy = _pack(archive, session.home, config)
-            sealed.end()
-            target.flush()
-            flush_to_disk(target.fileno())
-        beside.rename(file)
-    finally:
-        beside.unlink(missing_ok=True)
+    with replacing(file) as target:
+        sealed = _EncryptingFile(target, passphrase)
+        with (
+            gzip.GzipFile(fileobj=cast("IO[bytes]", sealed), mode="wb", compresslevel=1) as packed,
+            tarfile.open(fileobj=packed, mode="w|") as archive,
+            output.progress("copying the node"),
+        ):
+            busy = _pack(archive, session.home, config)
+        sealed.end()
     if busy:
         raise Refused(
             f"{file} has everything but the database of {', '.join(busy)}, which kept changing",

@@ -27,6 +27,7 @@ from identity.errors import IdentityError
 from identity.keys import PUBLIC_KEY_BYTES, Did
 from identity.membership import CHAIN_BYTES_MAX, LIST_BYTES_MAX, NUMBER_MAX, RevocationList
 from identity.trust import TrustStore
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
 
@@ -257,14 +258,14 @@ class FleetLinks:
                 end()
 
     async def _ask(self, session: BrokerSession, fleet: bytes) -> None:
-        again_s = ASK_AGAIN_S
+        backoff, failures = Backoff(ASK_AGAIN_S, ASK_AGAIN_S_MAX), 0
         while True:
             if await self._ask_once(session, fleet):
                 await trio.sleep(ASK_EVERY_S)
-                again_s = ASK_AGAIN_S
+                failures = 0
             else:
-                await trio.sleep(again_s)
-                again_s = min(2 * again_s, ASK_AGAIN_S_MAX)
+                failures += 1
+                await trio.sleep(backoff.pause_s(failures))
 
     async def _ask_once(self, session: BrokerSession, fleet: bytes) -> bool:
         """Ask for the list of `fleet`; return False if no answer comes."""

@@ -17,6 +17,7 @@ from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client, NodeBug
+from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
@@ -149,7 +150,7 @@ class DevLoop:
         self._source = source
         self._text = text
         self._allow = allow
-        settings = Path(config.source) if config.source else session.home.config_path
+        settings = config_file(config, session.home)
         self._watch = FileWatch([source, settings])
         self._line = 0  # the number of the last printed line of the agent's log
         if self._is_configured and allow:

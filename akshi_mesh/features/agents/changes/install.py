@@ -11,6 +11,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config_change import commit, undo
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.local import EditedNode
@@ -266,7 +267,7 @@ def _switch(
     change, section = VersionChange(new, back, deployer), node.written(name)
     node.on_loop(node.records.begin, name, change)
     try:
-        edit.write()
+        commit(edit)
         _run_or_undo(node, edit, name, change, section)
     except (OperatorError, AkshiError, OSError):
         with suppress(OperatorError, AkshiError):  # or at the next start
@@ -300,7 +301,7 @@ def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, 
     """Undo `edit`. If somebody has changed the file since, undo only the agent's `section`."""
     now = node.edit()
     if now.text == edit.text:
-        edit.undo()
+        undo(edit)
         return
     place = now.agent(name)
     if section:
@@ -311,7 +312,7 @@ def _put_back(node: EditedNode, edit: ConfigEdit, name: str, section: dict[str, 
                 now.set((*place, key), value)
     else:
         now.remove(place if len(now.get(("agents",))) > 1 else ("agents",))
-    now.write()
+    commit(now)
 
 
 def _run(node: EditedNode, name: str, cid: str) -> None:

@@ -12,7 +12,7 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operation, OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
-from akshi_mesh.errors import BadNews, OperatorError
+from akshi_mesh.config_change import reloading
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.process.home import Home
@@ -100,9 +100,6 @@ class EditedNode:
 
     def reload(self) -> None:
         """Let a running node use the file as it is written. Raises BadNews."""
-        try:
-            if self.is_running:
+        if self.is_running:
+            with reloading():
                 self.call(node_operations.reload)
-        except OperatorError as failure:
-            why = f"runtime.toml is written, but the node has not taken it: {failure}"
-            raise BadNews(why, hint=failure.hint or "akshi-node reload") from failure

@@ -4,6 +4,7 @@ import shlex
 from collections.abc import Iterator
 
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config_change import commit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
@@ -35,7 +36,7 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
     ):
         raise UsageError(f"{deployer[:80]} has not deployed {name}")
     if spec:
-        edit.write()
+        commit(edit)
         node.reload()
         node.forget(name)
     if deployer:  # or it could fill the disk with the code of ever new names

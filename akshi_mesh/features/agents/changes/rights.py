@@ -10,6 +10,7 @@ from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.toml_text import KeyPath
+from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import RightsGiven, RightsTaken
@@ -36,10 +37,9 @@ def allow(node: EditedNode, name: str, texts: Sequence[str], budget: str | None)
     """
     if not texts and budget is None:
         raise UsageError("name a capability, or --budget AMOUNT")
-    edit = node.edit()
-    add_rights(node, edit, name, texts)
-    daily = None if budget is None else set_budget(edit, name, budget)
-    edit.write()
+    with changing(node.path()) as edit:
+        add_rights(node, edit, name, texts)
+        daily = None if budget is None else set_budget(edit, name, budget)
     node.reload()
     node.on_loop(_forget_denials, node.records, name, spelled([*texts, *[BUDGET] * bool(daily)]))
     return RightsGiven(name, tuple(texts), daily, str(edit.path))
@@ -95,23 +95,24 @@ def deny(
     """
     if not texts and not budget:
         raise UsageError("name a capability, or --budget")
-    edit = node.edit()
-    agent, base = edit.agent(name), Path(cwd or edit.path.parent)
-    for capability, targets in read_allowed(texts).items():
-        place = (*agent, str(DECLARATIONS[capability].section), "allowed")
-        is_whole = capability in texts
-        for target in () if is_whole else targets:
-            _remove_target(edit, place, capability, target, cwd=base)
-        if is_whole or not edit.get(place):
-            _remove_capability(edit, agent, capability)
-    if budget:
-        edit.remove((*agent, "spend"))
-    spec = next(spec for spec in edit.check().agents if spec.name == name)
-    if kept := [text for text in texts if text in spec.capabilities]:
-        raise UsageError(f"{name} has {kept[0]} by another key of {edit.path}; change it by hand")
-    # First, so that no crash forgets it.
-    node.on_loop(_keep_denials, node.records, name, spelled([*texts, *[BUDGET] * budget]))
-    edit.write()
+    with changing(node.path()) as edit:
+        agent, base = edit.agent(name), Path(cwd or edit.path.parent)
+        for capability, targets in read_allowed(texts).items():
+            place = (*agent, str(DECLARATIONS[capability].section), "allowed")
+            is_whole = capability in texts
+            for target in () if is_whole else targets:
+                _remove_target(edit, place, capability, target, cwd=base)
+            if is_whole or not edit.get(place):
+                _remove_capability(edit, agent, capability)
+        if budget:
+            edit.remove((*agent, "spend"))
+        spec = next(spec for spec in edit.check().agents if spec.name == name)
+        if kept := [text for text in texts if text in spec.capabilities]:
+            raise UsageError(
+                f"{name} has {kept[0]} by another key of {edit.path}; change it by hand"
+            )
+        # First, so that no crash forgets it.
+        node.on_loop(_keep_denials, node.records, name, spelled([*texts, *[BUDGET] * budget]))
     node.reload()
     return RightsTaken(name, tuple(texts), budget, str(edit.path))
 

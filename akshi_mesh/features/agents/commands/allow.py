@@ -12,6 +12,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.rights import (
@@ -77,7 +78,7 @@ def note_missing_model(edit: ConfigEdit, name: str) -> None:
 def config_path(session: Session) -> Path:
     """Return the file with which the node runs, or ran last."""
     config = session.last_config()
-    return Path(config.source) if config.source else session.home.config_path
+    return config_file(config, session.home)
 
 
 def _currency(edit: ConfigEdit) -> str | None:
