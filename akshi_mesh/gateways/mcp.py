@@ -42,7 +42,7 @@ from sandbox.formats.mcp import (
     result_of_parts,
     tool_result,
 )
-from sandbox.pacing.keep_alive import COMMENT, Ending, Write
+from sandbox.pacing.keep_alive import COMMENT, StreamEnd, Write
 from sandbox.pacing.spans import continuing
 
 if has("blob", "operations"):
@@ -143,15 +143,15 @@ class McpServer:
             work = partial(self._with_progress, caller, message, request, token)
             return LateStream(work, _EVENTS, quiet=COMMENT)
 
-        async def plain(_: Write) -> Ending[Response]:
+        async def plain(_: Write) -> StreamEnd[Response]:
             response = await self._perform(caller, message, request)
-            return Ending(response, bytes(response.body))
+            return StreamEnd(response, bytes(response.body))
 
         return LateStream(plain, "application/json", quiet=b"\n")  # JSON may begin with spaces
 
     async def _with_progress(
         self, caller: Caller, message: object, request: Request, token: str | int, write: Write
-    ) -> Ending[Response]:
+    ) -> StreamEnd[Response]:
         """Write the progress of a call as events, and end with its result."""
         steps = itertools.count(1)
 
@@ -160,7 +160,7 @@ class McpServer:
 
         server = McpServer(self._api, self._cleaned, report)
         response = await server._perform(caller, message, request)
-        return Ending(response, _event(response))
+        return StreamEnd(response, _event(response))
 
     async def _perform(self, caller: Caller, message: object, request: Request) -> Response:
         tools = ToolServer(INSTRUCTIONS, partial(self._list, caller), partial(self._call, caller))

@@ -49,7 +49,7 @@ from sandbox.models.protocol import (
     line_of,
     request_in,
 )
-from sandbox.pacing.keep_alive import COMMENT, Ending, Write
+from sandbox.pacing.keep_alive import COMMENT, StreamEnd, Write
 from sandbox.pacing.rate import settle
 from sandbox.pacing.threads import in_thread_if
 
@@ -266,7 +266,7 @@ class ModelServer:
         parts: AsyncGenerator[ModelPart],
         turn: AsyncExitStack,
         write: Write,
-    ) -> Ending[Response] | None:
+    ) -> StreamEnd[Response] | None:
         """Write the events of an answer. A long request gives up its `turn` at the first one."""
         try:
             async with turn, aclosing(parts):
@@ -281,7 +281,7 @@ class ModelServer:
             if own := asked.refusal_events(refusal):
                 await write(own)
             line = line_of(("error", protocol.refuse(refusal)), self._encoded)
-            return Ending(self._refusing(protocol.refuse, refusal), line)
+            return StreamEnd(self._refusing(protocol.refuse, refusal), line)
         return None
 
     def _json(self, value: object) -> Response:

@@ -126,7 +126,7 @@ class AgentStatus:
     hint: str = ""
 
 
-class AgentRecords:
+class AgentAudit:
     """Writes the records of one agent, and calls `stop` if a required record cannot be stored."""
 
     def __init__(self, agent_context: AgentContext, stop: Callable[[str], None]) -> None:
@@ -196,7 +196,7 @@ class Agent:
         self._agent_context = agent_context
         self._runtime = runtime
         self._usage: Usage = agent_context.usage
-        self._records = records = AgentRecords(agent_context, self.stop)
+        self._records = records = AgentAudit(agent_context, self.stop)
         self._pool = WorkerPool(
             spec, runtime, stop=self.stop, violated=records.violated, lost=records.worker_lost
         )

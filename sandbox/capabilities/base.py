@@ -18,7 +18,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules.approvals import ApprovalRule, Risk, RiskTable
-from sandbox.rules.budget import Account, Cost, Money, Room
+from sandbox.rules.budget import Account, Cost, Headroom, Money
 from sandbox.rules.permissions import Permissions, Use
 
 if TYPE_CHECKING:
@@ -149,7 +149,7 @@ class CallPreview:
     problem: Fault | None = None
     secrets: tuple[str, ...] = ()  # names of the secrets that would be injected
     facts: tuple[tuple[str, str], ...] = ()
-    within: "Callable[[Room], CallPreview] | None" = field(default=None, compare=False)
+    within: "Callable[[Headroom], CallPreview] | None" = field(default=None, compare=False)
 
 
 ResultT = TypeVar("ResultT")

@@ -48,7 +48,7 @@ from sandbox.formats import guest_json
 from sandbox.formats.original import Original
 from sandbox.hostcall import IMAGES_BYTES_MAX, PROMPT_BYTES_MAX
 from sandbox.rules.approvals import SHOWN_BYTES_MAX
-from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Money, Room
+from sandbox.rules.budget import INFERENCE, MICRO, MICRO_MAX, Cost, Headroom, Money
 
 if TYPE_CHECKING:
     from sandbox.ports import Ports, StillAllowed
@@ -692,7 +692,7 @@ class Route:
         """Return True if the answer has a lower limit than the prompt names."""
         return self.max_tokens < (self.wanted_tokens or 0)
 
-    def within(self, room: Room) -> Self:
+    def within(self, room: Headroom) -> Self:
         """Return the route with the highest limit that `room` pays for, but at least TOKENS_MIN."""
         ceiling_for, tokens = self.ceiling_for, self.max_tokens
         if ceiling_for is None:
@@ -886,9 +886,9 @@ class AskModel(CallWithoutTarget):
             route = ports.models.route(agent, self.prompt)
         except PortRefused as refused:
             return CallPreview(problem=refused.fault)
-        return replace(self._preview(route, Room()), within=partial(self._preview, route))
+        return replace(self._preview(route, Headroom()), within=partial(self._preview, route))
 
-    def _preview(self, route: Route, room: Room) -> CallPreview:
+    def _preview(self, route: Route, room: Headroom) -> CallPreview:
         route = route.within(room)
         cost = None if route.ceiling is None else Cost(route.ceiling, INFERENCE, route.origin)
         facts = [("route", f"{route.name}: {route.why}")] if route.why else []
@@ -944,7 +944,7 @@ class AskModel(CallWithoutTarget):
         named = replace(self.prompt, model=target or self.prompt.model)
         route = models.route(context.task.agent, named)
         if route.ceiling_for is not None and context.reserved is not None:
-            route = route.within(Room(at_once=context.reserved.micro))
+            route = route.within(Headroom(at_once=context.reserved.micro))
 
         def still_allowed() -> str | None:
             why = context.still_wanted()

@@ -20,14 +20,14 @@ COMMENT: Final = b": \n\n"  # readers of server-sent events skip it
 
 
 @dataclass(frozen=True, slots=True)
-class Ending(Generic[ResponseT]):
+class StreamEnd(Generic[ResponseT]):
     """The end of a stream in two forms: `whole` if nothing was sent yet, else the last `piece`."""
 
     whole: ResponseT
     piece: bytes
 
 
-StreamWork = Callable[[Write], Awaitable[Ending[ResponseT] | None]]
+StreamWork = Callable[[Write], Awaitable[StreamEnd[ResponseT] | None]]
 
 
 async def send_stream(

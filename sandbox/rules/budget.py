@@ -183,14 +183,14 @@ class Account:
 
 
 @dataclass(frozen=True, slots=True)
-class Room:
+class Headroom:
     """The micro-units that the caps leave: for one call, and for the rest of the day."""
 
     at_once: int = MICRO_MAX
     today: int = MICRO_MAX
 
 
-def room(policy: SpendPolicy | None, account: Account, currency: str) -> Room:
+def room(policy: SpendPolicy | None, account: Account, currency: str) -> Headroom:
     """Return what a call may cost, if it can choose. Only `refusal` decides."""
     caps = (
         (policy.daily if policy else None, account.agent),
@@ -200,7 +200,7 @@ def room(policy: SpendPolicy | None, account: Account, currency: str) -> Room:
     left = (cap.micro - spent_in(spent, currency) for cap, spent in caps if cap is not None)
     today = min(left, default=MICRO_MAX)
     at_once = policy.per_action.micro if policy and policy.per_action else today
-    return Room(min(at_once, today), today)
+    return Headroom(min(at_once, today), today)
 
 
 def refusal(

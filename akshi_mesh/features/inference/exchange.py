@@ -2,7 +2,7 @@
 
     encode ─▶ check, mend ─▶ send ─▶ decode          the node, or the side process, at both ends
 
-A passed request needs no encoder, and `Relay` reads its answer.
+A passed request needs no encoder, and `AnswerRelay` reads its answer.
 
 The side process is trusted with nothing that costs money. The node checks its request, sends it
 with its own client, and reads the refusals and the token counts itself. If the side process cannot
@@ -22,7 +22,7 @@ import trio
 
 from akshi_mesh.features.inference.passing import STOPS
 from akshi_mesh.features.inference.patience import SILENCE_S, Patience
-from akshi_mesh.features.inference.relay import USAGE_WAIT_S, Passage, Relay
+from akshi_mesh.features.inference.relay import USAGE_WAIT_S, AnswerRelay, PassedExchange
 from akshi_mesh.features.inference.routes import RESPONSES, RouteSpec
 from akshi_mesh.features.inference.side.frames import SideFrame
 from akshi_mesh.features.inference.side_process import START_S, Line, SideProcess, SideProcessLost
@@ -97,7 +97,7 @@ class Inquiry:
     secrets: SecretsPort
     sent: RequestContext
     listener: TextStream | None
-    passage: Passage | None = None
+    passage: PassedExchange | None = None
     has_marks: bool = False
 
 
@@ -165,13 +165,13 @@ class Exchange:
             return PLAIN
         return "openai" if RESPONSES in self.mends else self._spec.dialect
 
-    async def _pass(self, passage: Passage) -> None:
+    async def _pass(self, passage: PassedExchange) -> None:
         spec, route, request = self._spec, self._inquiry.route, passage.request
         is_openai = spec.dialect in {"openai", "openrouter"}
         body = body_for(request, route, effort=spec.reasoning_effort, is_openai=is_openai)
         url = spec.below(f"/{RESPONSES}") if request.api == RESPONSES else spec.url
         async with self._response(url, body, request.headers) as response:
-            await Relay(passage, spec.name, self.received).read(response)
+            await AnswerRelay(passage, spec.name, self.received).read(response)
 
     async def _ask_plainly(self) -> None:
         spec, prompt = self._spec, self._inquiry.prompt

@@ -31,7 +31,7 @@ _NAME: Final = re.compile(r"[\w.-]{1,128}")
 
 
 @dataclass(frozen=True, slots=True)
-class Passage:
+class PassedExchange:
     """A request that passes, and the way back to its program.
 
     Attributes:
@@ -47,10 +47,10 @@ class Passage:
     clean: Callable[[str], Awaitable[str]]
 
 
-class Relay:
+class AnswerRelay:
     """Reads one answer into `received`, which gets its counts and its whole body."""
 
-    def __init__(self, passage: Passage, route: str, received: PartialAnswer) -> None:
+    def __init__(self, passage: PassedExchange, route: str, received: PartialAnswer) -> None:
         head = {"id": f"akshi-{secrets.token_hex(12)}", "created": wall_ms() // 1_000}
         self._passage, self._received = passage, received
         self._assembly = ASSEMBLIES[passage.request.api](route, head)
@@ -182,7 +182,7 @@ class Relay:
 
 
 def _written(value: Json) -> str:
-    """Return JSON that may hold halves of emoji, which `Passage.clean` mends."""
+    """Return JSON that may hold halves of emoji, which `PassedExchange.clean` mends."""
     return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
 
 

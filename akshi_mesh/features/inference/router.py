@@ -28,7 +28,7 @@ from akshi_mesh.features.inference.exchange import PLAIN, Exchange, Inquiry
 from akshi_mesh.features.inference.limits import lower_limit, route_for
 from akshi_mesh.features.inference.passing import may_take_prompt, passed_to, wants_marks
 from akshi_mesh.features.inference.patience import SILENCE_S
-from akshi_mesh.features.inference.relay import Passage
+from akshi_mesh.features.inference.relay import PassedExchange
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
@@ -70,7 +70,7 @@ from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.threads import in_thread_if
 from sandbox.ports import SecretsPort, StillAllowed
-from sandbox.rules.budget import MICRO_MAX, Money, Room
+from sandbox.rules.budget import MICRO_MAX, Headroom, Money
 from sandbox.rules.secrets import Redactor
 
 log = structlog.get_logger()
@@ -215,7 +215,7 @@ class Router:
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
         preferred = self.route(agent, replace(prompt, model=profile.prefer))
         if profile.max_cost is not None and preferred.max_tokens > TOKENS_USUAL:
-            room = Room(at_once=profile.max_cost.micro)  # a high limit alone changes no route
+            room = Headroom(at_once=profile.max_cost.micro)  # a high limit alone changes no route
             if (cheaper := preferred.within(room)).max_tokens >= TOKENS_USUAL:
                 preferred = cheaper
         why = self._why_not(agent, profile, preferred)
@@ -316,7 +316,7 @@ class Router:
         on_piece, passage, has_marks = on_text.get(), None, wants_marks(spec, prompt)
         if route.is_passed and prompt.original and (passed := passed_to(spec, prompt, state.mends)):
             clean = partial(self._without_secrets, agent, spec)
-            passage = Passage(passed, prompt.original, on_piece, redactors, clean)
+            passage = PassedExchange(passed, prompt.original, on_piece, redactors, clean)
         prompt, images = without_images(prompt, randomness.token_bytes(NONCE_BYTES))
         effort = prompt.reasoning_effort or spec.reasoning_effort
         prompt = replace(prompt, reasoning_effort=effort, original=None)

@@ -25,7 +25,7 @@ from sandbox.models.protocol import (
     line_of,
     request_in,
 )
-from sandbox.pacing.keep_alive import Ending, Write
+from sandbox.pacing.keep_alive import StreamEnd, Write
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
@@ -106,7 +106,7 @@ async def _embed(
 
 async def _write(
     calls: HostCalls, argument: bytes, asked: ProgramRequest, write: Write
-) -> Ending[WebResponse] | None:
+) -> StreamEnd[WebResponse] | None:
     """Ask the model, and write the events of its answer."""
     try:
         call = await calls.start(_PROMPT, argument, streams=True, original=asked.original)
@@ -118,7 +118,7 @@ async def _write(
         if own := asked.refusal_events(refusal):
             await write(own)
         line = line_of(("error", asked.protocol.refuse(refusal)), _encoded)
-        return Ending(_refusing(asked.protocol, refusal), line)
+        return StreamEnd(_refusing(asked.protocol, refusal), line)
     return None
 
 

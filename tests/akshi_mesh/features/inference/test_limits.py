@@ -5,7 +5,7 @@ import pytest
 from akshi_mesh.features.inference.limits import lower_limit, route_for
 from sandbox.capabilities.inference import read_prompt
 from sandbox.models.provider_refusals import read_refusal
-from sandbox.rules.budget import Account, Allowance, Money, Room, SpendPolicy, room
+from sandbox.rules.budget import Account, Allowance, Headroom, Money, SpendPolicy, room
 from tests.akshi_mesh.features.inference.test_providers import route_at, spec_of
 
 PRICES = ('price_in = "0.00USD"', 'price_out = "10.00USD"')  # ten micro-units a token
@@ -28,13 +28,13 @@ def route(*more, **asked):
     ],
 )
 def test_limit_follows_the_budget(asked, at_once, tokens, is_lowered):
-    found = route(**asked).within(Room(at_once))
+    found = route(**asked).within(Headroom(at_once))
     assert (found.max_tokens, found.ceiling.micro) == (tokens, 10 * tokens)
     assert found.is_lowered == is_lowered
 
 
 def test_limit_of_the_owner_is_a_cap_that_nothing_lowers():
-    found = route("max_tokens = 2000", max_tokens=32_000).within(Room(15_000))
+    found = route("max_tokens = 2000", max_tokens=32_000).within(Headroom(15_000))
     assert (found.max_tokens, found.is_lowered) == (2_000, True)
     assert lower_limit(found, read_refusal(400, {"error": "max_tokens is too large"})) is None
 
@@ -45,8 +45,8 @@ def test_room_is_the_least_that_any_cap_leaves():
 
     others = (Allowance("bob", usd(90), (usd(30),)),)
     account = Account((usd(10),), (usd(20),), usd(100), others)
-    assert room(SpendPolicy(usd(100), usd(50)), account, "USD") == Room(50, 60)
-    assert room(SpendPolicy(usd(40), usd(50)), account, "USD") == Room(30, 30)
+    assert room(SpendPolicy(usd(100), usd(50)), account, "USD") == Headroom(50, 60)
+    assert room(SpendPolicy(usd(40), usd(50)), account, "USD") == Headroom(30, 30)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.inference.config import RouterConfig
-from akshi_mesh.features.inference.relay import Passage, Relay
+from akshi_mesh.features.inference.relay import AnswerRelay, PassedExchange
 from akshi_mesh.features.inference.router import Router
 from sandbox.capabilities.inference import AskModel, on_text
 from sandbox.errors import ActFailed, FaultCode, RequestFailed
@@ -59,8 +59,10 @@ async def relayed(protocol, events):
             return (event if isinstance(event, str) else strict.framed(event, None)).encode()
 
     original = asked.original
-    passage = Passage(original.passed, original, lines.append, lambda: [Redactor(SEARCH)], clean)
-    await Relay(passage, "it", received).read(Pieces())
+    passage = PassedExchange(
+        original.passed, original, lines.append, lambda: [Redactor(SEARCH)], clean
+    )
+    await AnswerRelay(passage, "it", received).read(Pieces())
     return "".join(lines + original.last_events), received.passed
 
 
