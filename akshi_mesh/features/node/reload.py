@@ -41,6 +41,7 @@ CHANGES_LIVE: Final = frozenset(
         "[router]",
         "[proxy]",
         "[risk]",
+        "[deploy]",
     }
 )
 
