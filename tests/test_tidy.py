@@ -65,3 +65,8 @@ def test_adr_numbers_are_unique() -> None:
 )
 def test_pages_that_tend_to_become_logs_stay_short(page: str, bytes_max: int) -> None:
     assert (ROOT / page).stat().st_size <= bytes_max
+
+
+def test_no_page_has_the_marks_of_a_merge_conflict() -> None:
+    pages = [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")]
+    assert [page.name for page in pages if "\n<<<<<<< " in page.read_text()] == []
