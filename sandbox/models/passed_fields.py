@@ -100,7 +100,7 @@ _RUN_TOGETHER: Final = re.compile(
 )
 _WORDS: Final = re.compile(r"[A-Z]?[a-z0-9]+|[A-Z]+")
 _PLAIN_KEY: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
-_ADDRESS: Final = re.compile(r"://|^data:", re.IGNORECASE)
+_HAS_ADDRESS: Final = re.compile(r"://|^data:", re.IGNORECASE)
 _NAME_KEYS: Final = ("type", "kind", "name")
 
 
@@ -141,7 +141,7 @@ def is_harmless_beta(name: str) -> bool:
 
 def _holds_suspect(value: object) -> bool:
     if isinstance(value, str):
-        return bool(_ADDRESS.search(value[:4_096]))
+        return bool(_HAS_ADDRESS.search(value[:4_096]))
     if isinstance(value, list):
         return any(map(_holds_suspect, value))
     if not isinstance(value, dict):

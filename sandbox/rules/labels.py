@@ -28,7 +28,7 @@ BEGINS: Final = "it has read "  # begins the `why` of each question that a label
 PRIVATE_DATA: Final = "private data"
 SHOWN_CHARS_MAX: Final = 200  # of each list in a `why`; the request shows all destinations
 _SOURCE: Final = re.compile(
-    rf"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|{ATTACHMENT}|{HISTORY}"
+    r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|attachment|history"
 )
 _SCOPE: Final = re.compile(
     r"call-tool [^/\s*]+/[^\s*]+(?: to .+)?|send [^/\s]+/[^/\s*]+|charge .+ by \S+|append"

@@ -23,7 +23,7 @@ READING_MINUTES_MAX: Final = 60
 # A line that is no comment, no name of an event, and no ping. A proxy sends those for a dead model.
 _DATA: Final = re.compile(rb'^(?![:\r\n]|event:|data: ?\{"type": ?"(?:ping|keepalive)").', re.M)
 # Some servers begin their answer, without a word, before they have read the prompt.
-_WRITTEN: Final = re.compile(rb'(?:content|text|thinking|reasoning|arguments)": ?"[^"]')
+_WORD: Final = re.compile(rb'(?:content|text|thinking|reasoning|arguments)": ?"[^"]')
 
 
 class Patience:
@@ -57,7 +57,7 @@ class Patience:
     def heard(self, piece: bytes) -> None:
         """Note that a piece of the answer has arrived."""
         if _DATA.search(piece):
-            if self._reading_s and _WRITTEN.search(piece):
+            if self._reading_s and _WORD.search(piece):
                 self._reading_s = 0
             self._allow(self._silence_s + self._reading_s)
         else:

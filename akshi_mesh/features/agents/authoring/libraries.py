@@ -338,7 +338,7 @@ def _parsed(code: bytes) -> ast.Module:
     imports: list[ast.stmt] = []
     for line in filter(_IMPORT.match, map(bytes.strip, code.splitlines())):
         # Of a statement that goes on in the next line, the module is enough.
-        whole = re.sub(rb"^from (\S+) import .*[(\\].*", rb"import \1", line[:_LINE_BYTES_MAX])
+        whole = re.sub(rb"^from (\S+) import [^(\\]*[(\\].*", rb"import \1", line[:_LINE_BYTES_MAX])
         with suppress(SyntaxError):
             imports += ast.parse(whole).body
     return ast.Module(imports, [])

@@ -90,7 +90,7 @@ def test_an_agent_for_webassembly_stays_in_tier_1(tmp_path: Path, text: str) -> 
         ({"package.json": '{"dependencies":{"a":"1"}}'}, "", "not installed"),
         ({"pyproject.toml": "project.scripts.go = 'a b'"}, "", "--command"),
         ({"package.json": "[" * 99_999}, "", "package.json: "),
-        ({"pyproject.toml": "["}, "", "pyproject.toml: "),
+        ({"pyproject.toml": "["}, "", "pyproject.toml line 1: not toml"),
     ],
 )
 def test_a_refusal_says_why(tmp_path: Path, files: dict[str, str], given: str, why: str) -> None:
