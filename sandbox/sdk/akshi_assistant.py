@@ -366,7 +366,10 @@ class _Run:
             if reply.text.strip():
                 self.messages.append(reply.message)
             self.messages.append(_user(problem))
-        raise Unfinished(f"the assistant has no answer after {turns} turns")
+        remedy = "raise max_turns of the Assistant"
+        if turns < self._assistant._max_turns:
+            remedy = "its model repeats itself; use a larger one, or raise max_stalled_turns"
+        raise Unfinished(f"the assistant has no answer after {turns} turns: {remedy}")
 
     def _turns_left(self, turns: int) -> int:
         """Return how many answers of the model may follow after `turns`, if none has a new call."""
@@ -376,7 +379,8 @@ class _Run:
     def _ask(self) -> Reply:
         assistant = self._assistant
         if self._tokens >= assistant._max_tokens:
-            raise Unfinished(f"the assistant has no answer after {self._tokens} tokens")
+            remedy = "raise max_tokens of the Assistant"
+            raise Unfinished(f"the assistant has no answer after {self._tokens} tokens: {remedy}")
         if assistant._max_cost and self._micros >= assistant._max_cost[0]:
             raise Unfinished("the assistant has no answer for max_cost")
         reply = self._prompt()

@@ -144,7 +144,7 @@ def test_turns_are_limited(akshi: Any, play: Any) -> None:
         made.append(number)
 
     model = play(*([("count", {"number": number})] for number in range(99)))
-    with pytest.raises(akshi.Unfinished, match="after 5 turns"):
+    with pytest.raises(akshi.Unfinished, match="after 5 turns: raise max_turns"):
         akshi.Assistant("You count.", tools=[count], max_turns=5).run("go")
     assert made == [0, 1, 2, 3]
     assert "Answer now" in model.prompts[-1]["messages"][-1]["content"]
@@ -156,7 +156,7 @@ def test_only_stalled_turns_end_a_long_run(akshi: Any, play: Any) -> None:
     play(*([("add", {"a": number})] for number in range(20)), "done")
     assert clerk.run("go") == "done"
     model = play([("add", {"a": 1})])
-    with pytest.raises(akshi.Unfinished, match="after 4 turns"):
+    with pytest.raises(akshi.Unfinished, match=r"after 4 turns: .* raise max_stalled_turns"):
         clerk.run("go")
     assert "Answer now" in model.prompts[-1]["messages"][-1]["content"]
 
@@ -166,7 +166,7 @@ def test_the_default_limit_counts_only_paid_tokens(akshi: Any, play: Any) -> Non
     play([("add", {"a": 1})], "done").tokens_in = 200_000
     assert clerk.run("go") == "done"
     play([("add", {"a": 1})], "done", cost="0.3USD").tokens_in = 200_000
-    with pytest.raises(akshi.Unfinished, match="200010 tokens"):
+    with pytest.raises(akshi.Unfinished, match="200010 tokens: raise max_tokens"):
         clerk.run("go")
 
 
