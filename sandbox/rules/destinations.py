@@ -32,7 +32,7 @@ TEXT_ARGUMENTS: Final = frozenset(_TEXTS.split())
 _LINK: Final = re.compile(r"(?i)(?:[a-z]{1,16}://|www\.|\.[a-z]{2,24}/)[^\s<>\"')\]]+")
 _ADDRESS: Final = re.compile(r"[A-Za-z0-9._+-]+(@.+)")
 _BEGINS_WORD: Final = re.compile(r"(?<![\w@/%=&+~-])(?<!\w[.:?])")
-_ENDS_WORD: Final = re.compile(r"(?![\w@/%=&+~-]|[.:?]\w)")
+_ENDS_WORD: Final = re.compile(r"/?(?![\w@/%=&+~-]|[.:?]\w)")
 
 
 def split(arguments: Mapping[str, object]) -> tuple[tuple[str, ...], tuple[str, ...]]:

@@ -133,6 +133,19 @@ def _wanted_origin(text: str) -> str:
     return "" if origin == text else f"only scheme and host, as in {origin}"
 
 
+def believed(
+    rules: LabelRules, node: str, agent: str, *, is_outside: bool, is_private: bool
+) -> Label:
+    """Return the label of an agent's message, given the two bits that its node has sent.
+
+    A node that denies private data can only harm itself. That nobody has steered its agent is
+    believed only of this node, and of one in `trusted`.
+    """
+    is_trusted = node == "self" or f"peer:{node}" in rules.trusted
+    source = f"agent:{node}/{agent}"
+    return Label.of(source, is_outside=is_outside or not is_trusted, is_private=is_private)
+
+
 class Reach(StrEnum):
     """How far a call goes beyond its task."""
 
@@ -253,6 +266,12 @@ def objection(rules: LabelRules, label: Label, exit: Exit, typed: str = "") -> s
 def is_allowed(rules: LabelRules, exit: Exit, typed: str = "") -> bool:
     """Return whether a line of `allow` matches the call."""
     return _is_listed(rules, exit) or _may_get_anything(rules, exit, typed)
+
+
+def remedy(exit: Exit) -> str:
+    """Return the end of a refusal, for a call that no person can be asked about."""
+    line = exit.scopes[0] + (f"{destinations.TO}DESTINATION" if exit.is_tool else "")
+    return f"; to send it unasked, add {line!r} to [agents.labels] allow"
 
 
 def _is_listed(rules: LabelRules, exit: Exit) -> bool:
