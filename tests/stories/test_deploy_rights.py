@@ -91,7 +91,7 @@ def test_without_a_right_the_owner_sees_all_and_approves_and_both_logs_have_it(n
     target = wait_state(ann, "asked", "running")
     assert section(bob, "asked")["capabilities"] == {"inference": True, "journal": True}
     assert section(bob, "asked")["spend"] == {"daily": "1.00USD"}
-    assert section(bob, "asked")["limits"] == {"workers": 2}
+    assert section(bob, "asked")["limits"] == {"workers": 2, "fuel": 10**10}
     bob.must(*target.hint.split()[1:])
     assert ann.ask("bob/asked", "hi")["text"] == "version 1"
     world.wait_until(lambda: not ann.must("deploy", "status", "asked").err, "end of the hint")

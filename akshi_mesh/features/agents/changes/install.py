@@ -52,7 +52,7 @@ from akshi_mesh.features.agents.rights import (
 )
 from akshi_mesh.features.node import operations as node_operations
 from identity.errors import AkshiError
-from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
+from sandbox.agent_spec import FUEL_DEFAULT, MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing
 
 READY_S: Final = 120.0  # for the first worker; the trial has compiled its code
@@ -179,6 +179,8 @@ def _install(
         if manifest.schedule:
             edit.remove((*agent, "schedule"))
             edit.set((*agent, "schedule"), table_of(manifest.schedule))
+    if terms.deployer and edit.get((*agent, "limits", "fuel")) is None:
+        edit.set((*agent, "limits", "fuel"), FUEL_DEFAULT)  # unwritten, no ceiling would bound it
     current = _current(node, old) if old else None
     with _unpacked(node, store, package) as new:
         _write_version(edit, name, new, old)

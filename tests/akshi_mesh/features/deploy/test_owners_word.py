@@ -14,6 +14,7 @@ from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.service import ApprovedComponents
+from akshi_mesh.features.deploy.ceiling import LIMITS_FREE
 from akshi_mesh.features.deploy.review import Surroundings, request_text, review
 from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
@@ -78,6 +79,14 @@ def test_no_deployment_gives_back_what_the_owner_has_denied(bob):
     other_words = ("http_fetch:*.example", "http_fetch:GET a.example:8443/x", "a2a:self/*er")
     new = {"database", "a2a:self/writer", "a2a:cy/reader"}
     assert bob.deploy(*other_words, *new, "journal", daily="2.00USD") == new
+
+
+def test_headway_gives_a_deployed_agent_no_more_fuel_than_its_ceiling_has(bob):
+    home = bob.node.process.home
+    for wants in ((), ("journal",)):
+        bob.deploy(*wants)
+        (spec,) = load_config(home.config_path, home=home.path).agents
+        assert (spec.fuel, spec.renews_fuel) == (LIMITS_FREE["fuel"], False)
 
 
 def test_the_owner_takes_a_denial_back_with_allow_or_purge(bob):
