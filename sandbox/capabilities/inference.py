@@ -672,6 +672,8 @@ class Route:
         is_refused: the provider has refused a higher limit.
         is_passed: it gets the program's own request.
         cache_percent: for `Price.with_writes`.
+        plain: the same for the prompt alone, without marks and with at most the usual limit; None
+            unless the route is paid, and passing or marks raise its ceiling.
     """
 
     name: str
@@ -687,21 +689,34 @@ class Route:
     is_refused: bool = False
     is_passed: bool = False
     cache_percent: int = 0
+    plain: "Route | None" = field(default=None, compare=False)
 
     @property
     def is_lowered(self) -> bool:
         """Return True if the answer has a lower limit than the prompt names."""
         return self.max_tokens < (self.wanted_tokens or 0)
 
-    def within(self, room: Headroom) -> Self:
-        """Return the route with the highest limit that `room` pays for, but at least TOKENS_MIN."""
+    def within(self, room: Headroom) -> "Route":
+        """Return the route with the highest limit that `room` pays for, but at least TOKENS_MIN.
+
+        Passing and marks must not refuse or shorten an answer that `room` pays for without them.
+        """
+        found, plain = self._lowered(room), self.plain
+        if plain is None or not plain._fits(room):
+            return found
+        is_as_good = found._fits(room) and found.max_tokens >= plain.max_tokens
+        return found if is_as_good else replace(plain, why=self.why)
+
+    def _fits(self, room: Headroom) -> bool:
+        return self.ceiling is None or self.ceiling.micro <= room.at_once
+
+    def _lowered(self, room: Headroom) -> Self:
         ceiling_for, tokens = self.ceiling_for, self.max_tokens
         if ceiling_for is None:
             return self
-        # More than usual, which nobody has asked for, must leave money for other prompts.
-        while not self.wanted_tokens and tokens > TOKENS_USUAL:
-            if 4 * ceiling_for(tokens).micro <= room.today:
-                break
+        # More than usual must leave money for other prompts: a cancel costs all that is reserved.
+        parts = 2 if self.wanted_tokens else 4
+        while tokens > TOKENS_USUAL and parts * ceiling_for(tokens).micro > room.today:
             tokens = max(tokens // 2, TOKENS_USUAL)
         if ceiling_for(tokens).micro > room.at_once:
             paid = bisect.bisect(range(tokens), room.at_once, key=lambda n: ceiling_for(n).micro)
@@ -945,7 +960,7 @@ class AskModel(CallWithoutTarget):
         # By its name: the node might choose another route now than the one that was judged.
         named = replace(self.prompt, model=target or self.prompt.model)
         route = models.route(context.task.agent, named)
-        if route.ceiling_for is not None and context.reserved is not None:
+        if context.reserved is not None:
             route = route.within(Headroom(at_once=context.reserved.micro))
 
         def still_allowed() -> str | None:

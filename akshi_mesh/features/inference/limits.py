@@ -54,7 +54,17 @@ def route_for(spec: RouteSpec, prompt: Prompt) -> Route:
         return price.ceiling(tokens_in=tokens_in, tokens_out=tokens_out)
 
     elastic = ceiling_for if spec.is_elastic else None
-    return replace(route, ceiling=ceiling_for(tokens), ceiling_for=elastic)
+    plain = _plain(route, spec, prompt) if passed or own_percent else None
+    return replace(route, ceiling=ceiling_for(tokens), ceiling_for=elastic, plain=plain)
+
+
+def _plain(route: Route, spec: RouteSpec, prompt: Prompt) -> Route | None:
+    """Return `Route.plain`; None if the request has no prompt."""
+    if spec.price is None or (prompt.original is not None and prompt.original.problem):
+        return None
+    tokens = min(route.max_tokens, spec.max_tokens)
+    ceiling = spec.price.ceiling(tokens_in=prompt.tokens_max, tokens_out=tokens)
+    return replace(route, max_tokens=tokens, ceiling=ceiling, is_passed=False, cache_percent=0)
 
 
 def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
@@ -71,11 +81,8 @@ def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
         half = max(min(tokens // 2, TOKENS_USUAL), TOKENS_MIN)
         is_first = not route.is_refused and facts.code != TOO_LONG
         lower = max(named) if named and is_first else half
-    elif "prompt is too long" in words or facts.param in {
-        "messages",
-        "input",
-    }:  # whatever the limit is
-        return None
+    elif "prompt is too long" in words or facts.param in {"messages", "input"}:
+        return None  # whatever the limit is
     elif facts.code == TOO_LONG or _ABOUT_LENGTH.search(words):
         lower = TOKENS_USUAL if tokens > TOKENS_USUAL else TOKENS_MIN
     else:

@@ -214,9 +214,9 @@ class Router:
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
         preferred = self.route(agent, replace(prompt, model=profile.prefer))
-        if profile.max_cost is not None and preferred.max_tokens > TOKENS_USUAL:
-            room = Headroom(at_once=profile.max_cost.micro)  # a high limit alone changes no route
-            if (cheaper := preferred.within(room)).max_tokens >= TOKENS_USUAL:
+        if profile.max_cost is not None:  # a high limit, passing and marks alone change no route
+            cheaper = preferred.within(Headroom(at_once=profile.max_cost.micro))
+            if cheaper.max_tokens >= min(preferred.max_tokens, TOKENS_USUAL):
                 preferred = cheaper
         why = self._why_not(agent, profile, preferred)
         now_s = trio.current_time()
@@ -313,7 +313,8 @@ class Router:
         def redactors() -> list[Redactor]:
             return [self._secrets.redactor(user, spec.url) for user in (agent, spec.user)]
 
-        on_piece, passage, has_marks = on_text.get(), None, wants_marks(spec, prompt)
+        on_piece, passage = on_text.get(), None
+        has_marks = bool(route.cache_percent) and wants_marks(spec, prompt)
         if route.is_passed and prompt.original and (passed := passed_to(spec, prompt, state.mends)):
             clean = partial(self._without_secrets, agent, spec)
             passage = PassedExchange(passed, prompt.original, on_piece, redactors, clean)

@@ -205,10 +205,27 @@ def test_a_small_budget_lowers_the_limit_and_holds(passing):
     _, claude = passing.clients("poor", "0.02USD/day")
     claude.messages.create(model="claude", max_tokens=32_000, messages=SKY)
     assert 1_900 < passing.providers.bodies[-1]["max_tokens"] < 2_000
+    long = "x" * 20_000
+    claude.messages.create(model="claude", max_tokens=9, messages=SKY, extra_body={"x": long})
+    assert "x" not in passing.providers.bodies[-1]
     with pytest.raises(anthropic.APIStatusError, match="budget_exceeded"):
-        claude.messages.create(
-            model="claude", max_tokens=9, messages=SKY, extra_body={"x": "x" * 20_000}
-        )
+        claude.messages.create(model="claude", max_tokens=9, messages=SKY, system=long)
+
+
+@pytest.mark.parametrize(("model", "spend"), [("capped", "0.032"), ("claude", "0.052")])
+def test_a_budget_that_pays_only_for_the_plain_prompt_gets_that(passing, model, spend):
+    """Marks make the input a quarter dearer. Release 0.2 set none, and dropped a program's."""
+    gpt, claude = passing.clients(f"tight-{model}", f"{spend}USD/day")
+    rules = "x" * 10_000
+    if model == "claude":
+        system = [{"type": "text", "text": rules, **MARK}]
+        claude.messages.create(model=model, max_tokens=4_096, system=system, messages=SKY)
+    else:
+        messages = [{"role": "system", "content": rules}, *SKY]
+        gpt.chat.completions.create(model=model, messages=messages)
+    got = passing.providers.bodies[-1]
+    assert got["max_tokens"] == {"capped": 2_000, "claude": 4_096}[model]
+    assert "cache_control" not in json.dumps(got)
 
 
 def test_writes_to_the_cache_are_booked_by_their_lifetime(passing):

@@ -33,6 +33,11 @@ def test_limit_follows_the_budget(asked, at_once, tokens, is_lowered):
     assert found.is_lowered == is_lowered
 
 
+def test_a_high_limit_leaves_money_for_the_next_prompt():
+    found = route(max_tokens=64_000).within(Headroom(500_000, 500_000))
+    assert (found.max_tokens, found.is_lowered) == (16_000, True)
+
+
 def test_limit_of_the_owner_is_a_cap_that_nothing_lowers():
     found = route("max_tokens = 2000", max_tokens=32_000).within(Headroom(15_000))
     assert (found.max_tokens, found.is_lowered) == (2_000, True)
