@@ -8,7 +8,7 @@
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -45,12 +45,14 @@ class ModelRequest:
         is_streamed: whether the answer is sent as events.
         has_usage: whether the last event has the number of tokens.
         custom_tools: the names of the tools whose argument is one text for the program.
+        grouped_tools: `namespace` and `name` as the program has them, by the name in `prompt`.
     """
 
     prompt: Json
     is_streamed: bool
     has_usage: bool = False
     custom_tools: frozenset[str] = frozenset()
+    grouped_tools: Mapping[str, Json] = field(default_factory=dict)
 
     @property
     def model(self) -> str:

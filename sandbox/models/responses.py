@@ -4,6 +4,7 @@ The node keeps no conversations: each request has all messages, as these librari
 that run at OpenAI are refused: they would act outside the gate.
 """
 
+import hashlib
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -40,8 +41,9 @@ from sandbox.models.protocol import (
 )
 
 _TEXTS: Final = ("input_text", "output_text", "text")  # no set: a type may be any JSON value
-# Codex offers these unasked, and works without them. Only OpenAI has the last one.
-_OPTIONAL: Final = ("web_search", "tool_search", "image_generation", "namespace")
+# Codex offers these unasked, and works without them.
+_OPTIONAL: Final = ("web_search", "tool_search", "image_generation")
+_NAME_CHARS_MAX: Final = 64  # of a tool, at every provider
 _ADDED: Final = "additional_tools"
 _INCOMPLETE: Final = {  # the reasons, by the end of an answer
     **dict.fromkeys(CUT_OFF, "max_output_tokens"),
@@ -70,7 +72,7 @@ def read_responses(body: object) -> ModelRequest:
         items = [{"role": "system", "content": body["instructions"]}, *items]
     form = table_of(table_of(body.get("text") or {}, "text").get("format") or {}, "format")
     optional = optional_tools(body)
-    tools = [one for one in _offered(body) if one.get("type") not in optional]
+    tools, grouped = _flattened([one for one in _offered(body) if one.get("type") not in optional])
     prompt: Json = {
         "messages": _messages(items),
         "model": model_of(body),
@@ -86,6 +88,7 @@ def read_responses(body: object) -> ModelRequest:
         without_none(prompt),
         is_streamed=body.get("stream") is True,
         custom_tools=custom_names(tools, prompt["tools"] or ()),
+        grouped_tools=grouped,
     )
 
 
@@ -99,6 +102,34 @@ def _offered(body: Json) -> list[Json]:
     items = [] if isinstance(body.get("input"), str) else list_of(body, "input")
     holders = (body, *(one for one in items if table_of(one, "input").get("type") == _ADDED))
     return [table_of(tool, "tools") for one in holders for tool in list_of(one, "tools")]
+
+
+def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
+    """Return the tools without their namespaces, which only OpenAI has; and `grouped_tools`."""
+    tools, grouped = [], {}
+    for one in offered:
+        if one.get("type") != "namespace":
+            tools.append(one)
+            continue
+        for tool in (table_of(member, "tools") for member in list_of(one, "tools")):
+            place = {"namespace": one.get("name"), "name": tool.get("name")}
+            if not all(isinstance(part, str) for part in place.values()):
+                raise MalformedInput("tools: want a name for a namespace and for its tools")
+            grouped[name := _flat_name(place)] = place
+            tools.append(tool | {"name": name})
+    return tools, grouped
+
+
+def _flat_name(item: Json) -> Any:
+    """Return the name under which the model knows the tool that `item` names."""
+    namespace, name = item.get("namespace"), item.get("name")
+    if not isinstance(namespace, str) or not isinstance(name, str) or namespace == "functions":
+        return name  # the instructions of Codex name the tools of `functions` alone
+    flat = f"{namespace}__{name}"
+    if len(flat) <= _NAME_CHARS_MAX:
+        return flat
+    mark = hashlib.sha256(flat.encode(errors="replace")).hexdigest()[:8]
+    return f"t{mark}_{flat[len(mark) + 2 - _NAME_CHARS_MAX :]}"
 
 
 def _messages(items: list[Any]) -> list[Json]:
@@ -144,7 +175,7 @@ def _add(messages: list[Json], message: Json) -> None:
 
 
 def _call(item: Json, arguments: ArgumentReader) -> Json:
-    call = {"id": item.get("call_id"), "name": item.get("name")}
+    call = {"id": item.get("call_id"), "name": _flat_name(item)}
     if item["type"] == "custom_tool_call":
         return call | {"arguments": {"input": item.get("input")}}
     return call | {"arguments": arguments.read(str(item.get("arguments") or ""))}
@@ -172,7 +203,9 @@ def _content(content: object) -> tuple[str, list[Json]]:
 
 
 def _choice(choice: object) -> object:
-    return choice_of(choice.get("type"), choice) if isinstance(choice, dict) else choice
+    if not isinstance(choice, dict):
+        return choice
+    return choice_of(choice.get("type"), choice | {"name": _flat_name(choice)})
 
 
 class ResponsesWriter(ModelWriter):
@@ -268,6 +301,7 @@ class ResponsesWriter(ModelWriter):
 
     def _call(self, number: int, call: Json) -> Json:
         item = {"call_id": call["id"], "name": call["name"], "status": "completed"}
+        item |= self._request.grouped_tools.get(call["name"], {})
         if call["name"] in self._request.custom_tools:
             item |= {"type": "custom_tool_call", "input": custom_input(call["arguments"])}
             return {"id": f"ctc_{self._id}{number}", **item}

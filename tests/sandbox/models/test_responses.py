@@ -122,3 +122,33 @@ def test_the_arguments_of_all_tool_calls_share_one_limit() -> None:
     with pytest.raises(MalformedInput, match="in the arguments of tool calls"):
         read_responses({"model": "small", "input": items})
     read_responses({"model": "small", "input": items[:3]})
+
+
+@pytest.mark.parametrize("stream", [False, True])
+@pytest.mark.parametrize("namespace", ["functions", "clock", "mcp__" + "x" * 59])
+def test_the_tools_of_a_namespace_reach_the_model_and_its_calls_come_back(namespace, stream):
+    """Codex 0.177 has all its tools in namespaces of `additional_tools`."""
+    group = {"type": "namespace", "name": namespace, "description": "", "tools": [TOOL]}
+    groups = [group, group | {"name": "other"}]
+    given = [{"type": "additional_tools", "role": "developer", "tools": groups}]
+    given.append({"role": "user", "content": "Rain?"})
+    name, other = (one["name"] for one in read_responses(body(given)).prompt["tools"])
+    assert name.endswith("weather")
+    assert other == "other__weather"
+    asked = []
+    create = client(ANSWER | {"tool_calls": [CALL | {"name": name}]}, asked).responses.create
+    said = create(**body(given), stream=stream)
+    call = (list(said)[-1].response if stream else said).output[-1]
+    assert (call.namespace, call.name) == (namespace, "weather")
+    create(**body([*given, call, {"type": "function_call_output", "call_id": "c1", "output": "x"}]))
+    assert asked[-1]["messages"][-2]["tool_calls"][0]["name"] == name
+
+
+@pytest.mark.parametrize("tool", [{"type": "mcp", "name": "far"}, TOOL | {"name": []}])
+def test_a_namespace_hides_no_tool_of_the_provider_and_no_wrong_name(tool):
+    with pytest.raises(MalformedInput, match="tools: "):
+        read_responses(body("Rain?", tools=[{"type": "namespace", "name": "n", "tools": [tool]}]))
+
+
+def body(given, **more):
+    return {"model": "small", "input": given, **more}
