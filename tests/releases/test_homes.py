@@ -23,6 +23,7 @@ from sync.storage.database import Database
 from sync.storage.migrations import FORMAT
 from sync.support import RELEASE
 from tests.releases.nodes import FIXTURES, RELEASES, ROOT, Node, unpack_home, wait_for
+from tests.releases.programs import OLD
 from tests.releases.record import READS, SECRET
 
 BACKUPS = [one for one in RELEASES if (FIXTURES / one / "backup.akshi").exists()]
@@ -138,6 +139,23 @@ def test_a_backup_is_restored(release, tmp_path):
         check_past(node, facts)
         check_agents(node, facts)
         assert node.post("status")["tasks_held"] == len(facts["unfinished"]) + ("parked" in facts)
+        assert defaults_in(node) == {"0.1" if release == OLD else "0.3"}
+
+
+@pytest.mark.slow
+def test_the_defaults_of_0_1_outlast_a_second_backup(tmp_path):
+    since_ms = facts_of(OLD)["ended_ms"] + 60_000
+    first, second = (Node(tmp_path / name, since_ms=since_ms) for name in ("first", "second"))
+    first.with_passphrase("restore", FIXTURES / OLD / "backup.akshi")
+    with first.running():
+        first.with_passphrase("backup", tmp_path / "again.akshi")
+    second.with_passphrase("restore", tmp_path / "again.akshi")
+    with second.running():
+        assert defaults_in(second) == {"0.1"}
+
+
+def defaults_in(node):
+    return {agent["defaults"] for agent in node.post("agents_list")}
 
 
 @pytest.mark.parametrize("release", RELEASES)
