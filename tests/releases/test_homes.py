@@ -142,7 +142,6 @@ def test_a_backup_is_restored(release, tmp_path):
         assert defaults_in(node) == {"0.1" if release == OLD else "0.3"}
 
 
-@pytest.mark.slow
 def test_the_defaults_of_0_1_outlast_a_second_backup(tmp_path):
     since_ms = facts_of(OLD)["ended_ms"] + 60_000
     first, second = (Node(tmp_path / name, since_ms=since_ms) for name in ("first", "second"))
