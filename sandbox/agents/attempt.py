@@ -679,7 +679,7 @@ class WorkerSession(Generic[CallerT]):
                 f"{lost}: {how}",
                 is_violation=how.violation,
                 may_retry=how.was_lost,
-                was_killed=how.signal == signal.SIGKILL and not self._is_native,
+                was_killed=how.signal == signal.SIGKILL,
             )
 
     async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
@@ -695,7 +695,7 @@ class WorkerSession(Generic[CallerT]):
                 outcome = self._outcome_of(await self._serve_calls(frame))
             except Exception as failure:  # raised when the started calls are settled
                 self._failure = self._failure or failure
-            if isinstance(self._failure, WorkerLost) and not self._is_native:
+            if isinstance(self._failure, WorkerLost):
                 await self._wait_acts_ended()
             if self._started:
                 self.attempt.abandon()

@@ -220,7 +220,7 @@ class ProgramProcess:
         return untaken
 
     async def _run(self, first: ProgramTask) -> Faulted | GuestReturned | None:
-        """Return the outcome of the tasks that are left, or None if the node ended the program."""
+        """Return the outcome of the tasks that are left, or None if the program was killed."""
         image = self.image
         try:
             has_changed = await trio.to_thread.run_sync(image.folder.stamp) != image.stamp
@@ -260,7 +260,10 @@ class ProgramProcess:
         if code == SIGNALLED + signal.SIGSYS:
             self.how, self.is_killed = Exit(signal=signal.SIGSYS), True
             return None
-        return output.outcome(code, memory_mb=self._memory_bytes >> 20)
+        outcome = output.outcome(code, memory_mb=self._memory_bytes >> 20)
+        # As by the kernel for lack of memory; in a microVM, that is the memory of the agent itself.
+        was_killed = code == SIGNALLED + signal.SIGKILL and image.machine is None
+        return None if was_killed and isinstance(outcome, GuestReturned) else outcome
 
     async def _ask_all(self, sockets: JailSockets) -> None:
         """Give each task to the A2A server that the program is."""

@@ -4,6 +4,7 @@ import json
 import math
 import os
 import re
+import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -25,7 +26,7 @@ from sandbox.runtimes.native.runtime import NativeRuntime
 from sync.tasks.messages import DEPTH_MAX
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
 from tests.sandbox.fakes import spec
-from tests.sandbox.runtimes.native_world import FOUND, Clerk, native, needs_jail
+from tests.sandbox.runtimes.native_world import FOUND, Clerk, Weather, native, needs_jail
 
 
 @needs_jail
@@ -306,6 +307,44 @@ async def test_a_program_that_fails_says_why(clerk: Clerk, folder: Path) -> None
     await clerk.start(native(folder, 'raise SystemExit("no idea")'))
     failed = await clerk.run()
     assert failed == AttemptFailed("guest-error", "the program ended with exit code 1: no idea")
+
+
+@needs_jail
+@pytest.mark.parametrize("ending", ["answer(None)", "serve(answer)"])
+async def test_a_killed_program_runs_again_and_repeats_no_request(
+    nursery: trio.Nursery, folder: Path, monkeypatch: pytest.MonkeyPatch, ending: str
+) -> None:
+    code = f"""{ASK}
+    from akshi_agent import serve
+    def answer(task):
+        print(said := ask("https://api.example.org/order", b"tea")[:4])
+        return said
+    {ending}
+    """
+    clerk, fetch, orders = Clerk(nursery, COMMAND), Weather.fetch, []
+
+    async def kill_the_program(weather, order):
+        orders.append(order.body)
+        (process,) = clerk.runtime._processes.running
+        os.kill(process.pid, signal.SIGKILL)
+        await process.ended.wait()
+        return await fetch(weather, order)
+
+    monkeypatch.setattr(Weather, "fetch", kill_the_program)
+    shop = EndpointRule.parse("POST api.example.org/order")
+    await clerk.start(native(folder, code, endpoints=(shop,), restart_backoff_s=0.01))
+    assert await clerk.run() == AttemptCompleted('[{"text":"POST"}]')
+    assert orders == [b"tea"]
+
+
+@needs_jail
+async def test_a_program_that_is_always_killed_fails(nursery: trio.Nursery, folder: Path) -> None:
+    clerk = Clerk(nursery, COMMAND)
+    code = "import os; os.kill(os.getpid(), 9)"
+    await clerk.start(native(folder, code, restart_backoff_s=0.01))
+    failed = await clerk.run()
+    assert isinstance(failed, AttemptFailed)
+    assert "lost 3 times" in failed.why
 
 
 @needs_jail
