@@ -19,7 +19,7 @@ from akshi_mesh.cli.session import LOCK_PATIENCE_S, START_S, Session, command
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.process.background import fork_until_ready, logging_to
 from akshi_mesh.process.home import HomeBusy
-from akshi_mesh.process.late_address import MAY_COME_LATE
+from akshi_mesh.process.late_address import MAY_COME_LATE, is_missing
 from akshi_mesh.process.restart import Restart, was_restarted
 
 if TYPE_CHECKING:
@@ -146,6 +146,7 @@ def _run_locked(
         options.keep(is_watched=detach or sys.stderr.isatty())
         print_ready(session, status)
         _print_missing_setup(config, status)
+        _print_missing_addresses(config)
         if leave is not None:
             leave()
         if log is not None:
@@ -191,6 +192,19 @@ def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
         if peer is not None and peer["state"] != "linked" and not peer["address"]:
             output.note(f"no address of {peer['name'] or wanted} is known yet")
             output.hint(f"akshi-node trust add {wanted} --address HOST:PORT")
+
+
+def _print_missing_addresses(config: "Config") -> None:
+    """Name each `bind` that this machine lacks; the node runs without it."""
+    from akshi_mesh.config.listener import ListenerConfig
+
+    if MAY_COME_LATE.get():
+        return
+    sections = config.sections.values()
+    hosts = {one.bind for one in sections if isinstance(one, ListenerConfig) and one.enabled}
+    for host in filter(is_missing, sorted(hosts)):
+        output.note(f"this machine has no address {host}, so the node serves nothing there")
+        output.hint("change `bind` in runtime.toml, or start the node with --await-address")
 
 
 def _try_to_link(session: Session, peers: tuple[str, ...]) -> None:

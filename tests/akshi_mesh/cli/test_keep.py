@@ -103,6 +103,8 @@ LATE = """
 set -e
 ip link set lo up
 $NODE run && exit 9 || test $? = 2
+$NODE run --listen off --detach 2>&1 | grep 'no address 10.9.8.7' || { $NODE stop; exit 8; }
+$NODE stop
 $NODE run --await-address --detach
 trap '$NODE stop' EXIT
 $NODE doctor | grep 'no address 10.9.8.7'
