@@ -320,7 +320,7 @@ def resume(
         str | None, Option(metavar="NAME", help="Resume all interrupted tasks of this agent.")
     ] = None,
 ) -> None:
-    """Run a task again that was interrupted when the node stopped or crashed.
+    """Run a task again that a stop or a crash has interrupted.
 
     Example: akshi-node task resume 9b1c02de
     """
