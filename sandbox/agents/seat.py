@@ -169,7 +169,6 @@ class Seat:
             context.answers.earlier_calls,
             store_answers,
             self._free_slot,
-            context.join_process,
         )
 
     def cancel(self) -> None:

@@ -20,9 +20,7 @@ from sandbox.capabilities.base import (
     from_one_to,
     text_up_to,
 )
-from sandbox.capabilities.labels import JOURNAL, labels_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
-from sandbox.rules.labels import Exit, Flow, Reach
 
 Mode = Literal["keyword", "vector", "hybrid"]
 MODES: Final[tuple[Mode, ...]] = ("keyword", "vector", "hybrid")
@@ -110,12 +108,6 @@ class AppendEntry(CallWithoutTarget):
     def read(cls, tag: str, text: str) -> Self:
         return cls(text_up_to("tag", tag, TAG_CHARS_MAX), entry_text(text))
 
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        if not labels_of(context).of_entries(agent.name).outside:
-            return Flow(writes=JOURNAL)
-        shared = Exit(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
-        return Flow(exit=shared, writes=JOURNAL)
-
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         return context.ports.journals.stage(
             agent=context.task.agent,
@@ -128,13 +120,7 @@ class AppendEntry(CallWithoutTarget):
 
 
 @dataclass(frozen=True, slots=True)
-class _Read(CallWithoutTarget):
-    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
-        return Flow(labels_of(context).of_entries(agent.name), reads=JOURNAL)
-
-
-@dataclass(frozen=True, slots=True)
-class ReadEntries(_Read):
+class ReadEntries(CallWithoutTarget):
     """Return entries after a cursor."""
 
     name = "journal.read"
@@ -162,7 +148,7 @@ class ReadEntries(_Read):
 
 
 @dataclass(frozen=True, slots=True)
-class SearchEntries(_Read):
+class SearchEntries(CallWithoutTarget):
     """Return the entries that best match some words."""
 
     name = "journal.search"
@@ -191,7 +177,7 @@ class SearchEntries(_Read):
 
 
 @dataclass(frozen=True, slots=True)
-class SearchByMeaning(_Read):
+class SearchByMeaning(CallWithoutTarget):
     """Return the entries that best match a query by words, by meaning, or by both."""
 
     name = "journal.find"

@@ -15,7 +15,6 @@ from sandbox.capabilities.base import (
     WaitTerms,
     entry_text,
     from_one_to,
-    no_flow,
 )
 from sandbox.errors import MalformedInput
 
@@ -33,7 +32,6 @@ class ReportProgress(CallWithoutTarget):
     example = ("half done",)
     capability = None
     effect = Effect.LOCAL
-    flow = no_flow
     is_at_once = True
     is_kept = True
 
@@ -58,7 +56,6 @@ class AskCancelled(CallWithoutTarget):
     name = "task.is-cancelled"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
     is_at_once = True
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
@@ -72,7 +69,6 @@ class WriteLog(CallWithoutTarget):
     name = "task.log"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
     is_at_once = True
 
     level: str
@@ -96,7 +92,6 @@ class TellTime(CallWithoutTarget):
     name = "task.now"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
     is_at_once = True
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
@@ -110,7 +105,6 @@ class DrawRandom(CallWithoutTarget):
     name = "task.random"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
     is_at_once = True
 
     count: int
@@ -130,7 +124,6 @@ class Wait(CallWithoutTarget):
     name = "task.wait"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
 
     timeout_ms: int
 
@@ -158,7 +151,6 @@ class Next(CallWithoutTarget):
     name = "task.next"
     capability = None
     effect = Effect.NONE
-    flow = no_flow
 
     timeout_ms: int
 

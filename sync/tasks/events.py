@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, Protocol
 from identity.envelope import Envelope
 from identity.trust import Scope
 from sync.messages import LinkDown, LinkRoom, LinkUp
-from sync.tasks.label_bits import LabelBits
 from sync.tasks.messages import Outcome, Receipt
 from sync.tasks.rows import Outgoing, ReceivedTask, SentTask
 from sync.tasks.states import TaskState
@@ -70,11 +69,10 @@ class EnvelopeFromFuture:
 
 @dataclass(frozen=True, slots=True)
 class AttemptEnded:
-    """The attempt of a `StartAttempt` has an outcome; `label` is what the task has read."""
+    """The attempt of a `StartAttempt` has an outcome."""
 
     task_id: bytes
     outcome: Outcome
-    label: LabelBits | None = None
 
 
 @dataclass(frozen=True, slots=True)

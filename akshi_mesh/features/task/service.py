@@ -625,8 +625,6 @@ def build(
         clock=now,
         tracer=node.ports.tracer,
     )
-    node.ports.conversations = ConversationAdapter(
-        node.mesh, node.secrets.redactor, now, node.hooks.label_bits
-    )
+    node.ports.conversations = ConversationAdapter(node.mesh, node.secrets.redactor, now)
     node.client_removed.insert(0, service.release)
     return service
