@@ -14,7 +14,7 @@ the call. Messages to other nodes leave after the commit.
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
@@ -30,13 +30,21 @@ from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.spend import SpendPort
 from sandbox.errors import Fault
-from sandbox.pacing.drain import OpenActs
 from sandbox.pacing.spans import OFF, Tracer
 from sandbox.rules.approvals import Decision, Question
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.secrets import Injection, Redactor
+
+if TYPE_CHECKING:
+    from sandbox.pacing.drain import OpenActs
+
+
+def _open_acts() -> "OpenActs":
+    from sandbox.pacing.drain import OpenActs  # it loads trio, which commands do without
+
+    return OpenActs()
 
 
 @dataclass(frozen=True, slots=True)
@@ -306,4 +314,4 @@ class Ports:
     parking: ParkingPort | None = None
     on_cancel: OnCancelPort | None = None
     tracer: Tracer = OFF
-    acts: OpenActs = field(default_factory=OpenActs)
+    acts: "OpenActs" = field(default_factory=_open_acts)

@@ -14,5 +14,7 @@ def test_no_default_of_a_release_has_changed():
     today = set(subprocess.check_output(command, text=True).splitlines())
     then = {line for one in RELEASES for line in (one / "defaults.txt").read_text().splitlines()}
     excused = (HERE / "fixtures/superseded_defaults.txt").read_text().splitlines()
+    # The signature of an enumeration is Python's own, and differs between its versions.
+    then = {line for line in then if not line.endswith("(names) = None")}
     assert len(RELEASES) >= 2
     assert sorted(then - today - set(excused)) == []

@@ -211,6 +211,6 @@ def test_signal_before_the_loop_ends_the_process() -> None:
 def test_endless_dns_lookup_does_not_delay_the_end() -> None:
     """The resolver's thread is left alone; neither the loop nor the interpreter waits for it."""
     text = "from akshi_mesh.http import dial; dial._getaddrinfo = lambda host: time.sleep(60)"
-    with program("await client.Resolver()('slow.example')", first=text) as process:
+    with program("await dial.Resolver()('slow.example')", first=text) as process:
         code, said = end_of(process)
     assert (code, said) == (0, "told SIGTERM\nended\n")

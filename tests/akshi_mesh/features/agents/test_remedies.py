@@ -165,7 +165,7 @@ def test_an_own_device_uses_every_agent_and_a_client_is_told_what_it_lacks(mesh)
 def test_a_peer_sees_that_an_agent_is_stopped_and_its_task_says_so(mesh):
     ada, bob, _ = mesh
     send = [*COMMAND, "task", "send", "ada/clerk", "hi", "--timeout", "2m", "--home", bob.home]
-    health = {"state": "stopped", "version": "1.2", "running": 0, "waiting": 1}
+    health = {"state": "stopped", "version": "1.2", "running": 0, "waiting": 1, "parked": 0}
 
     def listed():
         found = bob.must("agents", "list", "ada", "--json").objects

@@ -101,7 +101,7 @@ def answers_for_official_clients(node, model):
         result = {"type": "tool_result", "tool_use_id": blocks[-1].id, "content": "sunny"}
         turns = [{"role": "assistant", "content": blocks}, {"role": "user", "content": [result]}]
         message = other.messages.create(messages=[asked, *turns], **wish)
-    return [chat.choices[0].message.content, response.output_text, message.content[0].text]
+    return [chat.choices[0].message.content, response.output_text, message.content[-1].text]
 
 
 def test_stopped_node_gets_a_tested_route_with_prices_and_a_stored_key(node, providers):

@@ -66,6 +66,9 @@ class FixedNode:
         self.reload = FixedReload()
         self.stopped = trio.Event()
 
+    def under_way(self, agent: str | None) -> str:
+        return ""
+
     def status(self) -> shapes.NodeStatus:
         return {
             "did": DID,

@@ -16,7 +16,7 @@ def test_a_node_that_knows_of_its_revocation_names_it(monkeypatch, revoked, hint
         me=b"me",
         secrets=None,
         links=SimpleNamespace(brokers=SimpleNamespace(), use_brokers=lambda _urls: None),
-        hooks=SimpleNamespace(broker_login=lambda _url: "login"),
+        hooks=SimpleNamespace(members=lambda: SimpleNamespace(broker_login=lambda _url: "login")),
         trust=SimpleNamespace(members=SimpleNamespace(is_revoked=revoked.__contains__)),
         config=SimpleNamespace(mesh=SimpleNamespace(brokers=())),
         follow=lambda _follower: None,
