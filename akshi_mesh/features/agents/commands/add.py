@@ -91,6 +91,9 @@ class Choices:
     signer: str | None = None
     takes_settings: bool = False
     has_labels: bool = False
+    instructions: str | None = None
+    model: str | None = None
+    has_python: bool = False
     defaults: Defaults | None = None
 
 
