@@ -204,7 +204,7 @@ def test_new_project_may_use_an_empty_directory(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("manifest", "why"),
     [
-        ("name =", "Invalid value|at line"),
+        ("name =", "line 1: not toml"),
         ('name = "a"', "want exactly two texts"),
         ('name = "a"\nlang = "python"\nrun = "rm"', "want exactly two texts"),
         ('name = 7\nlang = "python"', "want exactly two texts"),
