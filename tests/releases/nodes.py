@@ -38,7 +38,8 @@ def installed(commit):
     if not (folder / ".installed").exists():
         files = subprocess.check_output(["git", "archive", commit], cwd=ROOT)
         with tarfile.open(fileobj=io.BytesIO(files)) as archive:
-            archive.extractall(folder, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # 3.11.2 has none
+            archive.extractall(folder)
         install = ("pip", "install", "--python", ".venv")
         for words in (
             ("venv", "--clear", "--python", sys.executable, ".venv"),
@@ -69,7 +70,8 @@ def drop_runtime(home, commit):
 def unpack_home(commit, home):
     """Write the home of a release's fixtures, as the release has left it."""
     with tarfile.open(FIXTURES / commit / "home.tar.xz") as archive:
-        archive.extractall(home, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # 3.11.2 has none
+        archive.extractall(home)
     data, file = _runtime_of(commit, home)
     if data and file.parent.exists():
         file.write_bytes(data)

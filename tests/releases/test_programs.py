@@ -21,7 +21,8 @@ RESULTS = {
 def running(release, work):
     """Yield the running node in the home of a release, with the results of its programs."""
     with tarfile.open(FIXTURES / release / "programs.tar.xz") as archive:
-        archive.extractall(work, filter="tar")
+        archive.extraction_filter = getattr(tarfile, "tar_filter", None)  # 3.11.2 has none
+        archive.extractall(work)
     node = Node(work / "home")
     with serving(programs.patience_s(release)) as server:
         config = programs.config(release, server.url)
