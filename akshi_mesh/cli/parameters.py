@@ -49,7 +49,6 @@ def _click_parameter(
     if parameter.default is not parameter.empty:
         shared["default"] = parameter.default
     if isinstance(option, Argument):
-        shared["required"] = parameter.default is parameter.empty
         return _Argument([parameter.name], nargs=-1 if is_list else 1, **shared)
     names = option.names or (f"--{parameter.name.replace('_', '-')}",)
     return click.Option(
