@@ -92,6 +92,7 @@ nav:
       - docs/spec/journal.md
       - docs/spec/agent-abi.md
       - docs/spec/approvals.md
+      - docs/spec/labels.md
       - docs/spec/audit.md
       - docs/spec/grants.md
       - docs/spec/blobs.md

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from sandbox.ports import SecretsPort
     from sandbox.rules.budget import Money, SpendPolicy
     from sync.storage.database import Database
+    from sync.tasks.label_bits import LabelBits
     from sync.tasks.views import TaskView
 
 SpentToday = tuple[bool, Sequence[tuple[str, "Money"]]]
@@ -137,6 +138,8 @@ class NodeHooks:
         self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
         # The hash of the token of `did:key:…/client.NAME`; empty for that of another node.
         self.token_of_client: Hook[[str], bytes] = Hook(lambda _: b"")
+        # What a running task has read; None if its agent has no labels.
+        self.label_bits: Hook[[bytes], LabelBits | None] = Hook(lambda _: None)
         # True if something looks for the addresses of peers.
         self.has_discovery: Hook[[], bool] = Hook(lambda: False)
         # Called with an agent that is an A2A server, and what its card says.

@@ -14,6 +14,7 @@ from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.config.model import Config
 from akshi_mesh.feature import CORE, FEATURES, each, has, load
+from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
 from akshi_mesh.features.agents.running.host import AgentHost
 from akshi_mesh.features.approvals import service as approvals
@@ -223,6 +224,7 @@ class NodeServices(NodeContext):
         )
         self.ports = self._agent_host.ports
         on_cancel.attach(self)
+        self._agent_host.attempts.labels = labels.attach(self, self._policy.mesh_journals)
         self._services["agents"] = self._agent_host.service
         self.supervisor = self._agent_host.supervisor
         self._policy.places = self.supervisor.places

@@ -18,6 +18,7 @@ from sandbox.rules.approvals import HASHED_IF_SET, ApprovalRule
 from sandbox.rules.budget import SpendPolicy
 from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
 from sandbox.rules.endpoint import EndpointRule
+from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
@@ -56,6 +57,7 @@ PACKAGE_RUNNERS: Final[Mapping[tuple[str, ...], Literal["npm", "pypi"]]] = {
 }
 _NOT_HASHED: Final = {"hashed": False}  # so that open questions outlast an upgrade
 Ask = Literal["risk", "writes", "always"]
+World = Literal["own", "web", "both"]
 
 
 def why_no_variable(name: str, value: str) -> str | None:
@@ -93,6 +95,7 @@ class McpServerSpec:
         env_secrets: variables that it gets from the vault, with the names of their secrets.
         ask: the calls that wait for a person: those of the agent's rule for their "risk", all
             "writes" (every tool that the owner has not confirmed as reading), or "always".
+        world: what it reaches, for labels: the owner's "own" data, the public "web", or "both".
     """
 
     GONE: ClassVar[Mapping[str, str]] = {
@@ -115,6 +118,7 @@ class McpServerSpec:
     env_values: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     env_secrets: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
     ask: Ask = field(default="risk", metadata=HASHED_IF_SET)
+    world: World = field(default="both", metadata=HASHED_IF_SET)
     renews_timeout: bool = field(default=True, metadata=_NOT_HASHED)
 
     def __post_init__(self) -> None:
@@ -302,6 +306,7 @@ class AgentSpec:
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     description: str = field(default="", metadata=HASHED_IF_SET)
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a text is a name
+    labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
     version: str = field(default="", metadata=_NOT_HASHED)  # for people; the CID decides what runs
     has_workers: bool = field(default=False, metadata=_NOT_HASHED)  # its owner has written them
     defaults: Defaults | None = field(default=None, metadata=_NOT_HASHED)

@@ -26,6 +26,7 @@ from sandbox.capabilities.database import DatabasePort
 from sandbox.capabilities.http_fetch import HttpPort
 from sandbox.capabilities.inference import ModelPort
 from sandbox.capabilities.journal import JournalPort
+from sandbox.capabilities.labels import LabelPort
 from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.spend import SpendPort
@@ -313,5 +314,6 @@ class Ports:
     conversations: ConversationPort | None = None
     parking: ParkingPort | None = None
     on_cancel: OnCancelPort | None = None
+    labels: LabelPort | None = None
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

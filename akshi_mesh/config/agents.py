@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Annotated, Any, ClassVar, Final
 
+from akshi_mesh.config.labels import check_sources, read_labels
 from akshi_mesh.config.section import ConfigFiles, Fits, Parsed, Section, WrongValue
 from identity.cbor import Between, Length
 from identity.trust import Capability
@@ -134,6 +135,7 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
     """
     agents: dict[str, AgentSpec] = {}
     secrets: list[SecretSource] = []
+    labelled: list[tuple[Section, AgentSpec]] = []
     for section in root.tables("agents", limit=AGENTS_MAX):
         spec, named = _read_agent(section, voters=voters)
         secrets += named
@@ -144,6 +146,9 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
             if spec.name.lower() in agents:
                 section.wrong("name", why=f"agent {spec.name!r} is there twice")
             agents[spec.name.lower()] = spec
+            labelled += [(section.table("labels"), spec)] if spec.labels else []
+    for table, spec in labelled:
+        check_sources(table, spec, agents.values())
     _refuse_replaceable(root, agents.values())
     return tuple(agents.values()), secrets
 
@@ -204,6 +209,7 @@ def _read_agent(
             "approval": _read_approval(section, granted, voters=voters),
             "spend": _read_spend(section, granted),
             "mcp_servers": _read_mcp_servers(section),
+            "labels": read_labels(section),
         },
     )
     if server is None:

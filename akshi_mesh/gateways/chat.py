@@ -24,7 +24,7 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
 from akshi_mesh.gateways.a2a.large import stored
 from akshi_mesh.gateways.continuation import continued, message_id_of
-from akshi_mesh.gateways.transcript import Transcript
+from akshi_mesh.gateways.transcript import Transcript, without_images
 from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.models.protocol import Json
@@ -56,9 +56,10 @@ class AgentChat:
             while not (task["final"] or task["question"]):
                 task = await self._wait(task["id"], WAIT_S, shown=offset if is_streamed else None)
                 if piece := task.get("piece"):
+                    safe = self._safe(piece, after=shown[-1] if shown else "")
                     shown.append(piece)
                     offset += len(piece)
-                    yield ModelPart(piece)
+                    yield ModelPart(safe)
         finally:
             if not (task["final"] or task["question"]):  # nobody could fetch the answer
                 with trio.CancelScope(shield=True), suppress(ControlError):
@@ -66,6 +67,9 @@ class AgentChat:
         yield ModelPart(
             reply=await self._reply(task, "".join(shown), before if is_streamed else "")
         )
+
+    def _safe(self, text: str, *, after: str = "") -> str:
+        return text if self._caller.gets_images else without_images(text, after=after)
 
     async def _wait(self, task_id: str, wait_s: float, *, shown: int | None) -> TaskInfo:
         call = self._api.call
@@ -138,10 +142,11 @@ class AgentChat:
         else:  # clients do not ask again after either status
             is_refused = task["state"] == TaskState.REJECTED
             code = FaultCode.NOT_ALLOWED if is_refused else FaultCode.UNKNOWN
-            return ModelReply(None, code, f"task {task['id'][:8]}: {task['why'] or task['state']}")
+            why = self._safe(task["why"] or task["state"])
+            return ModelReply(None, code, f"task {task['id'][:8]}: {why}")
         said = await self._text_of(task["id"], parts)
         rest = min(rest_of(said, shown=shown), rest_of(said, shown=before + shown), key=len)
-        text = shown + rest or said
+        text = self._safe(shown + rest or said)
         usage = {"tokens_in": 0, "tokens_out": 0}
         return ModelReply({"text": text, "finish": "stop", "usage": usage, "cost": None})
 

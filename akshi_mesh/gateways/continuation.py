@@ -20,7 +20,7 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
-from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
+from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of, without_images
 from sandbox.pacing.rate import settle
 
 CONVERSATIONS_MAX: Final = 100  # the latest ones of a program with an agent can be continued
@@ -135,5 +135,5 @@ def _overlap(one: str, other: str) -> bool:
 
 def _shows(message: ChatMessage, text: str) -> bool:
     """Return True if `message` is what the program has made of the agent's `text`."""
-    shown, said = message.text.strip(), text.strip()
+    shown, said = without_images(message.text).strip(), without_images(text).strip()
     return said in shown or bool(shown and said.endswith(shown))

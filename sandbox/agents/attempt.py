@@ -113,6 +113,7 @@ from sandbox.ports import (
     TaskRun,
 )
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, Decision, Question, TimedOut
+from sandbox.rules.labels import Exit, remedy
 from sandbox.runtimes.base import Worker
 
 log = structlog.get_logger()
@@ -246,7 +247,7 @@ class Attempt:
             await opened.wait_admitted()
         except ActFailed as cancelled:
             return cancelled.fault
-        answer = await self._play_in_span(request)
+        answer = opened.labelled(await self._play_in_span(request))
         self.context.note_answer(call, answer)
         self._trace(request, answer)
         if request.function.capability is not None and not opened.is_replayed:
@@ -489,7 +490,7 @@ class Attempt:
             state = self.context.state(step.request)
             question = self.context.question(step.request, step.verdict, state)
         await self.agent_context.share.settle()
-        await self._require_displayable(question)
+        await self._require_displayable(question, state.exit)
         answer = call.waited(self._ports.approvals.ask(question))
         keys = (question.subject.nonce,)
         waiting = WaitTerms("a person's approval", keys, is_long=True, is_for_person=True)
@@ -497,7 +498,7 @@ class Attempt:
             return await call.wait_with_clock_paused(answer)
         return TimedOut()
 
-    async def _require_displayable(self, question: Question) -> None:
+    async def _require_displayable(self, question: Question, exit: Exit) -> None:
         """Raise ActFailed if a person cannot or must not see the whole request.
 
         A password that can be guessed is not refused: see `SecretsPort.leaks`.
@@ -505,7 +506,7 @@ class Attempt:
         size = len(question.request)
         if size > SHOWN_BYTES_MAX:
             why = f"a person must read the request: {size} bytes, at most {SHOWN_BYTES_MAX}"
-            raise ActFailed(FaultCode.INVALID, why)
+            raise ActFailed(FaultCode.INVALID, why + (remedy(exit) if question.why else ""))
         secrets = self._ports.secrets
         if secrets and await secrets.leaks(
             question.subject.agent, question.request, are_sent=False

@@ -15,17 +15,27 @@ import trio
 from sandbox.agents.answers import WaitMark
 from sandbox.agents.mounts import Mount
 from sandbox.capabilities.base import LONG_WAIT_MS, Deny, Effect, HostCall, NeedApproval, WaitTerms
-from sandbox.errors import ActFailed, FaultCode
+from sandbox.errors import ActFailed, Fault, FaultCode, PortRefused
 from sandbox.gate import Request, decide, holds
 from sandbox.hostcall import answer_bytes_max
 from sandbox.ports import Grants
 from sandbox.rules.budget import KILL_SWITCH, Money
+from sandbox.rules.labels import NO_EXIT, Flow, Reach
 from sandbox.rules.permissions import Use, refusal
 
 if TYPE_CHECKING:
     from sandbox.agents.task_context import TaskContext
 
 AnswerT = TypeVar("AnswerT")
+# In a replay, these are taken for the gate's own refusals, which only the node or a person words.
+_OWN_REFUSALS = frozenset(
+    {
+        FaultCode.CAPABILITY_DENIED,
+        FaultCode.NOT_ALLOWED,
+        FaultCode.APPROVAL_DENIED,
+        FaultCode.APPROVAL_TIMEOUT,
+    }
+)
 
 
 class OpenHostCall:
@@ -56,6 +66,7 @@ class OpenHostCall:
         self._node = node = shared.agent_context.host_context
         self.me, self.resolve = node.me, node.resolve
         self.began_ms = node.wall_ms()
+        self._is_performed = False
         self._woken: trio.Event | None = None
 
     async def perform(self, target: str) -> str:
@@ -67,6 +78,9 @@ class OpenHostCall:
         request, self.spent = self.request, None
         with self._counted(target):
             await self._refuse_leak()
+            if (tracker := self._shared.tracker) is not None:
+                tracker.before(self.flow())
+            self._is_performed = True
             with self._shared.performing(self):
                 answer = await request.call.perform(self, target)
         # Escaping makes an answer longer than the limit that it was checked with before. An answer
@@ -200,14 +214,52 @@ class OpenHostCall:
             trio.to_thread.run_sync(function, abandon_on_cancel=True, limiter=limiter)
         )
 
+    # --- labels -----------------------------------------------------------------------------------
+
+    def flow(self) -> Flow:
+        """Return what the call reads and where it sends, by the current rules."""
+        return self.request.call.flow(self._agent_context.spec, self)
+
+    def labelled(self, answer: str | Fault) -> str | Fault:
+        """Return `answer` once the task has its label; a fault if that cannot be stored."""
+        if (tracker := self._shared.tracker) is None:
+            return answer
+        if isinstance(answer, Fault) and not self._may_have_words(answer):
+            return answer
+        text = answer if isinstance(answer, str) else ""
+        try:
+            tracker.after(self.request.call, self.flow(), self.number, text)
+        except PortRefused as refused:
+            return Fault(FaultCode.UNKNOWN, f"its label cannot be stored: {refused.fault.why}")
+        return answer
+
+    def _may_have_words(self, fault: Fault) -> bool:
+        """Return whether a source may have worded `fault`, and not the node alone."""
+        return self._is_performed or (self.is_replayed and fault.code not in _OWN_REFUSALS)
+
+    def pass_label(self, subtask: str) -> None:
+        if (tracker := self._shared.tracker) is not None:
+            tracker.pass_on(bytes.fromhex(subtask))
+
     # --- rules ------------------------------------------------------------------------------------
 
     def refusal(self, call: HostCall) -> str | None:
         state = self._shared.state(self.request)
+        if (tracker := self._shared.tracker) is not None:
+            flow = call.flow(self._agent_context.spec, self)
+            # The server has worded a redirect. Only a body would take the guest's data along.
+            state = replace(state, exit=NO_EXIT if flow.exit.reach is Reach.LOOKS else flow.exit)
         verdict = decide(self.agent, replace(self.request, call=call), state)
         if isinstance(verdict, NeedApproval):  # the approval was for another call
             return "it needs an approval of its own"
-        return verdict.reason if isinstance(verdict, Deny) else None
+        if isinstance(verdict, Deny):
+            return verdict.reason
+        if tracker is not None:  # the stored answer does not tell which hosts have worded it
+            try:
+                tracker.after(call, Flow(flow.source), self.number, "")
+            except PortRefused as refused:
+                return refused.fault.why
+        return None
 
     def still_allowed(self) -> str | None:
         return self._node.stopped or self._why_withdrawn()

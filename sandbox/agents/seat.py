@@ -169,6 +169,7 @@ class Seat:
             context.answers.earlier_calls,
             store_answers,
             self._free_slot,
+            context.join_process,
         )
 
     def cancel(self) -> None:

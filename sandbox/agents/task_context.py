@@ -23,7 +23,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from secrets import token_hex
 from typing import Any, Final, Protocol, TypeVar
@@ -33,6 +33,7 @@ import trio
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, fingerprint
 from sandbox.agents.answers import AnswerMemory, WaitMark
+from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.audit import AuditEvent, AuditRecord, AuditWriter
@@ -53,7 +54,9 @@ from sandbox.ports import Grants, Ports, TaskRun
 from sandbox.rules.approvals import Question, RiskTable, Subject, digest_of, nonce_of
 from sandbox.rules.budget import Account, Cost, room
 from sandbox.rules.headway import Headway
+from sandbox.rules.labels import Label
 from sandbox.rules.permissions import Permissions
+from sandbox.runtimes.base import ProcessLabel
 
 # The share of the loop's time that the calls of one agent may use. An agent that floods the node
 # with calls gets less than half a core.
@@ -355,7 +358,29 @@ class TaskContext:
         self._end_by_s = math.inf
         self._headway = Headway()
         self._in_vain_s = 0.0  # in failed calls to servers, since the last headway
+        self._tracker = None if self.agent.labels is None else self._new_tracker()
+        if self._tracker is None and self.ports.labels is not None:
+            self.ports.labels.leave(task.id)  # an earlier attempt may have had labels
         self.extend_deadline()
+
+    @property
+    def tracker(self) -> LabelTracker | None:
+        """The label of the task; None while its agent has had no labels in this attempt."""
+        if self._tracker is None and (self.agent_context.spec.labels or self.agent.labels):
+            self._tracker = self._new_tracker()
+            self._tracker.grow(Label.unknown("calls from before its labels"), "earlier calls")
+        return self._tracker
+
+    def _new_tracker(self) -> LabelTracker:
+        assert self.ports.labels is not None, "a node that has agents has labels"
+        return LabelTracker(self.task, self.ports.labels, lambda: self.agent_context.spec)
+
+    def join_process(self, process: ProcessLabel) -> None:
+        """Share the label with the native process that gets the task."""
+        if self._tracker is None:
+            process.label |= Label.unknown("tasks from before its labels")
+        else:
+            self._tracker.join_process(process)
 
     def open(self, request: Request, *, is_started: bool = False) -> OpenHostCall:
         """Return the context of a new call; the caller removes it from `calls`."""
@@ -388,7 +413,7 @@ class TaskContext:
         account = self._account(preview.cost, permissions)
         if preview.cost is not None and preview.within is not None:
             preview = preview.within(room(self.agent.spend, account, preview.cost.money.currency))
-        return NodeState(
+        state = NodeState(
             node.me,
             node.resolve,
             node.stopped,
@@ -405,6 +430,14 @@ class TaskContext:
             newer=self.newer,
             facts=preview.facts,
         )
+        if (tracker := self.tracker) is None:
+            return state
+        try:
+            exit = self.calls[request.number].flow().exit
+        except PortRefused as unreadable:
+            return replace(state, problem=unreadable.fault)
+        typed = tracker.typed_for(exit, request.number)
+        return replace(state, label=tracker.label, exit=exit, typed=typed)
 
     @property
     def newer(self) -> Rules | None:
@@ -415,7 +448,10 @@ class TaskContext:
 
     def question(self, request: Request, verdict: NeedApproval, state: NodeState) -> Question:
         """Return the question for a person; it expires with the task at the latest."""
-        shown = canonical(request, verdict.target)
+        shown, why = canonical(request, verdict.target), verdict.why
+        if why and self._tracker is not None:
+            self._tracker.note_question(request.call, state.exit)
+            why += self._tracker.hint
         return Question(
             subject=self.subject(request, state, verdict.target, shown),
             request=shown,
@@ -426,6 +462,7 @@ class TaskContext:
             quorum=verdict.rule.quorum,
             task_id=self.task.id,
             number=request.number,
+            why=why,
         )
 
     def subject(

@@ -31,10 +31,13 @@ from sandbox.capabilities.base import (
     NodeState,
     Resolve,
     WaitTerms,
+    no_flow,
 )
 from sandbox.capabilities.conversation import conversations_of
+from sandbox.capabilities.labels import labels_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
+from sandbox.rules.labels import NO_FLOW, Carrier, Exit, Flow, Reach
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.permissions import Use
 
@@ -259,6 +262,15 @@ class SendTask(HostCall):
             f"{self.to} is not in [agents.peers] allowed of agent {agent.name}",
         )
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        node = self.to.did(me=context.me, resolve=context.resolve) or self.to.node
+        labels, name = labels_of(context), self.to.agent
+        if node == context.me and labels.has_labels(name):
+            return NO_FLOW  # the label goes along, and holds there
+        named = f"{labels.name_of(node)}/{name}"
+        scopes = (self.scope(f"{node}/{name}"), self.scope(named))
+        return Flow(exit=Exit(Reach.SENDS, f"agent:{named}", scopes))
+
     async def perform(self, context: CallContext, target: str) -> str:
         task = context.task
         blobs = context.ports.blobs if SCHEME in self.parts_json else None
@@ -277,6 +289,8 @@ class SendTask(HostCall):
         )
         if blobs is not None:
             blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(made))
+        if target.startswith(f"{context.me}/"):
+            context.pass_label(made)
         return made
 
     def answered(self, context: CallContext, answer: str) -> None:
@@ -306,6 +320,11 @@ class ReplyToTask(CallWithoutTarget):
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
         return Use(Capability.A2A, is_any=True)
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        if self.id not in context.sent:
+            return NO_FLOW  # `perform` refuses it
+        return SendTask(address_of(context.sent[self.id]), self.parts_json).flow(agent, context)
+
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         if self.id not in context.sent:
             raise ActFailed(FaultCode.INVALID, f"{self.id} was not sent by this task")
@@ -322,6 +341,8 @@ class ReplyToTask(CallWithoutTarget):
         port.reply(task.id, context.number, to=self.id, parts_json=self.parts_json)
         if blobs is not None:
             blobs.share(task.id, self.parts_json, task_id=bytes.fromhex(self.id))
+        if send.to.node == context.me:
+            context.pass_label(self.id)
         return self.id
 
 
@@ -350,6 +371,9 @@ class WaitForTasks(CallWithoutTarget):
 
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
         return Use(Capability.A2A, is_any=True)
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(carrier=Carrier.SUBTASK)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         # The wait is limited by the guest's timeout and the expiry of its task.
@@ -393,6 +417,7 @@ class CancelTask(CallWithoutTarget):
     example = ("0" * 64,)
     capability = Capability.A2A
     effect = Effect.LOCAL
+    flow = no_flow
     is_at_once = True
 
     id: str

@@ -19,6 +19,7 @@ from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules.approvals import ApprovalRule, Risk, RiskTable
 from sandbox.rules.budget import Account, Cost, Headroom, Money
+from sandbox.rules.labels import CLEAN, NO_EXIT, NO_FLOW, Exit, Flow, Label
 from sandbox.rules.permissions import Permissions, Use
 
 if TYPE_CHECKING:
@@ -70,11 +71,12 @@ class Allow:
 
 @dataclass(frozen=True, slots=True)
 class NeedApproval:
-    """The call may happen after the approval that `rule` requires."""
+    """The call may happen after the approval that `rule` requires; `why` is a label's reason."""
 
     target: str
     risk: Risk
     rule: ApprovalRule
+    why: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,9 @@ class NodeState:
         newer: the current rules, if they have changed since the task began; they must allow the
             call, too.
         facts: more for the audit record of the call.
+        label: what the task has read, if its agent has labels.
+        exit: where the call sends, likewise.
+        typed: the text that a person has written to the task, if it may free the call.
     """
 
     me: str
@@ -134,6 +139,9 @@ class NodeState:
     risks: RiskTable = _NOTHING_JUDGED
     newer: Rules | None = None
     facts: tuple[tuple[str, str], ...] = ()
+    label: Label = CLEAN
+    exit: Exit = NO_EXIT
+    typed: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -246,6 +254,10 @@ class CallContext(Protocol):
         ...
 
     def mount(self, root: str) -> "ReadableDirectory": ...
+
+    def pass_label(self, subtask: str) -> None:
+        """Give a task of this node the label of this one, if any, in the open transaction."""
+        ...
 
     def may_use(self, use: Use) -> bool:
         """Return whether the nodes that this work is for may do `use`, too."""
@@ -436,6 +448,10 @@ class HostCall:
         """Return the target that the agent's allowlist allows, or the reason to refuse it."""
         raise NotImplementedError  # no function is allowed by default
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        """Return what the call reads and where it sends; asked only if the agent has labels."""
+        raise NotImplementedError  # no function is harmless by default
+
     def scope(self, target: str) -> str:
         """Return the narrowest kind of call that an owner can allow for always, such as one tool.
 
@@ -455,6 +471,10 @@ class HostCall:
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:  # noqa: ARG002 - the default
         """Return whether a person must approve the call, or None if its risk decides that."""
         return None
+
+    def is_waived_by_labels(self, agent: AgentSpec) -> bool:  # noqa: ARG002 - the default
+        """Return whether a line of [agents.labels] for the call also answers `asks`."""
+        return False
 
     def use(self, target: str, state: NodeState) -> Use:
         """Return the facts that are compared with the grants of the nodes that the work is for."""
@@ -477,6 +497,11 @@ class HostCall:
         """Handle the answer, including one that an earlier attempt got."""
 
 
+def no_flow(self: HostCall, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG001 - a method
+    """Return the `flow` of a function that reads no source, and sends only to the task's sender."""
+    return NO_FLOW
+
+
 @dataclass(frozen=True, slots=True)
 class CallWithoutTarget(HostCall):
     """Base class of functions without an allowlist: the capability is enough."""
@@ -488,6 +513,8 @@ class CallWithoutTarget(HostCall):
 @dataclass(frozen=True, slots=True)
 class Unreadable(HostCall):
     """A call with invalid arguments. It is refused only after the check of the capability."""
+
+    flow = no_flow
 
     why: str
 

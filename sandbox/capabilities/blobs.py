@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from identity.blobs import PIECE_BYTES
-from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect
+from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect, no_flow
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.hostcall import Call
@@ -60,6 +60,7 @@ class UseBlob(CallWithoutTarget):
     name = "task.blob"
     capability = None
     effect = Effect.STAGED
+    flow = no_flow  # a task holds only the blobs of messages whose label it has
     json_bytes_max = 2 * CALL_BYTES_MAX
 
     cid: str

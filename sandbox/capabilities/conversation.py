@@ -10,6 +10,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from identity.blobs import SCHEME
+from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import (
     CallContext,
     CallWithoutTarget,
@@ -17,9 +18,11 @@ from sandbox.capabilities.base import (
     WaitTerms,
     entry_text,
     from_one_to,
+    no_flow,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
+from sandbox.rules.labels import Carrier, Flow
 
 if TYPE_CHECKING:
     from sandbox.ports import TaskRun
@@ -100,6 +103,9 @@ class AskSender(CallWithoutTarget):
             raise MalformedInput(f"want parts, and a timeout_ms from 0 to {TIMEOUT_MS_MAX}")
         return cls(guest_json.check_parts(question.get("parts")), True, timeout_ms)
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(carrier=Carrier.REPLY)
+
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         port, task_id, number = conversations_of(context), context.task.id, context.number
         if not self.parts_json:
@@ -139,6 +145,7 @@ class WriteText(CallWithoutTarget):
     name = "task.write"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
     is_at_once = True
 
     text: str
@@ -171,6 +178,9 @@ class ReadHistory(CallWithoutTarget):
     @classmethod
     def read(cls, limit: int) -> Self:
         return cls(from_one_to("limit", limit, HISTORY_MAX))
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(carrier=Carrier.HISTORY)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         port = context.ports.conversations

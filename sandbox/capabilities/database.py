@@ -17,7 +17,9 @@ from sandbox.capabilities.base import (
     Declaration,
     Effect,
 )
+from sandbox.capabilities.labels import DATABASE
 from sandbox.errors import ActFailed, FaultCode
+from sandbox.rules.labels import Flow
 from sandbox.rules.sql import Statement, read_statement
 
 
@@ -56,6 +58,9 @@ class QueryDatabase(_RunSql):
     past_tense = "read its database"
     example = ("SELECT text FROM notes WHERE id = ?", [1])
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(reads=DATABASE)
+
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         query = _databases(context).query
         return await context.waited(query(context.task.agent, context.task.id, self.statement))
@@ -68,6 +73,9 @@ class ChangeDatabase(_RunSql):
     name = "database.execute"
     past_tense = "changed its database"
     example = ("INSERT INTO notes (text) VALUES (?)", ["buy milk"])
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(reads=DATABASE, writes=DATABASE)  # the number of rows tells of the data
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         execute = _databases(context).execute

@@ -32,6 +32,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import json_cbor
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, EndpointRule, Url
+from sandbox.rules.labels import Exit, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
@@ -55,6 +56,11 @@ _ASCII = "".join(map(chr, range(0x20, 0x7F)))
 _CHARSET_CHARS_MAX: Final = 64  # IANA's names have at most 45
 _ALIASES: Final = encodings.aliases.aliases
 _CHARSETS: Final = frozenset((*_ALIASES, *_ALIASES.values(), "cp875"))  # all that need a look
+
+# What urllib, requests and httpx add to each request. It can spell nothing but a version.
+_USUAL_HEADER: Final = re.compile(
+    r"accept: \*/\*|user-agent: (?:Python-urllib/3|python-requests/2|python-httpx/0)\.\d\d(?:\.\d)?"
+)
 
 # Headers that a guest may not set, with the reasons.
 _REFUSED: Final = {
@@ -374,6 +380,20 @@ class Fetch(HostCall):
         )
         more += ["payment"] if self.pays else []
         return " with ".join((f"{request.method} {request.url.origin}", *more))
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        """Return the host as outside; as private, too, if it gets a secret or is not public."""
+        request, url, secrets = self.request, self.request.url, context.ports.secrets
+        rules = (rule for rule in agent.endpoints if rule.covers(url, request.method))
+        has_secret = secrets is not None and secrets.are_known_to(url)
+        is_private = has_secret or any(rule.is_private for rule in rules)
+        source, scope = Label.of(url.origin, is_outside=True, is_private=is_private), self.scope("")
+        if request.method not in _BODILESS or scope != f"{request.method} {url.origin}":
+            return Flow(source, Exit(Reach.SENDS, url.origin, (scope,)))
+        headers = (f"{name.lower()}: {value}" for name, value in request.headers)
+        own = [header for header in headers if not _USUAL_HEADER.fullmatch(header)]
+        values = (url.origin if url.target == "/" else str(url), *own)
+        return Flow(source, Exit(Reach.LOOKS, url.origin, (scope,), is_reading=True, values=values))
 
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
         return Use(Capability.HTTP_FETCH, url=self.request.url, method=self.request.method)

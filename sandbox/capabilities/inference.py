@@ -42,6 +42,7 @@ from sandbox.capabilities.base import (
     HostCall,
     NodeState,
     Unreadable,
+    no_flow,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json
@@ -849,6 +850,7 @@ class AskModel(CallWithoutTarget):
     past_tense = "asked a model"
     capability = Capability.INFERENCE
     effect = Effect.OUTSIDE
+    flow = no_flow  # the owner has chosen who sees the prompts
     is_repeatable = True
     has_other_targets = True
     json_bytes_max = PROMPT_BYTES_MAX

@@ -20,7 +20,9 @@ from sandbox.capabilities.base import (
     from_one_to,
     text_up_to,
 )
+from sandbox.capabilities.labels import JOURNAL, labels_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.rules.labels import Exit, Flow, Reach
 
 Mode = Literal["keyword", "vector", "hybrid"]
 MODES: Final[tuple[Mode, ...]] = ("keyword", "vector", "hybrid")
@@ -108,6 +110,12 @@ class AppendEntry(CallWithoutTarget):
     def read(cls, tag: str, text: str) -> Self:
         return cls(text_up_to("tag", tag, TAG_CHARS_MAX), entry_text(text))
 
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        if not labels_of(context).of_entries(agent.name).outside:
+            return Flow(writes=JOURNAL)
+        shared = Exit(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
+        return Flow(exit=shared, writes=JOURNAL)
+
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         return context.ports.journals.stage(
             agent=context.task.agent,
@@ -120,7 +128,13 @@ class AppendEntry(CallWithoutTarget):
 
 
 @dataclass(frozen=True, slots=True)
-class ReadEntries(CallWithoutTarget):
+class _Read(CallWithoutTarget):
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        return Flow(labels_of(context).of_entries(agent.name), reads=JOURNAL)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadEntries(_Read):
     """Return entries after a cursor."""
 
     name = "journal.read"
@@ -148,7 +162,7 @@ class ReadEntries(CallWithoutTarget):
 
 
 @dataclass(frozen=True, slots=True)
-class SearchEntries(CallWithoutTarget):
+class SearchEntries(_Read):
     """Return the entries that best match some words."""
 
     name = "journal.search"
@@ -177,7 +191,7 @@ class SearchEntries(CallWithoutTarget):
 
 
 @dataclass(frozen=True, slots=True)
-class SearchByMeaning(CallWithoutTarget):
+class SearchByMeaning(_Read):
     """Return the entries that best match a query by words, by meaning, or by both."""
 
     name = "journal.find"

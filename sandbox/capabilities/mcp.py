@@ -4,6 +4,7 @@ The arguments of a call are parsed strictly, so that none escapes the risk table
 in one spelling, and keys that differ only by case or alphabet are refused.
 """
 
+import json
 import re
 import unicodedata
 from collections.abc import Sequence
@@ -11,7 +12,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
 from identity.trust import Capability
-from sandbox.agent_spec import SERVER_NAME, TOOL_NAME, AgentSpec
+from sandbox.agent_spec import SERVER_NAME, TOOL_NAME, AgentSpec, McpServerSpec
 from sandbox.capabilities.base import (
     Allow,
     CallContext,
@@ -21,9 +22,12 @@ from sandbox.capabilities.base import (
     Effect,
     HostCall,
     NodeState,
+    no_flow,
 )
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
+from sandbox.rules import destinations
+from sandbox.rules.labels import Exit, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
@@ -199,6 +203,7 @@ class ShowTools(HostCall):
     past_tense = "listed the tools of"
     capability = Capability.MCP
     effect = Effect.READ
+    flow = no_flow  # the owner has pinned the words of the tools
 
     asked: ListTools
 
@@ -267,6 +272,36 @@ class UseTool(HostCall):
     def asks(self, agent: AgentSpec, state: NodeState) -> bool | None:
         ask = next(spec.ask for spec in agent.mcp_servers if spec.name == self.asked.server)
         return None if ask == "risk" else ask == "always" or READS not in state.fields
+
+    def is_waived_by_labels(self, agent: AgentSpec) -> bool:
+        return any(
+            one.name == self.asked.server and one.ask == "writes" for one in agent.mcp_servers
+        )
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
+        server = next((one for one in agent.mcp_servers if one.name == self.asked.server), None)
+        tools = context.ports.tools
+        is_reading = tools is not None and tools.is_reading(agent.name, self.asked)
+        return self.flow_of(server, is_reading=is_reading)
+
+    def flow_of(self, server: McpServerSpec | None, *, is_reading: bool) -> Flow:
+        """Return the `flow` at `server`; None if it is not configured any more."""
+        name, world = f"mcp:{self.asked.server}", server.world if server else "both"
+        source = Label.of(name, is_outside=True, is_private=world != "web")
+        has_network = server is None or server.network or server.url is not None
+        if is_reading and (world == "own" or not has_network):
+            return Flow(source, reads=name)
+        values, texts = destinations.split(json.loads(self.asked.arguments_json))
+        exit = Exit(
+            Reach.SENDS if has_network else Reach.CHANGES,
+            f"mcp:{self.target}",
+            (self.scope(self.target),),
+            is_tool=True,
+            is_reading=is_reading,
+            values=values,
+            texts=texts,
+        )
+        return Flow(source, exit, reads=name, writes="" if is_reading else name)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         async def call_tool() -> str:

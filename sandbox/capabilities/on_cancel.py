@@ -7,7 +7,7 @@ the request over beforehand: as the body of an `http-fetch.fetch` for ORIGIN, li
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, Self
 
-from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect
+from sandbox.capabilities.base import CallContext, CallWithoutTarget, Effect, no_flow
 from sandbox.capabilities.http_fetch import read_fetch
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
@@ -34,6 +34,7 @@ class OnCancel(CallWithoutTarget):
     past_tense = "left a request for its cancellation"
     capability = None
     effect = Effect.LOCAL
+    flow = no_flow  # an agent with a url has no labels
     is_at_once = True
     is_kept = True
 

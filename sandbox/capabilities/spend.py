@@ -18,9 +18,11 @@ from sandbox.capabilities.base import (
     Declaration,
     Effect,
     HostCall,
+    no_flow,
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.rules.budget import INFERENCE, PAYEE_CHARS_MAX, Account, Cost, Money, check_rail
+from sandbox.rules.labels import Exit, Flow, Reach
 
 if TYPE_CHECKING:
     from sandbox.ports import Grants, Ports
@@ -159,6 +161,7 @@ class AskBalance(CallWithoutTarget):
     example = ()
     capability = Capability.SPEND
     effect = Effect.READ
+    flow = no_flow
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         async def balance() -> str:
@@ -176,6 +179,7 @@ class AskPrice(CallWithoutTarget):
     example = ({"amount_micros": 500_000, "currency": "EUR", "rail": "ledger", "payee": "shop"},)
     capability = Capability.SPEND
     effect = Effect.READ
+    flow = no_flow
 
     cost: Cost
 
@@ -220,6 +224,9 @@ class Pay(CallWithoutTarget):
     def scope(self, target: str) -> str:  # noqa: ARG002 - a payment has none
         cost = self.charge.cost
         return HostCall.scope(self, f"{cost.payee} by {cost.rail}")
+
+    def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
+        return Flow(exit=Exit(Reach.SENDS, f"payee:{self.charge.cost.payee}", (self.scope(""),)))
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - as its base
         return CallPreview(cost=self.charge.cost)

@@ -15,6 +15,7 @@ from sandbox.capabilities.base import (
     WaitTerms,
     entry_text,
     from_one_to,
+    no_flow,
 )
 from sandbox.errors import MalformedInput
 
@@ -32,6 +33,7 @@ class ReportProgress(CallWithoutTarget):
     example = ("half done",)
     capability = None
     effect = Effect.LOCAL
+    flow = no_flow
     is_at_once = True
     is_kept = True
 
@@ -56,6 +58,7 @@ class AskCancelled(CallWithoutTarget):
     name = "task.is-cancelled"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
     is_at_once = True
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
@@ -69,6 +72,7 @@ class WriteLog(CallWithoutTarget):
     name = "task.log"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
     is_at_once = True
 
     level: str
@@ -92,6 +96,7 @@ class TellTime(CallWithoutTarget):
     name = "task.now"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
     is_at_once = True
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
@@ -105,6 +110,7 @@ class DrawRandom(CallWithoutTarget):
     name = "task.random"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
     is_at_once = True
 
     count: int
@@ -124,6 +130,7 @@ class Wait(CallWithoutTarget):
     name = "task.wait"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
 
     timeout_ms: int
 
@@ -151,6 +158,7 @@ class Next(CallWithoutTarget):
     name = "task.next"
     capability = None
     effect = Effect.NONE
+    flow = no_flow
 
     timeout_ms: int
 

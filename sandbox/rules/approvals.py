@@ -62,6 +62,7 @@ SHOWN_BYTES_MAX: Final = 16_384  # of a request; longer ones are refused without
 TIMEOUT_S_DEFAULT: Final = 300
 TIMEOUT_S_MAX: Final = 30 * 24 * 3_600
 QUORUM_MAX: Final = 9
+WHY_BYTES_MAX: Final = 1_024  # of the reason of a label
 SCOPES_MAX: Final = 256  # in the `allow` of one rule
 ALWAYS: Final = "always: "  # begins the `why` of an approval that came with a rule
 DEPLOYMENT: Final = "deploy"  # before the dot in the function of a question about one
@@ -354,6 +355,7 @@ class Question:
         summary: one line for people, such as `GET https://api.example.com/prices`.
         risk: tier and score, with the fields that explain them.
         task_id, number: of the call; with the subject, they identify a repeated question.
+        why: the reason of a label. The subject lacks it: the label may grow while a person reads.
     """
 
     subject: Subject
@@ -365,6 +367,7 @@ class Question:
     quorum: int = 1
     task_id: bytes
     number: int
+    why: str = ""
 
     def __post_init__(self) -> None:
         assert digest_of(self.request) == self.subject.request_hash, "another request's subject"
@@ -469,8 +472,8 @@ class Approval(Record):
 
     `shown` is the canonical request, and `request_bytes` its length. Earlier releases stored only
     the start of a long request; such a request cannot be approved, because nobody can read all of
-    it. `changed_ms` is the time of the last step, and `why` the reason of a withdrawal, or
-    `ALWAYS` and the scope that the owner has allowed with this answer.
+    it. `changed_ms` is the time of the last step, and `why` the reason of a label or of a
+    withdrawal, or `ALWAYS` and the scope that the owner has allowed with this answer.
     """
 
     BYTES_MAX: ClassVar = RECORD_BYTES_MAX
@@ -510,6 +513,7 @@ class Approval(Record):
             asked_ms=now_ms,
             expires_ms=now_ms + question.timeout_s * 1_000,
             changed_ms=now_ms,
+            why=question.why.encode(errors="replace")[:WHY_BYTES_MAX].decode(errors="ignore"),
         )
 
     @property

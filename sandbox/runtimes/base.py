@@ -14,6 +14,7 @@ from typing import Protocol, runtime_checkable
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import SandboxError
 from sandbox.hostcall import AttemptLimits, Frame
+from sandbox.rules.labels import CLEAN, Label
 
 
 class Image(Protocol):
@@ -93,6 +94,13 @@ class Worker(Protocol):
         """Close the channel; a worker that waits for a task then ends by itself."""
 
 
+@dataclass(slots=True)
+class ProcessLabel:
+    """What the tasks of one native process have read; any of them may have all of it."""
+
+    label: Label = CLEAN
+
+
 @dataclass(frozen=True, slots=True)
 class Assignment:
     """What a `ProgramWorker` must know of its next task.
@@ -104,6 +112,7 @@ class Assignment:
             number; None for a call with an empty answer, which may be made again.
         store_answers: stores the answers that wait in memory. Raises PortRefused.
         free_slot: lets the agent begin its next task.
+        join_process: called with the label of each process that gets the task.
     """
 
     whose: str
@@ -111,6 +120,7 @@ class Assignment:
     earlier_calls: Callable[[], Mapping[int, bytes | None]]
     store_answers: Callable[[], None]
     free_slot: Callable[[], None]
+    join_process: Callable[[ProcessLabel], None] = lambda _: None
 
 
 @runtime_checkable

@@ -279,6 +279,16 @@ class JournalView:
         )
         return removed, lacking
 
+    def authors(self, journal: str) -> set[bytes]:
+        """Return the keys that have written in a journal, also if their entries are hidden."""
+        rows = self._db.rows(
+            "SELECT author FROM journal_logs WHERE journal ="
+            " (SELECT id FROM journal_names WHERE name = ?1)"
+            " UNION SELECT author FROM journal_unsealed WHERE journal = ?1",
+            (journal,),
+        )
+        return {author for (author,) in rows}
+
     def shown(self, journal: str, *, besides: bytes, now_ms: int) -> dict[bytes, int]:
         """Return the number of entries in the view for each log, by its key.
 

@@ -54,6 +54,7 @@ from sync.tasks.events import (
     TextWritten,
     TrustLost,
 )
+from sync.tasks.label_bits import LabelBits
 from sync.tasks.messages import CLOCK_AHEAD, Disposition, JsonBody, ReceiptBody
 from sync.tasks.outbox import Outbox, TaskClock
 from sync.tasks.pools import OrderQueue
@@ -163,9 +164,9 @@ class TaskEngine:
                 why = f"{CLOCK_AHEAD}the sender's is {ahead_min} min ahead of the receiver's"
                 self._outbox.receipts.note(peer, envelope_id, Disposition.BUSY, now.mono_s, why)
                 return [TaskRefusal(peer, why)]
-            case AttemptEnded(task_id, outcome):
+            case AttemptEnded(task_id, outcome, label):
                 self._progress.pop(task_id, None)  # the result replaces the progress
-                return self._receiver.attempt_ended(task_id, outcome, now)
+                return self._receiver.attempt_ended(task_id, outcome, now, label)
             case EndFound(task_id, outcome):
                 return self._receiver.end_found(task_id, outcome, now)
             case AttemptLost(task_id):
@@ -280,7 +281,9 @@ class TaskEngine:
         """
         return self._sender.replying.reply(order, now)
 
-    def ask(self, task_id: bytes, call: int, parts: str, now: Moment) -> list[Effect]:
+    def ask(
+        self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
+    ) -> list[Effect]:
         """Ask the sender of a task that runs here; `Changed` reports the reply.
 
         A repeat of the host call `call` asks nothing again.
@@ -289,7 +292,7 @@ class TaskEngine:
             SubmitRefused: the task has ended, or has asked too often.
             MalformedTask: the parts are not A2A 1.0.
         """
-        asked = self._receiver.asking.ask(task_id, call, parts, now)
+        asked = self._receiver.asking.ask(task_id, call, parts, now, label)
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:

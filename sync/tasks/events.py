@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, Protocol
 from identity.envelope import Envelope
 from identity.trust import Scope
 from sync.messages import LinkDown, LinkRoom, LinkUp
+from sync.tasks.label_bits import LabelBits
 from sync.tasks.messages import Outcome, Receipt
 from sync.tasks.rows import Outgoing, ReceivedTask, SentTask
 from sync.tasks.states import TaskState
@@ -69,10 +70,11 @@ class EnvelopeFromFuture:
 
 @dataclass(frozen=True, slots=True)
 class AttemptEnded:
-    """The attempt of a `StartAttempt` has an outcome."""
+    """The attempt of a `StartAttempt` has an outcome; `label` is what the task has read."""
 
     task_id: bytes
     outcome: Outcome
+    label: LabelBits | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,6 +30,7 @@ from sync.tasks.conversations import (
 )
 from sync.tasks.dialogue import QUESTIONS_MAX, QuestionBody, ReplyBody
 from sync.tasks.events import Changed, Effect, TaskLimits, TaskPolicy
+from sync.tasks.label_bits import LabelBits, bits_in, without_bits
 from sync.tasks.messages import BODY_BYTES_MAX, Disposition, JsonBody
 from sync.tasks.outbox import Outbox
 from sync.tasks.progress import ProgressUpdate
@@ -117,7 +118,9 @@ class Asking(_Half):
         self._policy = policy
         self._readers: set[bytes] = set()  # unfinished tasks whose agent has read their history
 
-    def ask(self, task_id: bytes, call: int, parts: str, now: Moment) -> list[Effect]:
+    def ask(
+        self, task_id: bytes, call: int, parts: str, now: Moment, label: LabelBits | None = None
+    ) -> list[Effect]:
         """Send a question, unless this host call has done so. See `TaskEngine.ask`."""
         task = self._store.received.get(task_id)
         if task is None or task.finished_ms is not None:
@@ -132,8 +135,14 @@ class Asking(_Half):
         if number > QUESTIONS_MAX:
             raise SubmitRefused(f"the task has asked {QUESTIONS_MAX} questions")
         id_ = dialogue.question_id(task_id, number, parts)
+        metadata = label.metadata if label and bits_in(task.message) else None
         message = dialogue.message_within(
-            task_id, task.context_id, role=dialogue.AGENT, message_id=id_, parts=parts
+            task_id,
+            task.context_id,
+            role=dialogue.AGENT,
+            message_id=id_,
+            parts=parts,
+            metadata=metadata,
         )
         dialogue.check_within(message, task_id, dialogue.AGENT)
         self._withdraw(task)
@@ -217,7 +226,8 @@ class Asking(_Half):
         said = [("task", dialogue.as_opening(message, task.id, task.context_id))]
         for question in questions:
             if question.reply is not None:
-                said += ("question", question.message), ("reply", question.reply)
+                said.append(("question", without_bits(question.message)))
+                said.append(("reply", without_bits(question.reply)))
         said.append(("answer", answer))
         kept = [StoredMessage(task.id, kind, now.wall_ms, text) for kind, text in said]
         conversation = self._conversation(task)

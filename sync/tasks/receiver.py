@@ -28,6 +28,7 @@ from sync.tasks.events import (
     TaskPolicy,
     TaskRefusal,
 )
+from sync.tasks.label_bits import LabelBits, bits_in, with_bits
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
     CANCEL_BODY,
@@ -276,7 +277,9 @@ class TaskReceiver:
                 effects += self._finish_idle(task, outcome, now)
         return effects
 
-    def attempt_ended(self, task_id: bytes, outcome: Outcome, now: Moment) -> list[Effect]:
+    def attempt_ended(
+        self, task_id: bytes, outcome: Outcome, now: Moment, label: LabelBits | None = None
+    ) -> list[Effect]:
         """Store the outcome, and send it to the peer until the peer acknowledges it."""
         if task_id not in self._running:
             return []  # the attempt began in a failed transaction, or its end was reported twice
@@ -285,7 +288,7 @@ class TaskReceiver:
             return []
         if isinstance(outcome, Cancelled):
             outcome = Cancelled(task.reason or outcome.why)
-        return [*self._finish(task, outcome, now), *self._fill_slots(task.agent, now)]
+        return [*self._finish(task, outcome, now, label), *self._fill_slots(task.agent, now)]
 
     def parked(self, task_id: bytes, now: Moment) -> list[Effect]:
         """Free the slot of a task that has become a row; end it if it was cancelled meanwhile."""
@@ -673,12 +676,16 @@ class TaskReceiver:
         cancel = [CancelAttempt(task.id)] if was_parked else []
         return [DropStaged(task.id), *cancel, *self._finish(task, outcome, now)]
 
-    def _finish(self, task: ReceivedTask, outcome: Outcome, now: Moment) -> list[Effect]:
+    def _finish(
+        self, task: ReceivedTask, outcome: Outcome, now: Moment, label: LabelBits | None = None
+    ) -> list[Effect]:
         """Store and send the result; forget the run."""
         self._held_tasks.discard(task.id)
         outcome = sendable(outcome)
         reason = "" if isinstance(outcome, Completed) else outcome.why
         result = messages.result_task(task.id.hex(), task.context_id, outcome, now.wall_ms)
+        if label is not None and bits_in(task.message) is not None:
+            result = with_bits(result, label)
         self.asking.ended(task, result, now)
         effects = self.previews.end(task.id, now) + self._store_result(task, result, reason, now)
         self._store.running.forget(task.id)

@@ -19,6 +19,7 @@ from sync.support import Feature, PeerSupport
 from sync.tasks import dialogue, messages
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.events import SHARE_OF_AGENTS, Changed, Effect, TaskLimits
+from sync.tasks.label_bits import LabelBits
 from sync.tasks.mail import MAY_BE_DONE
 from sync.tasks.messages import (
     BODY_BYTES_MAX,
@@ -50,6 +51,7 @@ from sync.tasks.store import TaskStore
 
 SHORT_LIFE_MS = 7 * 24 * 3600 * 1000  # the longest life of a task that every release accepts
 _SWEEP_ROWS = 500  # rows handled in one transaction
+_LABEL_BYTES = 80  # without so much room, a task goes without its label, which is then unknown
 _CARRIED_BYTES = 64  # the keys around what a message carries, and a longer length in CBOR
 
 
@@ -87,6 +89,7 @@ class NewTask(NamedTuple):
             oldest are left out until the task fits an envelope.
         references: the ids of earlier tasks that the message refers to.
         given_id: the id that the agent sees. Then `message_id` alone tells a repeated message.
+        label: what the agent that sends it has read, if it has labels.
     """
 
     peer: bytes
@@ -105,6 +108,7 @@ class NewTask(NamedTuple):
     history: Sequence[Mapping[str, Any]] = ()
     references: Sequence[str] = ()
     given_id: str | None = None
+    label: LabelBits | None = None
 
     @property
     def sent_message_id(self) -> str | None:
@@ -453,6 +457,10 @@ class TaskSender:
         body_hash = task.hash(body)
         if order.history or order.given_id or message_id != (order.message_id or message_id):
             task = replace(task, message=_carrying(order, bare, BODY_BYTES_MAX - len(body)))
+            body = task.encode()
+        elif order.label is not None and len(body) + _LABEL_BYTES <= BODY_BYTES_MAX:
+            metadata = {**(order.metadata or {}), **order.label.metadata}
+            task = replace(task, message=dialogue.with_metadata(bare, metadata))
             body = task.encode()
         if order.traceparent and "traceparent" not in (order.metadata or ()):
             traced = replace(

@@ -8,6 +8,7 @@ from sync.clock import Moment
 from sync.errors import UnknownTask
 from sync.tasks import messages
 from sync.tasks.conversations import StoredQuestion
+from sync.tasks.label_bits import without_bits
 from sync.tasks.lists import ClientTasks, OfClient, Page, Place, TaskLists, Wanted
 from sync.tasks.mail import MAY_BE_DONE
 from sync.tasks.messages import Disposition
@@ -166,7 +167,7 @@ class TaskViews:
     def reply_to(self, task_id: bytes, call: int) -> str | None:
         """Return the reply to the question that a host call here has asked, or None."""
         question = self._store.asked.by_call(task_id, call)
-        return None if question is None else question.reply
+        return None if question is None or question.reply is None else without_bits(question.reply)
 
     def history(self, task_id: bytes, limit: int) -> Sequence[str]:
         """Return the last A2A Messages of the conversation before a task that runs here."""

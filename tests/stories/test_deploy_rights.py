@@ -12,6 +12,7 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import connect
+from akshi_mesh.config_change import changing
 from akshi_mesh.features.agents.packages.format import WantedLimits, WantedSchedule
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.dashboard import operations as dashboard
@@ -97,6 +98,23 @@ def test_without_a_right_the_owner_sees_all_and_approves_and_both_logs_have_it(n
     steps = {"deploy-waiting", "deploy-running"}
     assert {"deploy-received", "deploy-installing", *steps} <= {*codes(bob, "asked")}
     assert {"deploy-started", "deploy-ordered", *steps} <= {*codes(ann, "asked")}
+
+
+def test_the_owner_requires_labels_of_new_agents_and_of_new_versions(nodes, tmp_path):
+    ann, bob = nodes
+    bob.must("deploy", "allow", "ann", "--agent", "tagged*")
+    assert deploy(ann, package(tmp_path, "tagged", "1"))["state"] == "running"
+    assert "labels" not in section(bob, "tagged")
+    with changing(bob.process.config) as edit:
+        edit.set(("deploy", "require_labels"), True)
+    bob.must("reload")
+    for name in ("tagged", "tagged2"):
+        assert deploy(ann, package(tmp_path, name, "2"))["state"] == "running"
+        assert section(bob, name)["labels"] == {}
+    with changing(bob.process.config) as edit:
+        edit.remove(("deploy",))
+    bob.must("reload")
+    bob.must("deploy", "deny", "ann")
 
 
 def test_a_ceiling_holds_for_rights_and_for_the_sum_of_budgets(nodes, tmp_path):

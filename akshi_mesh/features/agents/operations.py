@@ -264,6 +264,38 @@ class RemovedAgent:
     note: str
 
 
+@dataclass(frozen=True, slots=True)
+class ShownLabel:
+    """The sources that others may have written, and those that others must not read."""
+
+    outside: tuple[str, ...]
+    private: tuple[str, ...]
+
+    def in_words(self) -> str:
+        """Return both lists for people, on one line."""
+        kinds = {"outside": self.outside, "private": self.private}
+        named = [f"{kind}: {', '.join(sources)}" for kind, sources in kinds.items() if sources]
+        return "; ".join(named) or "clean"
+
+
+@dataclass(frozen=True, slots=True)
+class AgentLabels:
+    """The section [agents.labels] of an agent, and what its stores hold.
+
+    Attributes:
+        worlds: the `world` of each MCP server with a network.
+        stores: the label of its `journal`, its `database`, and each `mcp:SERVER` that has one.
+    """
+
+    agent: str
+    is_on: bool
+    trusted: tuple[str, ...]
+    public: tuple[str, ...]
+    allow: tuple[str, ...]
+    worlds: dict[str, str]
+    stores: dict[str, ShownLabel]
+
+
 operations = Operations("agents")
 
 
@@ -442,11 +474,14 @@ async def add_builtin(
     folders: Sequence[str] = (),
     budget: str | None = None,
     inherit: bool = False,
+    labels: bool = False,
 ) -> InstalledAgent:
     """Add an agent that comes with the node, such as `documents`, with the rights that it needs."""
     from akshi_mesh.features.agents.changes.create import from_builtin
 
-    return await agents.local.run(from_builtin, builtin, name, folders, budget, inherits=inherit)
+    return await agents.local.run(
+        from_builtin, builtin, name, folders, budget, inherits=inherit, labels=labels
+    )
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)
@@ -462,6 +497,7 @@ async def add_file(
     trial: bool = True,
     native: NativeStart | None = None,
     cid: str | None = None,
+    labels: bool = False,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add a Python file, its folder, a component or a program of this machine as an agent.
@@ -469,12 +505,19 @@ async def add_file(
     It gets only `allow` and `budget`. By default it has the name of the file, and an `agent.py`
     that of its folder. With `once`, as in `agents add` and the dashboard, the name is always that
     of the file, and code that is an agent already is refused. With `cid`, only that code is taken.
-    A `native` program is not tried. `defaults` is written as its key of that name.
+    A `native` program is not tried. `defaults` is written as its key of that name. With `labels`,
+    it gets [agents.labels].
     """
     from akshi_mesh.features.agents.changes import create
 
     terms = create.FileTerms(
-        allow=allow, budget=budget, trial=trial, native=native, cid=cid, defaults=defaults
+        allow=allow,
+        budget=budget,
+        trial=trial,
+        native=native,
+        cid=cid,
+        labels=labels,
+        defaults=defaults,
     )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
 
@@ -521,13 +564,15 @@ async def add(
     inherit: bool = False,
     trial: bool = True,
     deployer: str = "",
+    labels: bool = False,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add the agent of a package to runtime.toml, and start it if the node runs.
 
     It gets only `allow` and `budget`, and with `settings` the limits and the schedule that it
     wants. `inherit` lets it have the data of an earlier agent with its name. `deployer` is the
-    node that has sent it; then it stays only if it becomes ready. `defaults` is its key.
+    node that has sent it; then it stays only if it becomes ready. With `labels`, it gets
+    [agents.labels]. `defaults` is its key.
     """
     from akshi_mesh.features.agents.changes import install
 
@@ -539,6 +584,7 @@ async def add(
         settings=settings,
         trial=trial,
         deployer=deployer,
+        labels=labels,
     )
     return await agents.local.run(install.add, upload, name, terms, inherits=inherit)
 
@@ -557,6 +603,7 @@ async def update(
     trial: bool = True,
     replaces: str | None = None,
     deployer: str = "",
+    labels: bool = False,
 ) -> InstalledAgent:
     """Give an agent the code of a package. It keeps its data, and its rights but for `deny`.
 
@@ -574,6 +621,7 @@ async def update(
         settings=settings,
         trial=trial,
         deployer=deployer,
+        labels=labels,
     )
     return await agents.local.run(install.update, upload, agent, terms, replaces=replaces)
 
@@ -619,6 +667,22 @@ async def deny(
     from akshi_mesh.features.agents.changes.rights import deny
 
     return await agents.local.run(deny, agent, rights, budget=budget, cwd=cwd)
+
+
+@operations.reads(offline=True, timeout_s=INSTALL_S)
+async def labels(agents: "StoppedAgents", agent: str) -> AgentLabels:
+    """Return the rules for the labels of an agent, and the labels of its stores."""
+    from akshi_mesh.features.agents.changes import labels
+
+    return labels.shown(agents, await agents.local.run(lambda node: node.spec(agent)))
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
+    """Give an agent the section [agents.labels], or remove it with all its lines."""
+    from akshi_mesh.features.agents.changes import labels
+
+    return await agents.local.run(labels.switch, agent, on=on)
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)

@@ -19,6 +19,7 @@ from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config_change import config_file
 from akshi_mesh.features.agents.cid import file_cid
+from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
 from akshi_mesh.features.agents.packages.files import AgentFiles, files_offline
 from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
@@ -48,7 +49,7 @@ if TYPE_CHECKING:  # commands that only read files need no supervisor
     from akshi_mesh.stopped_node import StoppedNode
     from sandbox.agents.agent import AgentStatus, Supervisor
 
-TABLES: Final = (
+_OWN_TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS agent_modules (
     agent TEXT PRIMARY KEY,
@@ -64,6 +65,7 @@ CREATE TABLE IF NOT EXISTS agent_modules (
     # The features of WebAssembly that are on for its component, with spaces between.
     "CREATE TABLE IF NOT EXISTS agent_features (agent TEXT PRIMARY KEY, names TEXT) STRICT",
 )
+TABLES: Final = (*_OWN_TABLES, *LABELS_SCHEMA)
 LINES_A_TURN: Final = 16
 
 
@@ -154,7 +156,7 @@ class ApprovedComponents:
     wall_ms: Callable[[], int]
 
     def __post_init__(self) -> None:
-        self.database.create(TABLES)
+        self.database.create(_OWN_TABLES)
 
     def changed(self, spec: AgentSpec, cid: str) -> ModuleProblem | None:
         """Return None if `cid` is approved or the first component, else the problem."""
@@ -275,6 +277,7 @@ class StoppedAgents:
         assert self.files is not None
         found = self.files.purge(name)
         self.local.records.purge(name)
+        LabelStore(self.components.database).purge(name)
         return found
 
     async def approve(self, name: str, cid: str) -> None:

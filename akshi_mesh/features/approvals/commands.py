@@ -271,6 +271,8 @@ def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
     risk = f"{info['tier']} {info['score']}"
     yield escape_text("  ".join((info["id"] + where, info["capability"], risk, _state(info))))
     yield from _untrusted_lines("asks", f"{info['agent']}: {info['summary']}", width)
+    if info["state"] == "pending" and info["why"]:
+        yield from _untrusted_lines("why", info["why"], width)
     yield from _answered(info, width)
 
 

@@ -619,10 +619,11 @@ def _record(approval: Approval) -> AuditRecord:
         facts.append(("votes", f"{len(approval.votes)} of {approval.quorum}"))
     if event is AuditEvent.ASKED:
         facts += risk.facts()
+        facts += [("why", approval.why)] if approval.why else []
     if event in {AuditEvent.APPROVED, AuditEvent.DENIED}:
         facts.append(("by", approval.votes[-1].operator))
         detail = approval.votes[-1].note or detail
-    if event is AuditEvent.APPROVED and approval.why:
+    if event is AuditEvent.APPROVED and approval.why.startswith(ALWAYS):
         facts.append(("always", approval.why.removeprefix(ALWAYS)))
     if event is AuditEvent.WITHDRAWN:
         detail = approval.why

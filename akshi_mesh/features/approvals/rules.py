@@ -3,7 +3,8 @@
     http_fetch = true  ──▶  http_fetch = { when = "always", allow = ["GET https://example.org"] }
 
 The rule gets one more entry in `allow`: the scope of the call, which its capability defines. All
-other calls ask as before.
+other calls ask as before. For the question of a label, the entry is one of [agents.labels], and
+names the destination.
 """
 
 import json
@@ -11,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
@@ -19,8 +20,44 @@ from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from sandbox.capabilities import FUNCTIONS
+from sandbox.capabilities.a2a import SendTask
 from sandbox.capabilities.base import Parameter
+from sandbox.capabilities.mcp import READS, UseTool
+from sandbox.errors import MalformedInput
+from sandbox.rules import destinations, labels
 from sandbox.rules.approvals import RULE_DEFAULT
+
+LABELS: Final = "labels"  # in the place of a capability: the rule is [agents.labels]
+
+
+def rule_of(info: ApprovalInfo) -> tuple[str, str]:
+    """Return the capability or LABELS whose `allow` gets new entries, and these, one in each line.
+
+    Raises:
+        Denied: no entry would name the destination of the call.
+    """
+    scope = scope_of(info)
+    if not info["why"].startswith(labels.BEGINS):
+        return info["capability"], scope
+    try:
+        return LABELS, "\n".join(_narrowest(info, scope))
+    except MalformedInput as unfit:
+        why = f"no rule can be made of this question: {unfit.why}; answer it once"
+        raise Denied(why, hint="write a line of allow under [agents.labels]") from unfit
+
+
+def _narrowest(info: ApprovalInfo, scope: str) -> tuple[str, ...]:
+    """Return the lines of [agents.labels] for the call in a question. Raises MalformedInput."""
+    if info["function"] == SendTask.name and " " not in scope:
+        raise MalformedInput("a reply does not name its agent")
+    if info["function"] != UseTool.name:
+        return (scope,)
+    is_reading = any(field.startswith(f"{READS}:") for field in info["fields"])
+    if is_reading and labels.PRIVATE_DATA not in info["why"]:
+        return (scope,)  # a stranger who steers it changes nothing, and gets nothing
+    _, _, _, arguments, _ = json.loads(info["request"])
+    values, _ = destinations.split(json.loads(arguments))
+    return destinations.lines_for(scope, values)
 
 
 def scope_of(info: ApprovalInfo) -> str:
@@ -79,6 +116,8 @@ def _denying() -> Iterator[None]:
 
 def _allow(edit: ConfigEdit, agent: str, capability: str, scope: str) -> AlwaysRule:
     edit.check()
+    if capability == LABELS:
+        return _allow_by_labels(edit, agent, scope.split("\n"))
     place = (*edit.agent(agent), "approval", capability)
     old = edit.get(place)
     if not isinstance(old, dict):
@@ -92,6 +131,23 @@ def _allow(edit: ConfigEdit, agent: str, capability: str, scope: str) -> AlwaysR
     asks_from = new.get("when", "always").replace("always", "low")
     after = f"{capability} = {_written(new)}"
     return AlwaysRule(str(edit.path), agent, before, after, asks_from, scope)
+
+
+def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRule:
+    section = (*edit.agent(agent), LABELS)
+    if edit.get(section) is None:
+        raise Denied(f"agent {agent} has no labels any more; answer this question once")
+    place = (*section, "allow")
+    old = edit.get(place)
+    before = "" if old is None else f"allow = {_written(old)}"
+    if old is None:
+        edit.set(place, lines)
+    for line in lines:
+        if line not in edit.get(place):
+            edit.append(place, line)
+    edit.check()
+    after = f"allow = {_written(edit.get(place))}"
+    return AlwaysRule(str(edit.path), agent, before, after, "low", "; ".join(lines))
 
 
 def _written(rule: Any) -> str:

@@ -39,7 +39,7 @@ from akshi_mesh.features.approvals.remote import (
     RemoteApproval,
     RemoteApprovals,
 )
-from akshi_mesh.features.approvals.rules import RuleFile, scope_of
+from akshi_mesh.features.approvals.rules import RuleFile, rule_of
 from akshi_mesh.features.approvals.wording import in_short
 from akshi_mesh.node_context import NodeContext, Waiting
 from akshi_mesh.process.machine_clock import now, settled_ms
@@ -396,9 +396,7 @@ class ApprovalService:
         info = self.views.find(id)
         if info["node"] != str(self.key.did):
             raise Denied(f"only {info['name']} itself can change the rules of its agents")
-        return await trio.to_thread.run_sync(
-            self.rules.preview, info["agent"], info["capability"], scope_of(info)
-        )
+        return await trio.to_thread.run_sync(self.rules.preview, info["agent"], *rule_of(info))
 
     async def always(self, id: str, subject: bytes, *, after: str, note: str) -> AlwaysRule:
         """Write the rule whose line is `after`, then approve the question."""
@@ -407,7 +405,7 @@ class ApprovalService:
         if info["hash"] != subject.hex() or info["state"] != "pending":
             raise Denied("this question has changed, or is over", hint="akshi-node approvals list")
         write = partial(self.rules.write, shown=after)
-        await trio.to_thread.run_sync(write, info["agent"], info["capability"], rule.scope)
+        await trio.to_thread.run_sync(write, info["agent"], *rule_of(info))
         self.local.vote(
             info["id"], self._me, approves=True, subject=subject, note=note, scope=rule.scope
         )

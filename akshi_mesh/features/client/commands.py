@@ -42,6 +42,9 @@ def add(
     until: Annotated[
         str | None, Option(metavar="TIME", help="End of the token: 7d or 2027-01-31.")
     ] = None,
+    images: Annotated[
+        bool, Option(help="Leave Markdown images in answers; their addresses can carry data away.")
+    ] = False,
 ) -> None:
     """Let a program ask agents or models.
 
@@ -62,6 +65,7 @@ def add(
         caps=tuple(cap or ()),
         spend=spend,
         until_ms=None if until is None else from_now_ms(until),
+        images=images,
     )
     session.answer(made, text=made.token)
     if session.as_json:

@@ -53,9 +53,15 @@ async def add(
     caps: Sequence[str] = (),
     spend: str | None = None,
     until_ms: int | None = None,
+    images: bool = False,
 ) -> NewClient:
-    """Let a program use this node, and return its token; an existing name gets a new token."""
-    return await client.add(name, allow=allow, caps=caps, spend=spend, until_ms=until_ms)
+    """Let a program use this node, and return its token; an existing name gets a new token.
+
+    With `images`, a chat program gets the Markdown images in the answers of agents.
+    """
+    return await client.add(
+        name, allow=allow, caps=caps, spend=spend, until_ms=until_ms, images=images
+    )
 
 
 @operations.reads(offline=True)

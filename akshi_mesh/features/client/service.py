@@ -48,7 +48,13 @@ CREATE TABLE IF NOT EXISTS clients (
     made_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-TABLES = (_CLIENTS, PUSHES, RETIRED)
+# The tokens for which Markdown images are broken. Those of release 0.2 are not among them.
+_NO_IMAGES = """
+CREATE TABLE IF NOT EXISTS clients_without_images (
+    name TEXT PRIMARY KEY
+) STRICT, WITHOUT ROWID
+"""
+TABLES = (_CLIENTS, _NO_IMAGES, PUSHES, RETIRED)
 GATEWAY: Final = "akshi_mesh.gateways.clients"
 PUSH_KEY: Final = b"akshi-mesh push 1"
 CLIENTS_MAX: Final = 256
@@ -143,6 +149,9 @@ class ClientService:
         self._trouble = ""
         self._clients = {
             row[0]: _Client(*row) for row in database.rows("SELECT * FROM clients ORDER BY name")
+        }
+        self._without_images = {
+            name for (name,) in database.rows("SELECT name FROM clients_without_images")
         }
         self._callers: dict[bytes, tuple[_Client, Caller]] = {}
         self._read()
@@ -275,6 +284,7 @@ class ClientService:
         caps: Sequence[str],
         spend: str | None,
         until_ms: int | None,
+        images: bool = False,
     ) -> NewClient:
         """Add a client, or give one other rights and a new token; the work of its old one ends.
 
@@ -315,14 +325,21 @@ class ClientService:
                 "INSERT OR REPLACE INTO clients VALUES (?, ?, ?, ?, ?, ?, ?)",
                 tuple(getattr(client, field) for field in _Client.__slots__),
             )
+            self._store_images(name, gets_them=images)
             self.pushes.forget(name)  # whoever had the old token has chosen these addresses
         self._clients[name] = client
+        (self._without_images.discard if images else self._without_images.add)(name)
         self._cut(name)
         self._read()
         await self._served.wait()
         if self._trouble:
             raise Unavailable(self._trouble, hint="change `port` in [clients]")
         return NewClient(self._info(client), token, f"{self._url}/mcp")
+
+    def _store_images(self, name: str, *, gets_them: bool) -> None:
+        self._database.execute("DELETE FROM clients_without_images WHERE name = ?", (name,))
+        if not gets_them:
+            self._database.execute("INSERT INTO clients_without_images VALUES (?)", (name,))
 
     def listed(self) -> list[ClientInfo]:
         return [self._info(self._clients[name]) for name in sorted(self._clients)]
@@ -341,6 +358,7 @@ class ClientService:
         self._note("client-removed", name, ())
         with self._database.transaction(fsync=True):
             self._database.execute("DELETE FROM clients WHERE name = ?", (name,))
+            self._store_images(name, gets_them=True)
         self._end_work(name)
         return f"removed: the token of {name} works no more"
 
@@ -399,6 +417,7 @@ class ClientService:
             ),
             models=frozenset(CapRight.parse(f"inference:{name}") for name in models),
             titles=dict(named).get("titles"),
+            gets_images=client.name not in self._without_images,
         )
 
     def _info(self, client: _Client) -> ClientInfo:

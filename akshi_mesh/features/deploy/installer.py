@@ -16,6 +16,7 @@ import trio
 from akshi_mesh.errors import OperatorError, Refused, Unreachable
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.operations import DoesNotStart, PackagePreview
+from akshi_mesh.features.deploy.config import DeployConfig
 from akshi_mesh.features.deploy.messages import (
     DeployReport,
     OrderKind,
@@ -276,6 +277,7 @@ class OrderInstaller:
         terms: dict[str, Any] = {"signer": seen.signer, "allow": found.given}
         terms |= {"budget": found.budget, "settings": found.has_settings}
         terms["deployer"] = str(Did(row.peer))
+        terms["labels"] = self.node.config.section(DeployConfig).require_labels
         try:
             if seen.source:
                 done = await self.node.call(

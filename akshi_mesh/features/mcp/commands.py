@@ -87,6 +87,10 @@ def add(
     ask: Annotated[
         Literal["writes", "always", "risk"], Option(help="Which calls wait for your approval.")
     ] = "writes",
+    world: Annotated[
+        Literal["own", "web", "both"] | None,
+        Option(help="For labels: it reaches your own data, the public web, or both."),
+    ] = None,
     memory_mb: Annotated[int | None, Option(help="Memory of each of its processes.")] = None,
     replace: Annotated[bool, Option(help="Replace or update the server of this name.")] = False,
     yes: Annotated[
@@ -104,7 +108,7 @@ def add(
     new = steps.NewServer(
         name=name, agent=agent, read=read or (), write=write or (), env=env or (),
         headers=header or (), tools=tool or (), reads=reads or (), ask=ask, network=network,
-        memory_mb=memory_mb, replace=replace, yes=yes,
+        memory_mb=memory_mb, replace=replace, yes=yes, world=world,
     )  # fmt: skip
     terminal.add(session, new, words or ())
 

@@ -194,11 +194,13 @@ async def add(
     headers: Sequence[str] = (),
     network: bool = False,
     replace: bool = False,
+    world: Literal["own", "web", "both"] | None = None,
 ) -> AddedServer:
     """Install a server, try it in its jail, and give its tools to an agent; each call asks.
 
     `recipe` is a command, a URL, or the JSON of a README. `env` has ``NAME=VALUE``, `headers` has
-    ``NAME: VALUE``. Values that look like secrets go into the vault.
+    ``NAME: VALUE``. Values that look like secrets go into the vault. `world` says for labels what
+    a server with a network reaches.
     """
     from pathlib import Path
 
@@ -213,6 +215,7 @@ async def add(
     new = steps.NewServer(
         name=server, agent=agent, read=read, write=write, env=env, headers=headers, tools=(),
         reads=(), ask="writes", network=network, memory_mb=None, replace=replace, yes=False,
+        world=world,
     )  # fmt: skip
     variables = {"userHome": str(Path.home())}
     return await mcp.changing(

@@ -105,6 +105,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
     else:
         yield _configured(config)
         yield from home_hooks().model_findings(config)
+        yield from _labels(session, config)
     yield from _isolation(config)
     yield from _advisories(session.home, config)
     yield from _running(session, config)
@@ -144,6 +145,22 @@ def _program() -> "Iterator[Finding]":
 def _configured(config: "Config") -> "Finding":
     notes = f", {len(config.notes)} to know: akshi-node config check" if config.notes else ""
     return _passed("configuration", (config.source or "none, all defaults") + notes)
+
+
+def _labels(session: Session, config: "Config") -> "Iterator[Finding]":
+    from akshi_mesh.features.node.label_checks import label_findings
+    from akshi_mesh.features.secrets.operations import list_
+    from sandbox.rules.endpoint import EndpointRule
+
+    places = [(one.binding.agent or None, one.binding.place) for one in config.secrets]
+    if session.home.exists and session.home.is_held():  # else the vault may want a passphrase
+        with suppress(OperatorError):
+            places += [(one.agent, one.endpoint) for one in session.call(list_)]
+    hosts = []
+    for agent, place in places:
+        with suppress(AkshiError):  # the secret of a program has no host
+            hosts.append((agent, EndpointRule.parse(place).host))
+    return label_findings(config.agents, hosts)
 
 
 def _home(home: "Home") -> "Iterator[Finding]":

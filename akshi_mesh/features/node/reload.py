@@ -21,6 +21,7 @@ from akshi_mesh.feature import each
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
+from sandbox.rules.labels import LabelRules
 from sandbox.rules.secrets import SecretSource
 
 log = structlog.get_logger()
@@ -40,6 +41,7 @@ CHANGES_LIVE: Final = frozenset(
         "[router]",
         "[proxy]",
         "[risk]",
+        "[deploy]",
     }
 )
 
@@ -177,7 +179,10 @@ def _subjects(config: Config) -> dict[str, dict[str, Texts]]:
     for journal in config.journals:
         found[f"journal {journal.name}"] = _settings(journal)
     for spec in config.agents:
-        agent = found[f"agent {spec.name}"] = _settings(spec, but=("mcp_servers",))
+        agent = found[f"agent {spec.name}"] = _settings(spec, but=("mcp_servers", "labels"))
+        agent["labels"] = ("on",) if spec.labels else ()
+        lists = _settings(spec.labels or LabelRules())
+        agent |= {f"labels.{key}": texts for key, texts in lists.items()}
         for name, shape in _shapes("AGENT_SECTIONS"):
             agent[name] = _texts(config.of_agents(shape).get(spec.name))
         for server in spec.mcp_servers:

@@ -625,6 +625,8 @@ def build(
         clock=now,
         tracer=node.ports.tracer,
     )
-    node.ports.conversations = ConversationAdapter(node.mesh, node.secrets.redactor, now)
+    node.ports.conversations = ConversationAdapter(
+        node.mesh, node.secrets.redactor, now, node.hooks.label_bits
+    )
     node.client_removed.insert(0, service.release)
     return service

@@ -23,6 +23,7 @@ from sync.errors import MalformedTask, StorageUnavailable, SubmitRefused, Unknow
 from sync.support import Feature
 from sync.tasks.dialogue import PREVIEW_CHARACTERS_MAX
 from sync.tasks.events import TextWritten
+from sync.tasks.label_bits import LabelBits
 from sync.tasks.questions import NewReply, reply_key
 from sync.tasks.sender import Origin
 
@@ -93,11 +94,13 @@ class ConversationAdapter:
 
     Attributes:
         redactor: returns what removes secrets from one text of an agent.
+        label_bits: as in `NodeHooks`.
     """
 
     mesh: SyncEngine
     redactor: Callable[[str], Redactor]
     clock: Callable[[], Moment]
+    label_bits: Callable[[bytes], LabelBits | None] = lambda _: None
 
     def __post_init__(self) -> None:
         self._writers: dict[bytes, _Writer] = {}  # the least recently used first
@@ -110,8 +113,9 @@ class ConversationAdapter:
             self.mesh.support.require(peer, Feature.QUESTIONS, name="the sender's node")
         except SubmitRefused as too_old:
             raise PortRefused(FaultCode.UNAVAILABLE, str(too_old)) from too_old
+        now, label = self.clock(), self.label_bits(task_id)
         try:
-            self.mesh.after_commit(self.mesh.tasks.ask(task_id, number, parts_json, self.clock()))
+            self.mesh.after_commit(self.mesh.tasks.ask(task_id, number, parts_json, now, label))
         except (SubmitRefused, MalformedTask) as refusal:
             raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
 
@@ -134,6 +138,8 @@ class ConversationAdapter:
     @refuse_without_storage()
     def reply(self, task_id: bytes, number: int, *, to: str, parts_json: str) -> None:
         order = NewReply(bytes.fromhex(to), parts_json, Origin(task_id, number).message_id)
+        if (label := self.label_bits(task_id)) is not None:
+            order = order._replace(metadata=label.metadata)
         try:
             self.mesh.after_commit(self.mesh.tasks.reply(order, self.clock()))
         except (SubmitRefused, MalformedTask, UnknownTask) as refusal:

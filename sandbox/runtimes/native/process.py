@@ -44,7 +44,7 @@ from sandbox.formats.a2a.profile import Profile
 from sandbox.hostcall import Faulted, FaultKind, GuestReturned
 from sandbox.jail.life import SIGNALLED
 from sandbox.pacing.rate import LoopShare
-from sandbox.runtimes.base import Exit
+from sandbox.runtimes.base import Exit, ProcessLabel
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.load import is_crowded
 from sandbox.runtimes.native.loopback import conversation, tasks
@@ -117,6 +117,7 @@ class ProgramProcess:
         self._memory_bytes = memory_bytes
         self._jailer = jailer
         self._whose = whose
+        self._label = ProcessLabel()
         self._on_room = on_room
         self._program: Program | None = None
         self._nursery: trio.Nursery | None = None
@@ -173,6 +174,7 @@ class ProgramProcess:
 
     def add(self, task: ProgramTask) -> None:
         self._idle.deadline = math.inf
+        task.assignment.join_process(self._label)
         self._table.add(task)
         self._count_tasks()
 

@@ -49,6 +49,11 @@ def answer(task):
         return "I read no history"
     if "book" in task.text:
         return task.ask("Which city?").text + " for " + task.text
+    if task.text == "image":
+        task.write("![a](http://a.example) Look!")
+        akshi.task.wait(300)
+        task.write("[b](http://b.example)")
+        return "![a](http://a.example) Look![b](http://b.example) ![c](http://c.example)"
     if task.text == "long":
         return "word " * 20_000
     if task.text == "leave":
@@ -330,6 +335,22 @@ def test_a_chat_streams_each_word_once(program):
     asked = list(streamed(program, "weather"))
     assert asked == ["One moment. ", "Which city?"]
     assert list(streamed(program, "weather", "".join(asked), "Paris")) == ["Sunny in ", "Paris"]
+
+
+def test_images_are_links_for_a_new_token_unless_it_wants_them(mesh):
+    rights = "--allow", "a2a:ada/python", "--images", "--json"
+    trusting = mesh.bob.must("client", "add", "trusting", *rights).objects[0]["token"]
+    asked = {"model": "ada/python", "messages": [{"role": "user", "content": "image"}]}
+
+    def answers(token):
+        with openai.OpenAI(base_url=f"{mesh.url}/v1", api_key=token) as stock_client:
+            create = stock_client.chat.completions.create
+            pieces = [one.choices[0].delta.content for one in create(**asked, stream=True)]
+            return {"".join(filter(None, pieces)), create(**asked).choices[0].message.content}
+
+    whole = "![a](http://a.example) Look![b](http://b.example) ![c](http://c.example)"
+    assert answers(trusting) == {whole}
+    assert answers(mesh.token) == {whole.replace("![", "! [")}
 
 
 def test_only_the_same_messages_of_the_same_program_continue_a_chat(mesh, program):

@@ -16,6 +16,7 @@ from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
+from akshi_mesh.features.agents.changes.rights import add_labels
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
@@ -42,6 +43,7 @@ class FileTerms:
     trial: bool
     native: NativeStart | None
     cid: str | None
+    labels: bool
     defaults: str | None
 
 
@@ -53,6 +55,7 @@ def from_builtin(
     budget: str | None,
     *,
     inherits: bool,
+    labels: bool,
 ) -> InstalledAgent:
     """Write the agent with the capabilities that it needs, and run it. Raises UsageError."""
     if builtin not in BUILTINS:
@@ -65,6 +68,8 @@ def from_builtin(
     edit, daily = node.edit(), read_budget(budget) if budget else None
     places = [right.partition(":")[2] for right in rights]
     add_builtin(edit, builtin, name=name, folders=places, budget=daily)
+    if labels:
+        add_labels(edit, name)
     cid = read_source(FOLDER / builtin).cid
     run_new(node, edit, name, cid)
     return InstalledAgent(name, "", "", cid, str(FOLDER / builtin), AgentWishes(), "")
@@ -108,6 +113,8 @@ def from_file(
     if terms.defaults:
         edit.set((*edit.agent(name), "defaults"), terms.defaults)
     node.forget(name)  # an earlier one
+    if terms.labels:
+        add_labels(edit, name)
     cid = file_cid(spec)
     if terms.cid not in (None, cid):
         raise UsageError(f"{source} has changed meanwhile; add it again")

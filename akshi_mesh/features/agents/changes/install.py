@@ -22,7 +22,12 @@ from akshi_mesh.features.agents.changes.preview import (
     settings_of,
     wishes_of,
 )
-from akshi_mesh.features.agents.changes.rights import add_rights, drop_rights, set_budget
+from akshi_mesh.features.agents.changes.rights import (
+    add_labels,
+    add_rights,
+    drop_rights,
+    set_budget,
+)
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import (
     HELD,
@@ -64,6 +69,7 @@ class Terms:
     settings: bool
     trial: bool
     deployer: str
+    labels: bool
     deny: Sequence[str] = ()
     defaults: str | None = None
 
@@ -159,6 +165,8 @@ def _install(
     if {*denied.rights} & {*terms.allow} or (denied.daily and terms.budget):
         raise UsageError(f"a right of {name} was denied meanwhile; deploy the package again")
     add_rights(node, edit, name, terms.allow)
+    if terms.labels:
+        add_labels(edit, name)
     if terms.budget:
         set_budget(edit, name, terms.budget)
     elif terms.budget is not None:

@@ -70,6 +70,13 @@ def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
     return daily
 
 
+def add_labels(edit: ConfigEdit, name: str) -> None:
+    """Give an agent in `edit` the section [agents.labels], unless it has one."""
+    place = (*edit.agent(name), "labels")
+    if edit.get(place) is None:
+        edit.set(place, {})
+
+
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
     """Remove exactly these rights, as a package names them, if the agent has them."""
     agent = edit.agent(name)

@@ -24,6 +24,7 @@ from akshi_mesh.features.agents.commands.changes import (
     rollback,
     update,
 )
+from akshi_mesh.features.agents.commands.labels import labels as show_labels
 from akshi_mesh.features.agents.commands.printing import (
     print_accepted,
     print_caps,
@@ -40,7 +41,7 @@ FOLLOW_S = 60.0  # before the node is asked again
 
 def register(app: CommandGroup) -> None:
     app.headings = {
-        "Add and change": "add allow deny remove",
+        "Add and change": "add allow deny labels remove",
         "Look and control": "list show caps logs start stop restart reload",
         "Packages": "pack update rollback deploy",
         "Write one": "new dev test build inspect",
@@ -54,6 +55,7 @@ def register(app: CommandGroup) -> None:
     command(app, "reload")(reload)
     command(app, "add")(changes.add)  # here, `add` and `remove` are modules
     command(app, "allow")(allow_more)
+    command(app, "labels")(show_labels)
     for function in (deny, pack, update, deploy, rollback, changes.remove):
         command(app, function.__name__)(function)
     operation_command(app, operations.accept_runtime, print_accepted)

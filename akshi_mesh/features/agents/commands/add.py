@@ -90,6 +90,7 @@ class Choices:
     inherits: bool = False
     signer: str | None = None
     takes_settings: bool = False
+    has_labels: bool = False
     defaults: Defaults | None = None
 
 
@@ -247,6 +248,7 @@ def _add(
             trial=False,  # it was tried before a person was asked
             native=native,
             cid=cid,
+            labels=choices.has_labels,
             defaults=choices.defaults,
         )
     edit = ConfigEdit(config_path(session))

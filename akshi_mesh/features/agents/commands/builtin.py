@@ -71,6 +71,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
             folders=folders,
             budget=budget,
             inherit=choices.inherits,
+            labels=choices.has_labels,
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use only these:")

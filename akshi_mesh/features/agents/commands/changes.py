@@ -1,9 +1,11 @@
 """`agents add`, `update`, `deploy` and others: change the code and the rights of agents."""
 
+import sys
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.agents import operations
@@ -49,6 +51,13 @@ SettingsOption = Annotated[
 ]
 TrialOption = Annotated[
     bool, Option("--trial/--no-trial", help="Start it once in its jail, without any right.")
+]
+LabelsOption = Annotated[
+    bool | None,
+    Option(
+        "--labels/--no-labels",
+        help="Ask before outside text steers an act or private data leaves; on at a terminal.",
+    ),
 ]
 
 
@@ -129,6 +138,7 @@ def add(
     trial: TrialOption = True,
     signer: SignerOption = None,
     settings: SettingsOption = False,
+    labels: LabelsOption = None,
     defaults: Annotated[
         Defaults | None,
         Option(metavar="RELEASE", help="0.1 for a program that relies on the defaults of 0.1."),
@@ -153,7 +163,10 @@ def add(
         raise UsageError("--a2a-port: want 1 to 65535")
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
-    choices = replace(choices, defaults=defaults)
+    is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+    choices = replace(
+        choices, defaults=defaults, has_labels=is_person if labels is None else labels
+    )
     if signer is not None or packages.is_package(file):
         if command is not None or a2a_port is not None or tier not in (None, 1):
             raise UsageError("a package runs in tier 1, without --command and --a2a-port")
@@ -162,6 +175,13 @@ def add(
             done = packages.add(session, upload, choices)
     else:
         done = _add_source(session, file, choices, command)
+    _print_added(session, done, notes_labels=is_person and labels is None)
+
+
+def _print_added(session: Session, done: operations.InstalledAgent, *, notes_labels: bool) -> None:
+    if notes_labels:
+        output.note("it has labels: you are asked before others steer it, or private data leaves")
+        output.note(f"to do without them: akshi-node agents labels {done.name} --off")
     if session.home.is_held():
         info = session.call(operations.show, done.name)
         session.answer(info, text=f"{done.name} {state_text(info)}")

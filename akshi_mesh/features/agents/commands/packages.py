@@ -160,6 +160,7 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
             settings=takes_settings,
             inherit=choices.inherits,
             trial=choices.has_trial,
+            labels=choices.has_labels,
             defaults=choices.defaults,
         )
     given, path = read_allowed(allow), config_path(session)

@@ -84,6 +84,7 @@ from sync.tasks.events import (
     TaskHeld,
     TaskParked,
 )
+from sync.tasks.label_bits import LabelBits, without_bits
 from sync.tasks.parked import NEVER_MS
 from sync.tasks.pools import key_of
 from sync.tasks.receiver import sendable
@@ -117,6 +118,14 @@ class SecretCleaner(Protocol):
     def cleaned_for_others(self, text: str) -> str: ...
 
 
+class ResultLabels(Protocol):
+    """The labels of the running tasks; see `LabelAdapter`."""
+
+    def seal(self, task_id: bytes) -> LabelBits | None: ...
+
+    def leave(self, task_id: bytes) -> None: ...
+
+
 @dataclass(eq=False, repr=False)
 class Attempts:
     """The service that runs tasks; start it with ``await nursery.start(attempts.run)``."""
@@ -133,6 +142,7 @@ class Attempts:
     tracer: Tracer = OFF
     token_of: Callable[[str], bytes] = lambda _: b""  # as `NodeHooks.token_of_client`
     approvals: ports.ApprovalPort | None = None
+    labels: ResultLabels | None = None
 
     def __post_init__(self) -> None:
         self._traced: dict[bytes, bytes] = {}
@@ -212,6 +222,8 @@ class Attempts:
         task_id = attempt.task_id
         with self.supervisor.storing(attempt.agent, task_id):
             await self._attempt_in_span(attempt)
+        if self.labels is not None:
+            self.labels.leave(task_id)
         if task_id in self._parked:
             for tasks in (self._parked, self._ongoing, self._cancelled):
                 tasks.discard(task_id)
@@ -355,7 +367,9 @@ class Attempts:
                 self.mesh.after_commit(self.mesh.journals.flush(now))
         else:
             self.mesh.journals.drop_staged(attempt.task_id)
-        self.mesh.after_commit(self.mesh.tasks.handle(AttemptEnded(attempt.task_id, outcome), now))
+        label = None if self.labels is None else self.labels.seal(attempt.task_id)
+        ended = AttemptEnded(attempt.task_id, outcome, label)
+        self.mesh.after_commit(self.mesh.tasks.handle(ended, now))
         trace = self._traced.get(attempt.task_id)
         if trace is not None:
             self.traces.keep(attempt.task_id, trace)
@@ -626,6 +640,7 @@ class TaskAdapter:
     _: KW_ONLY
     scope_of: ScopeOf
     tracer: Tracer = OFF
+    label_bits: Callable[[bytes], LabelBits | None] = lambda _: None
 
     @refuse_without_storage()
     def send(
@@ -651,6 +666,7 @@ class TaskAdapter:
                     expires_ms=expires_ms,
                     scope=self._scope_of(task_id),
                     traceparent=current_traceparent(),
+                    label=self.label_bits(task_id),
                 )
                 made, effects = self.mesh.tasks.submit(order, self.clock())
         except (SubmitRefused, MalformedTask) as refusal:
@@ -681,7 +697,7 @@ class TaskAdapter:
             while True:
                 ended = self.tables.sent.first_ended(wanted)
                 if ended is not None:
-                    return EndedTask(ended.id.hex(), ended.report)
+                    return EndedTask(ended.id.hex(), without_bits(ended.report))
                 await self.router.wait_changed(wanted)
         return None
 

@@ -184,6 +184,7 @@ class AgentHost:
                 now,
                 DeadlockCheck(workers_of, blocks_others),
                 scope_of=permissions.scope_of,
+                label_bits=node.hooks.label_bits,
                 tracer=tracer,
             ),
             journals=JournalAdapter(

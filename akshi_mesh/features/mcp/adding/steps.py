@@ -35,7 +35,7 @@ from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
 from identity.trust import Capability
-from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, why_no_variable
+from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, why_no_variable
 from sandbox.errors import MalformedInput
 from sandbox.rules.secrets import (
     CREDENTIAL_NAME,
@@ -69,6 +69,7 @@ class NewServer:
     memory_mb: int | None
     replace: bool
     yes: bool
+    world: World | None = None
 
 
 def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -> AddedServer:
@@ -84,6 +85,9 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
         edit = ConfigEdit(setup.config_path)
         entry.put(edit, table)
         tools, reading = entry.tried(edit)
+        if recipe.url or "network" in table:
+            world = new.world or wishes.world(tools or (), reading, setup.dialog, yes=new.yes)
+            table |= {} if world == "both" else {"world": world}
         # The file first, as a secret that is replaced cannot be brought back.
         with changing(setup.config_path) as edit:
             old = entry.put(edit, table)
@@ -186,6 +190,9 @@ class _Entry:
             and not new.yes
             and click.confirm("May it use the network?", err=True)
         )
+        if new.world not in (None, "both") and not network:
+            remedy = self._dialog.remedy("leave it at both", options="leave out --world")
+            raise UsageError(f"only a server with a network has a world; {remedy}")
         data = _made(_data_folder(self._setup, self._agent, new.name), self._undo)
         if package is not None:
             program = self._install(package)
@@ -419,12 +426,14 @@ def _append(edit: ConfigEdit, agent: str, table: Mapping[str, Any]) -> None:
 
 
 def _forget_rules(edit: ConfigEdit, agent: str, name: str) -> None:
-    """Remove what `approvals always` has allowed a server of this name: the next is another one."""
-    place = (*edit.agent(agent), "approval", "mcp", "allow")
-    scopes = edit.get(place, [])
-    kept = [scope for scope in scopes if not scope.startswith(f"call-tool {name}/")]
-    if kept != scopes:
-        edit.set(place, kept)
+    """Remove what the owner has allowed a server of this name: the next is another one."""
+    of_labels = [("labels", key) for key in ("allow", "trusted", "public")]
+    for keys in (("approval", "mcp", "allow"), *of_labels):
+        place = (*edit.agent(agent), *keys)
+        lines = edit.get(place, [])
+        own = [one for one in lines if one.startswith(f"call-tool {name}/") or one == f"mcp:{name}"]
+        if own:
+            edit.set(place, [one for one in lines if one not in own])
 
 
 def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Sequence[str]) -> None:

@@ -1,13 +1,15 @@
-"""Ask the owner what a new server may have: paths, variables and headers.
+"""Ask the owner what a new server may have: paths, variables and headers; and what it reaches.
 
 Flags answer first. What they leave open is asked at a terminal, and refused without one.
 """
 
+import json
 import os
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import get_args
 
 import click
 
@@ -15,6 +17,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.mcp.adding.recipe import is_placeholder
 from akshi_mesh.features.mcp.setup import Dialog
+from sandbox.agent_spec import World
 from sandbox.rules.secrets import CREDENTIAL_NAME
 
 _AFTER_THESE_NO_PATH = frozenset({"-m", "-c", "-e"})
@@ -127,6 +130,23 @@ def headers(of_recipe: Mapping[str, str], flags: Sequence[str], dialog: Dialog) 
             is_token = name.lower() == "authorization" and " " not in typed
             found[name] = f"Bearer {typed}" if is_token else typed
     return found
+
+
+def world(
+    definitions: Sequence[str], reading: Sequence[str], dialog: Dialog, *, yes: bool
+) -> World:
+    """Return what a server with a network reaches. With `yes`, its `reading` tools say so."""
+    if yes:
+        tools = [tool for tool in map(json.loads, definitions) if tool["name"] in reading]
+        hints = [tool.get("annotations") for tool in tools]
+        closed = [isinstance(one, dict) and one.get("openWorldHint") is False for one in hints]
+        return "own" if closed and all(closed) else "both"
+    if not dialog.can_ask:
+        return "both"
+    question = "Does it reach your own data, the public web, or both?"
+    choices = click.Choice(get_args(World))
+    answer: World = click.prompt(question, type=choices, default="both", err=True)
+    return answer
 
 
 def _asked(name: str, dialog: Dialog, options: str) -> str:

@@ -30,6 +30,7 @@ async def add_builtin(view: View) -> Response:
         folders=list(map(pasted_path, view.lines("folders"))),
         budget=view.typed("budget") or None,
         inherit="inherit" in view.form,
+        labels="no_labels" not in view.form,
     )
     page = f"/chat/self/{name}" if "/chat" in view.pages else f"/agents/{name}"
     return view.go(page, flash=f"{name} is added. Its first start takes some seconds.")
@@ -38,7 +39,14 @@ async def add_builtin(view: View) -> Response:
 async def add_file(view: View) -> Response:
     name, inherit = view.typed("name") or None, "inherit" in view.form
     source = pasted_path(view.typed("source"))
-    added = await view.call(operations.add_file, source, name=name, inherit=inherit, once=True)
+    added = await view.call(
+        operations.add_file,
+        source,
+        name=name,
+        inherit=inherit,
+        once=True,
+        labels="no_labels" not in view.form,
+    )
     flash = f"{added.name} is added. It may do nothing until you allow it."
     return view.go(f"/agents/{added.name}", flash=flash)
 

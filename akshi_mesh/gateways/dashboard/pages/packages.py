@@ -98,6 +98,7 @@ async def add(view: View) -> Response:
         budget=view.typed("budget") or None,
         settings="settings" in view.form,
         inherit="inherit" in view.form,
+        labels="no_labels" not in view.form,
     )
     return _done(view, added, "is added")
 

@@ -2,7 +2,7 @@
 
 import json
 import re
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 from starlette.datastructures import ImmutableMultiDict
 from starlette.responses import Response
@@ -16,6 +16,7 @@ if has("mcp", "operations"):
     from akshi_mesh.features.mcp import operations
 
 SUMMARY_CHARS: Final = 200
+_WORLDS: Final[dict[str, Literal["own", "web"]]] = {"own": "own", "web": "web"}
 _SETTING: Final = re.compile(r"([\w-]{1,128}) ?([=:])(.*)")
 
 
@@ -72,6 +73,7 @@ async def add(view: View) -> Response:
         headers=given[":"],
         network="network" in view.form,
         replace="replace" in view.form,
+        world=_WORLDS.get(view.typed("world")),
     )
     view.session.keys.clear()
     notes = "".join(f" {note[:1].upper()}{note[1:]}." for note in added.notes)

@@ -16,6 +16,8 @@ import pytest
 
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp import operations
+from akshi_mesh.features.mcp.adding import wishes
+from akshi_mesh.features.mcp.setup import Dialog
 from akshi_mesh.program.main import main
 from sandbox.runtimes.native.program import probe
 from tests.akshi_mesh.features.mcp.world import SERVER
@@ -151,6 +153,34 @@ def test_a_terminal_is_asked(node, tmp_path):
     (entry,) = tomllib.loads(config(node).read_text())["agents"][0]["mcp_servers"]
     node.must("mcp", "remove", "clerk/asked")
     assert (code, entry["write"][0], "network" in entry) == (0, str(tmp_path), False)
+
+
+def test_a_server_with_a_network_gets_a_world_and_takes_its_lines_along(node):
+    assert "--world" in add(node, "wide", "--world", "web", "--", *PROGRAM).err
+    with (
+        patch("sys.stdin", isatty=lambda: True),
+        patch("click.termui.visible_prompt_func", side_effect=["own"]),
+    ):
+        words = ("wide", "--network", "--home", str(node.home), "--", *PROGRAM)
+        assert main(["mcp", "add", *words]) == 0
+    assert "mcp:wide: own" in node.must("agents", "labels", "clerk").out
+    before = config(node).read_text()
+    lines = 'trusted = ["mcp:wide"]\nallow = ["call-tool wide/add to *", "append"]\n'
+    config(node).write_text(f"{before}\n[agents.labels]\n{lines}")
+    node.must("mcp", "remove", "clerk/wide")
+    (left,) = node.must("agents", "labels", "clerk", "--json").objects
+    node.must("agents", "labels", "clerk", "--off")
+    assert (left["trusted"], left["allow"]) == ([], ["append"])
+
+
+@pytest.mark.parametrize(
+    ("hints", "wanted"),
+    [((False, False), "own"), ((False, True), "both"), ((False, None), "both"), ((), "both")],
+)
+def test_yes_takes_the_own_world_only_if_each_reading_tool_says_so(hints, wanted):
+    tools = {f"get{n}": {"openWorldHint": hint} for n, hint in enumerate(hints)}
+    texts = [json.dumps({"name": name, "annotations": said}) for name, said in tools.items()]
+    assert wishes.world([*texts, '{"name": "send"}'], list(tools), Dialog(), yes=True) == wanted
 
 
 class Remote(BaseHTTPRequestHandler):

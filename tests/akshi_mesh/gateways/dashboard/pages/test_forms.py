@@ -246,6 +246,9 @@ async def test_a_changed_tool_is_shown_as_text_and_approved_as_it_was_shown():
             {"folders": ["/My Papers", "~/a", "/b", "/c d", "/Ann's '1'"]},
         ),
         ("/agents/~file", {"source": '"/a b.py"'}, agents.add_file, {"path": "/a b.py"}),
+        ("/agents/~file", {"source": "/a.py"}, agents.add_file, {"labels": True}),
+        ("/agents/~builtin", {"no_labels": "on"}, agents.add_builtin, {"labels": False}),
+        ("/tools/new", {"world": "own"}, mcp.add, {"world": "own"}),
         (
             "/agents/clerk/allow",
             {"capability": "filesystem", "target": '"/a b"'},

@@ -1,0 +1,44 @@
+"""Read [agents.labels] of runtime.toml, and compare it with what the agents can reach."""
+
+import os
+from collections.abc import Collection, Iterator
+from pathlib import Path
+
+from akshi_mesh.config.section import Section
+from sandbox.agent_spec import AgentSpec, mount_name
+from sandbox.rules.labels import LabelRules
+
+
+def read_labels(agent: Section) -> LabelRules | None:
+    """Return the rules for the labels of an agent; None if it has no such section."""
+    table = agent.table("labels")
+    if "labels" not in agent:
+        return None
+    if "url" in agent:
+        why = "an agent with a 'url' has no labels: the node cannot see what its server reads"
+        table.wrong(why=why)
+    return table.read(LabelRules)
+
+
+def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
+    """Report the sources in `trusted` and `public` that are not the agent's, or not the owner's."""
+    folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
+    own = {*folders, *(f"mcp:{server.name}" for server in spec.mcp_servers), f"journal:{spec.name}"}
+    for key in ("trusted", "public"):
+        for number, source in enumerate(getattr(spec.labels, key, ())):
+            if source.startswith(("files:", "mcp:", "journal:")) and source not in own:
+                why = f"{source!r} has no effect; such sources of this agent are"
+                table.note(key, number, why=f"{why} {', '.join(sorted(own))}")
+            elif source in folders and (writer := next(_writers(folders[source], agents), None)):
+                why = f"MCP server {writer} may write in {source}, so it can hold anything"
+                table.wrong(key, number, why=f"{why}: remove it from {key!r}")
+
+
+def _writers(folder: str, agents: Collection[AgentSpec]) -> Iterator[str]:
+    """Yield the MCP servers that may write `folder`, or something in it."""
+    real = Path(os.path.realpath(folder))
+    for agent in agents:
+        for server in agent.mcp_servers:
+            written = (Path(os.path.realpath(path)) for path in server.write)
+            if any(real.is_relative_to(path) or path.is_relative_to(real) for path in written):
+                yield f"{agent.name}/{server.name}"

@@ -1,0 +1,184 @@
+"""The `LabelPort`: the stored labels, and what the node knows of senders and journals.
+
+Between agents, a label travels as two bits in each message. Without them, it is unknown. Between
+two agents of this node, the row of the subtask has the names of the sources, too.
+"""
+
+import json
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.config.model import Config
+from akshi_mesh.features.agents.labels.store import LabelStore
+from akshi_mesh.node_context import NodeContext
+from identity.keys import Did
+from sandbox.capabilities.labels import JOURNAL, TaskLabel, TrackedTask
+from sandbox.ports import TaskRun
+from sandbox.rules.labels import CLEAN, HISTORY, Label, LabelRules, believed
+from sandbox.rules.names import CLIENT
+from sync.errors import StorageUnavailable
+from sync.journal.view import JournalView
+from sync.tasks import dialogue
+from sync.tasks.conversations import received_key
+from sync.tasks.label_bits import LabelBits, bits_in
+from sync.tasks.rows import ReceivedTask
+
+
+@dataclass(eq=False, repr=False)
+class LabelAdapter:
+    """Connects the labels of running tasks with the node.
+
+    Attributes:
+        shared_journals: returns the journals that other nodes may have.
+    """
+
+    node: NodeContext
+    shared_journals: Callable[[], Collection[str]]
+    _running: dict[bytes, TrackedTask] = field(default_factory=dict, init=False)
+
+    def __post_init__(self) -> None:
+        self._store = LabelStore(self.node.database)
+        self._journals = JournalView(self.node.database)
+
+    # --- tasks ------------------------------------------------------------------------------------
+
+    def follow(self, task_id: bytes, task: TrackedTask) -> None:
+        self._running[task_id] = task
+
+    def bits_of(self, task_id: bytes) -> LabelBits | None:
+        """Return the label of a running task as it travels; None if its agent has no labels."""
+        if (task := self._running.get(task_id)) is None:
+            return None
+        label = task.state.label
+        return LabelBits(outside=bool(label.outside), private=bool(label.private))
+
+    def seal(self, task_id: bytes) -> LabelBits | None:
+        """Store the last label of a task, in the transaction of its result; return its bits."""
+        if (task := self._running.get(task_id)) is None:
+            return None
+        self._store.keep(task_id, task.state, conversation=_conversation(self._received(task_id)))
+        return self.bits_of(task_id)
+
+    def leave(self, task_id: bytes) -> None:
+        """Forget a task whose attempt is over."""
+        self._running.pop(task_id, None)
+
+    @refuse_without_storage()
+    def of_task(self, task_id: bytes) -> TaskLabel | None:
+        return self._store.of_task(task_id)
+
+    @refuse_without_storage()
+    def keep(self, task_id: bytes, state: TaskLabel) -> None:
+        self._store.keep(task_id, state)
+
+    # --- stores -----------------------------------------------------------------------------------
+
+    @refuse_without_storage()
+    def of_store(self, agent: str, store: str) -> Label:
+        label = self._store.of_store(agent, store)
+        if label is None:
+            if store == JOURNAL:  # what others have written is a source of its own
+                has_data = self.node.agent_keys[agent].public_key in self._journals.authors(agent)
+            else:
+                has_data = self._store.has_data(agent, store, self.node.home)
+            label = Label.unknown(f"{store} from before its labels") if has_data else CLEAN
+            self._store.mark(agent, store, label)
+        return label
+
+    @refuse_without_storage()
+    def mark(self, agent: str, store: str, label: Label) -> None:
+        self._store.mark(agent, store, self.of_store(agent, store) | label)
+
+    @refuse_without_storage()
+    def of_entries(self, agent: str) -> Label:
+        source = f"journal:{agent}"
+        if agent in self.shared_journals():
+            return Label.unknown(source)
+        others = self._journals.authors(agent) - {self.node.agent_keys[agent].public_key}
+        return Label.of(source, is_outside=bool(others - {self.node.me}), is_private=bool(others))
+
+    def use_config(self, config: Config) -> None:
+        """Forget the labels of the stores that agents without labels may write from now on."""
+        with suppress(StorageUnavailable):  # then the next reload or start does it
+            self._store.forget({spec.name for spec in config.agents if spec.labels is None})
+
+    # --- messages ---------------------------------------------------------------------------------
+
+    @refuse_without_storage()
+    def sender(self, task: TaskRun) -> str:
+        did, _, agent = task.sender.partition("/")
+        is_here = did == str(self.node.did)
+        if agent:
+            kind = "client" if agent.startswith(CLIENT) else "agent"
+            return f"{kind}:{self.name_of(did)}/{agent.removeprefix(CLIENT)}"
+        if is_here:
+            client = self.node.tasks.sent.client_of(task.id)
+            return client and f"client:self/{client}"
+        is_operator = did in map(str, self.node.config.approval.operators)
+        return "" if is_operator else f"peer:{self.name_of(did)}"
+
+    @refuse_without_storage()
+    def of_message(self, task: TaskRun, rules: LabelRules, *, reply: int | None = None) -> Label:
+        received = self._received(task.id)
+        message: str | None = received.message
+        if reply is not None:
+            question = self.node.tasks.asked.by_call(task.id, reply)
+            message = question.reply if question else None
+        return self._carried(message, task.id, received.peer, task.sender.partition("/")[2], rules)
+
+    @refuse_without_storage()
+    def of_subtask(self, task_json: str, rules: LabelRules) -> Label:
+        report = json.loads(task_json)
+        sent = self.node.tasks.sent.get(bytes.fromhex(report["id"]))
+        if sent is None:
+            return Label.unknown("another agent")
+        # A replay hands over a question when the task may have ended since.
+        message_id = report["status"].get("message", {}).get("messageId", "")
+        question = self.node.tasks.questions.by_id(sent.id, message_id)
+        said = question.message if question else sent.result
+        return self._carried(said, sent.id, sent.peer, sent.agent, rules)
+
+    def _carried(
+        self, message: str | None, task_id: bytes, peer: bytes, agent: str, rules: LabelRules
+    ) -> Label:
+        """Return the label of a message within a task, which `agent` at `peer` has written."""
+        bits, node = bits_in(message or "{}"), self.node.name_of(peer)
+        if bits is None:
+            return Label.unknown(f"agent:{node}/{agent}")
+        sent = self.node.tasks.sent.get(task_id) if peer == self.node.me else None
+        if sent is not None and sent.pool is None and (row := self._store.of_task(task_id)):
+            return row.label
+        return believed(rules, node, agent, is_outside=bits.outside, is_private=bits.private)
+
+    @refuse_without_storage()
+    def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
+        task, unknown = self._received(task_id), rules.vouched(Label.unknown(HISTORY))
+        if dialogue.given_history(task.message) is not None:
+            return unknown
+        return self._store.of_conversation(_conversation(task), otherwise=unknown)
+
+    def has_labels(self, agent: str) -> bool:
+        return agent in self.node.agents and self.node.agents[agent].labels is not None
+
+    def name_of(self, did: str) -> str:
+        return self.node.name_of(Did.parse(did).public_key) if did.startswith("did:") else did
+
+    def _received(self, task_id: bytes) -> ReceivedTask:
+        task = self.node.tasks.received.get(task_id)
+        assert task is not None, "an unfinished task is not purged"
+        return task
+
+
+def _conversation(task: ReceivedTask) -> bytes:
+    return received_key(task.peer, task.agent, task.context_id or task.id.hex(), task.chain)
+
+
+def attach(node: NodeContext, shared_journals: Callable[[], Collection[str]]) -> LabelAdapter:
+    """Give the agents of a running node the port."""
+    node.ports.labels = labels = LabelAdapter(node, shared_journals)
+    node.hooks.label_bits.fill(labels.bits_of)
+    labels.use_config(node.config)
+    node.follow(labels.use_config)
+    return labels

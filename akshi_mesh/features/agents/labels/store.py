@@ -1,0 +1,155 @@
+"""The tables of labels in node.db.
+
+    task_labels    a task's label and its way; the row goes with the last trace of the task
+    store_labels   the label of an agent's journal, database, or MCP server
+
+A conversation has no row: its label is that of the tasks whose messages it keeps.
+"""
+
+import json
+from collections.abc import Collection, Iterable
+from dataclasses import astuple
+from typing import Final
+
+from akshi_mesh.process.home import Home
+from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelStep, TaskLabel
+from sandbox.rules.labels import CLEAN, Label
+from sync.journal.view import JournalView
+from sync.storage.database import Database
+
+_TABLES: Final = (
+    """
+CREATE TABLE IF NOT EXISTS task_labels (
+    task_id BLOB PRIMARY KEY,
+    label TEXT NOT NULL,  -- JSON: the outside sources, and the private ones
+    way TEXT NOT NULL,    -- JSON: its steps
+    conversation BLOB     -- its key, once the task has ended with this label
+) STRICT, WITHOUT ROWID
+""",
+    """
+CREATE TABLE IF NOT EXISTS store_labels (
+    agent TEXT NOT NULL,
+    store TEXT NOT NULL,
+    label TEXT NOT NULL,
+    PRIMARY KEY (agent, store)
+) STRICT, WITHOUT ROWID
+""",
+)
+_PURGE: Final = """
+CREATE TRIGGER IF NOT EXISTS task_labels_of_{table} AFTER DELETE ON {table} BEGIN
+    DELETE FROM task_labels WHERE task_id = old.{id}
+        AND NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.{id})
+        AND NOT EXISTS (SELECT 1 FROM tasks_received WHERE id = old.{id})
+        AND NOT EXISTS (
+            SELECT 1 FROM conversation_messages
+            WHERE key = task_labels.conversation AND task_id = old.{id}
+        );
+END
+"""
+# After the tables of tasks.
+LABELS_SCHEMA: Final = (
+    *_TABLES,
+    _PURGE.format(table="tasks_sent", id="id"),
+    _PURGE.format(table="tasks_received", id="id"),
+    _PURGE.format(table="conversation_messages", id="task_id"),
+)
+
+
+class LabelStore:
+    """The stored labels. Each change joins the open transaction, or has one of its own."""
+
+    def __init__(self, database: Database) -> None:
+        self._db = database
+        database.create(_TABLES)
+
+    # --- tasks ------------------------------------------------------------------------------------
+
+    def of_task(self, task_id: bytes) -> TaskLabel | None:
+        """Return the label of a task; None if its agent has no labels, or none is stored yet."""
+        row = self._db.row("SELECT label, way FROM task_labels WHERE task_id = ?", (task_id,))
+        if row is None:
+            return None
+        way = (LabelStep(a, tuple(b), tuple(c), d) for a, b, c, d in json.loads(row[1]))
+        return TaskLabel(_read(row[0]), tuple(way))
+
+    def keep(self, task_id: bytes, state: TaskLabel, *, conversation: bytes | None = None) -> None:
+        """Let the label of a task grow; `conversation` is given with the task's end."""
+        old = self.of_task(task_id) or TaskLabel(CLEAN)
+        way = json.dumps([astuple(step) for step in state.way or old.way])
+        with self._db.joined():
+            self._db.execute(
+                "INSERT INTO task_labels VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE"
+                " SET label = ?2, way = ?3, conversation = coalesce(?4, conversation)",
+                (task_id, _written(old.label | state.label), way, conversation),
+            )
+
+    def of_conversation(self, key: bytes, *, otherwise: Label) -> Label:
+        """Return the label of a conversation; a task that ended without one has `otherwise`."""
+        rows = self._db.rows(
+            "SELECT DISTINCT label FROM conversation_messages AS message LEFT JOIN task_labels"
+            " ON task_labels.task_id = message.task_id AND conversation = key WHERE key = ?",
+            (key,),
+        )
+        label = CLEAN
+        for (text,) in rows:
+            label |= otherwise if text is None else _read(text)
+        return label
+
+    # --- stores -----------------------------------------------------------------------------------
+
+    def of_stores(self, agent: str) -> dict[str, Label]:
+        """Return the labels of an agent's stores: `journal`, `database` and `mcp:SERVER`."""
+        sql = "SELECT store, label FROM store_labels WHERE agent = ? ORDER BY store"
+        return {store: _read(text) for store, text in self._db.rows(sql, (agent,))}
+
+    def of_store(self, agent: str, store: str) -> Label | None:
+        """Return the label of a store; None if no task with a label has used it."""
+        sql = "SELECT label FROM store_labels WHERE agent = ? AND store = ?"
+        text = self._db.value(sql, (agent, store))
+        return None if text is None else _read(text)
+
+    def mark(self, agent: str, store: str, label: Label) -> None:
+        """Let the label of a store grow."""
+        old = self.of_store(agent, store)
+        if (new := (old or CLEAN) | label) != old:
+            self._put(agent, store, new)
+
+    def clear(self, agent: str, stores: Iterable[str] = (JOURNAL, DATABASE)) -> None:
+        """Make `stores` of an agent clean, and all its others that have a label."""
+        with self._db.transaction():
+            for store in {*stores, *self.of_stores(agent)}:
+                self._put(agent, store, CLEAN)
+
+    def purge(self, agent: str) -> None:
+        """Delete the labels of an agent's stores. Data that stays then counts as unknown."""
+        with self._db.joined():
+            self._db.execute("DELETE FROM store_labels WHERE agent = ?", (agent,))
+
+    def forget(self, agents: Collection[str]) -> None:
+        """Delete the labels of journal and database of `agents`, which write them unobserved."""
+        own = "FROM store_labels WHERE store IN (?1, ?2)"
+        for (agent,) in self._db.rows(f"SELECT DISTINCT agent {own}", (JOURNAL, DATABASE)):
+            if agent in agents:
+                with self._db.joined(fsync=True):
+                    self._db.execute(f"DELETE {own} AND agent = ?3", (JOURNAL, DATABASE, agent))
+
+    def has_data(self, agent: str, store: str, home: Home) -> bool:
+        """Return whether the journal has entries, or the database exists."""
+        if store == JOURNAL:
+            return bool(JournalView(self._db).authors(agent))
+        return store == DATABASE and (home.databases_path / f"{agent}.db").exists()
+
+    def _put(self, agent: str, store: str, label: Label) -> None:
+        # Only the journal is in this file. The others must not be ahead after a power cut.
+        with self._db.joined(fsync=store != JOURNAL and label != CLEAN):
+            row = (agent, store, _written(label))
+            self._db.execute("REPLACE INTO store_labels VALUES (?, ?, ?)", row)
+
+
+def _written(label: Label) -> str:
+    return json.dumps([sorted(label.outside), sorted(label.private)])
+
+
+def _read(text: str) -> Label:
+    outside, private = json.loads(text)
+    return Label(frozenset(outside), frozenset(private))

@@ -1,0 +1,56 @@
+"""Find the agents that hostile text can turn against their owner's data."""
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from identity.trust import Capability
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding
+    from sandbox.agent_spec import AgentSpec
+
+
+def label_findings(
+    agents: Sequence["AgentSpec"], secrets: Sequence[tuple[str | None, str]]
+) -> Iterator["Finding"]:
+    """Name each agent without labels that can read outside text, read private data, and send.
+
+    That is the owner's choice, so it is no failure. `secrets` has the agent, if it is only one,
+    and the host of each secret.
+    """
+    for spec in agents:
+        hosts = [host for agent, host in secrets if agent in (None, spec.name)]
+        outside, private, sends = _ways(spec, hosts)
+        if spec.labels is None and not spec.url and outside and private and sends:
+            why = (
+                f"none, so text from {', '.join(outside)} can make it send private data"
+                f" from {', '.join(private)} by {', '.join(sends)}; to be asked first:"
+                f" akshi-node agents labels {spec.name} --on"
+            )
+            yield {"what": f"labels of {spec.name}", "ok": True, "why": why, "remedy": ""}
+
+
+def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
+    """Return the capabilities by which an agent reads outside text, private data, and sends."""
+    rules, servers, has_peers = spec.endpoints, spec.mcp_servers, bool(spec.peers_allowed)
+    has_secret = any(rule.covers_host(host) for rule in rules for host in secret_hosts)
+    has_files = bool(spec.filesystem_allowed)
+    ways = {
+        Capability.HTTP_FETCH: (
+            bool(rules),
+            has_secret or any(rule.is_private for rule in rules),
+            bool(rules),
+        ),
+        Capability.MCP: (
+            bool(servers),
+            any(server.world != "web" for server in servers),
+            any(server.network or server.url for server in servers),
+        ),
+        Capability.FILESYSTEM: (has_files, has_files, False),
+        Capability.A2A: (has_peers, has_peers, has_peers),
+        Capability.JOURNAL: (False, True, False),
+        Capability.DATABASE: (False, True, False),
+        Capability.SPEND: (False, False, True),
+    }
+    held = {str(one): ways[one] for one in ways if one in spec.capabilities}
+    return tuple([name for name, way in held.items() if way[column]] for column in range(3))

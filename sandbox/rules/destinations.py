@@ -1,0 +1,128 @@
+"""Find the destinations in the arguments of a tool, and compare them with the owner's lines.
+
+    call-tool mail/send to ann@example.org    this value
+    call-tool mail/send to *@example.org      one address at this host
+    call-tool mail/send to default            a call that has only texts
+    call-tool mail/send to *                  any call
+
+The node does not know what an argument means. So each one counts as a destination, except for a few
+names of texts. Spec: docs/spec/labels.md.
+"""
+
+import json
+import re
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Final
+
+from sandbox.errors import MalformedInput
+
+TO: Final = " to "
+ANY: Final = "*"
+DEFAULT: Final = "default"
+LINES_MAX: Final = 4  # that one "always" writes; more values are no list of recipients
+VALUE_CHARS_MAX: Final = 100  # in such a line; a longer value is content
+TYPED_CHARS_MAX: Final = 8_192  # nobody types a longer word, and the search for it stays cheap
+# Arguments that say what is sent, or when.
+_TEXTS: Final = (
+    "body comment content date description end_time location message note start_time subject "
+    "summary text title"
+)
+TEXT_ARGUMENTS: Final = frozenset(_TEXTS.split())
+# What a mail or chat program turns into a link, and may load by itself.
+_LINK: Final = re.compile(r"(?i)(?:[a-z]{1,16}://|www\.|\.[a-z]{2,24}/)[^\s<>\"')\]]+")
+_ADDRESS: Final = re.compile(r"[A-Za-z0-9._+-]+(@.+)")
+_BEGINS_WORD: Final = re.compile(r"(?<![\w@/%=&+~-])(?<!\w[.:?])")
+_ENDS_WORD: Final = re.compile(r"/?(?![\w@/%=&+~-]|[.:?]\w)")
+
+
+def split(arguments: Mapping[str, object]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the values that may be destinations, and the texts, of the arguments of a tool.
+
+    >>> split({"to": ["ann@example.org"], "urgent": True, "body": "Hello"})
+    (('ann@example.org', 'true'), ('Hello',))
+    """
+    values: list[str] = []
+    texts: list[str] = []
+    for key, value in arguments.items():
+        if key in TEXT_ARGUMENTS and isinstance(value, str):
+            texts.append(value)
+        else:
+            _add_leaves(value, values)
+    return tuple(values), tuple(texts)
+
+
+def _add_leaves(value: object, found: list[str]) -> None:
+    if isinstance(value, dict):
+        for key, below in value.items():
+            found.append(key)  # a table of recipients may have them as its keys
+            _add_leaves(below, found)
+    elif isinstance(value, list):
+        for below in value:
+            _add_leaves(below, found)
+    elif value is not None and value != "":
+        found.append(value if isinstance(value, str) else json.dumps(value))
+
+
+def is_typed(word: str, typed: str) -> bool:
+    """Return whether `word` is in `typed` as a whole, and not as a part of a longer one.
+
+    >>> is_typed("ann@x.org", "Mail it to ann@x.org."), is_typed("ann@x.org", "joann@x.org.uk")
+    (True, False)
+    """
+    at = typed.find(word) if 0 < len(word) <= TYPED_CHARS_MAX else -1
+    while at >= 0:
+        if _BEGINS_WORD.match(typed, at) and _ENDS_WORD.match(typed, at + len(word)):
+            return True
+        at = typed.find(word, at + len(word))
+    return False
+
+
+def listed(allow: Iterable[str], scope: str) -> frozenset[str]:
+    """Return the destinations that the lines of `allow` give the tool of `scope`."""
+    start = scope + TO
+    return frozenset(line.removeprefix(start) for line in allow if line.startswith(start))
+
+
+def covers(
+    places: Collection[str], *, values: Sequence[str], texts: Sequence[str], typed: str
+) -> bool:
+    """Return whether `places` has each value, and the texts have only links that were typed."""
+    if ANY in places:
+        return True
+    if not (all(_is_among(value, places) for value in values) if values else DEFAULT in places):
+        return False
+    links = {link.rstrip(".,;:!?") for text in texts for link in _LINK.findall(text)}
+    return all(is_typed(link, typed) for link in links)
+
+
+def _is_among(value: str, places: Collection[str]) -> bool:
+    if value in places:
+        return _is_plain(value)
+    address = _ADDRESS.fullmatch(value)
+    return address is not None and ANY + address[1] in places
+
+
+def _is_plain(value: str) -> bool:
+    """Return whether a line with `value` means this value, and nothing else."""
+    return value != DEFAULT and not value.startswith(ANY)
+
+
+def lines_for(scope: str, values: Sequence[str]) -> tuple[str, ...]:
+    """Return the narrowest lines that cover a call of a tool.
+
+    >>> lines_for("call-tool mail/send", ["ann@example.org"])
+    ('call-tool mail/send to ann@example.org',)
+
+    Raises:
+        MalformedInput: the values are no destinations. An agent has chosen them, so none may
+            become a pattern.
+    """
+    distinct = dict.fromkeys(values)
+    if len(distinct) > LINES_MAX:
+        raise MalformedInput(f"it has more than {LINES_MAX} arguments that may be destinations")
+    for value in distinct:
+        if len(value) > VALUE_CHARS_MAX:
+            raise MalformedInput("an argument is too long for a destination")
+        if ANY in value or not _is_plain(value) or not value.isprintable():
+            raise MalformedInput("an argument is no plain destination")
+    return tuple(scope + TO + place for place in distinct or [DEFAULT])

@@ -1,0 +1,290 @@
+"""Labels: what a task has read, and which of its calls therefore need a person's yes.
+
+A label has two sets of sources, and only grows. The node never judges a text: it assumes that each
+call carries all that the task has read.
+
+    outside   others may have written it    a call that acts may be their wish
+    private   others must not read it       a call that leaves the node may carry it
+
+`ASKS` is the table, and `objection` reads it. Spec: docs/spec/labels.md.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple, Self
+
+from sandbox.errors import MalformedInput
+from sandbox.rules import destinations
+from sandbox.rules.approvals import SCOPES_MAX
+from sandbox.rules.endpoint import METHODS, Url
+
+SOURCES_MAX: Final = 8  # in each set of a label; further ones count as OTHERS
+OTHERS: Final = "others"
+ATTACHMENT: Final = "attachment"
+HISTORY: Final = "history"
+BEGINS: Final = "it has read "  # begins the `why` of each question that a label causes
+PRIVATE_DATA: Final = "private data"
+SHOWN_CHARS_MAX: Final = 200  # of each list in a `why`; the request shows all destinations
+_SOURCE: Final = re.compile(
+    r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|attachment|history"
+)
+_SCOPE: Final = re.compile(
+    r"call-tool [^/\s*]+/[^\s*]+(?: to .+)?|send [^/\s]+/[^/\s*]+|charge .+ by \S+|append"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """The sources that a task has read, or that went into a store.
+
+    >>> both = Label.from_outside("https://a.example") | Label.unknown("files:/notes")
+    >>> sorted(both.outside), sorted(both.private)
+    (['files:/notes', 'https://a.example'], ['files:/notes'])
+    """
+
+    outside: frozenset[str] = frozenset()
+    private: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, source: str, *, is_outside: bool, is_private: bool) -> Self:
+        """Return the label of one source."""
+        named, none = frozenset({source}), frozenset[str]()
+        return cls(named if is_outside else none, named if is_private else none)
+
+    @classmethod
+    def from_outside(cls, source: str) -> Self:
+        """Return the label of a source that others write and may read."""
+        return cls.of(source, is_outside=True, is_private=False)
+
+    @classmethod
+    def unknown(cls, source: str) -> Self:
+        """Return the label of a source of which nothing is known: outside and private."""
+        return cls.of(source, is_outside=True, is_private=True)
+
+    def __or__(self, other: "Label") -> "Label":
+        if other.outside <= self.outside and other.private <= self.private:
+            return self
+        return Label(_joined(self.outside, other.outside), _joined(self.private, other.private))
+
+
+CLEAN: Final = Label()
+
+
+def _joined(old: frozenset[str], new: frozenset[str]) -> frozenset[str]:
+    room = max(0, SOURCES_MAX - len(old - {OTHERS}))
+    more = sorted(new - old - {OTHERS})
+    has_others = len(more) > room or OTHERS in new
+    return old.union(more[:room], [OTHERS] if has_others else [])
+
+
+@dataclass(frozen=True, slots=True)
+class LabelRules:
+    """[agents.labels]: what the owner knows about sources, and the calls that need no question.
+
+    Attributes:
+        trusted: sources that only the owner writes.
+        public: sources without private data.
+        allow: scopes of calls; for a tool also `SCOPE to VALUE`.
+    """
+
+    trusted: tuple[str, ...] = ()
+    public: tuple[str, ...] = ()
+    allow: tuple[str, ...] = ()
+
+    def __post_init__(self) -> None:
+        for key in ("trusted", "public", "allow"):
+            lines = getattr(self, key)
+            if len(lines) > SCOPES_MAX:
+                raise MalformedInput(f"more than {SCOPES_MAX} entries", key=key)
+            for line in lines:
+                if wanted := _wanted_scope(line) if key == "allow" else _wanted_source(line):
+                    raise MalformedInput(f"want {wanted}, not {line[:80]!r}", key=key)
+
+    def vouched(self, label: Label) -> Label:
+        """Return the label of a source without what the owner vouches for."""
+        return Label(label.outside.difference(self.trusted), label.private.difference(self.public))
+
+
+def _wanted_source(line: str) -> str:
+    """Return how to spell a source; an empty text if `line` is one."""
+    if line.lower().startswith(("http://", "https://")):
+        return _wanted_origin(line)
+    forms = "files:/FOLDER, https://HOST, mcp:SERVER, peer:NAME, client:NODE/NAME, journal:NAME"
+    return "" if _SOURCE.fullmatch(line) else f"{forms}, {ATTACHMENT} or {HISTORY}"
+
+
+def _wanted_scope(line: str) -> str:
+    """Return how to spell a line of `allow`; an empty text if `line` is one."""
+    method, _, place = line.partition(" ")
+    if method in METHODS:
+        wanted = _wanted_origin(place.partition(" with ")[0])
+        return wanted and f"{method} and {wanted}"
+    forms = "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], send NODE/AGENT"
+    return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append"
+
+
+def _wanted_origin(text: str) -> str:
+    try:
+        origin = Url.parse(text).origin
+    except MalformedInput:
+        return "https://HOST"
+    return "" if origin == text else f"only scheme and host, as in {origin}"
+
+
+def believed(
+    rules: LabelRules, node: str, agent: str, *, is_outside: bool, is_private: bool
+) -> Label:
+    """Return the label of an agent's message, given the two bits that its node has sent.
+
+    A node that denies private data can only harm itself. That nobody has steered its agent is
+    believed only of this node, and of one in `trusted`.
+    """
+    is_trusted = node == "self" or f"peer:{node}" in rules.trusted
+    source = f"agent:{node}/{agent}"
+    return Label.of(source, is_outside=is_outside or not is_trusted, is_private=is_private)
+
+
+class Reach(StrEnum):
+    """How far a call goes beyond its task."""
+
+    STAYS = "stays"  # in the node, or where the owner has sent all prompts
+    LOOKS = "looks"  # others see it, and it changes nothing of theirs: a GET
+    CHANGES = "changes"  # something of the owner's, unseen: a tool without network
+    SENDS = "sends"  # all else
+
+
+class Asks(NamedTuple):
+    """The sources after which a call needs a person's yes."""
+
+    after_outside: bool
+    after_private: bool
+
+
+ASKS: Final[Mapping[Reach, Asks]] = {
+    Reach.STAYS: Asks(after_outside=False, after_private=False),
+    Reach.LOOKS: Asks(after_outside=False, after_private=True),
+    Reach.CHANGES: Asks(after_outside=True, after_private=False),
+    Reach.SENDS: Asks(after_outside=True, after_private=True),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """Where a call sends.
+
+    Attributes:
+        reach: its row of `ASKS`.
+        place: its destination, spelled like a source.
+        scopes: its spellings in `allow`; the first is the one that "always" writes.
+        is_tool: its scope names no destination; its `values` do.
+        is_reading: it is a GET or a reading tool, so what a person has typed frees it.
+        values: all that may say where it goes: a URL and its headers, or arguments of a tool.
+        texts: the other arguments of a tool.
+    """
+
+    reach: Reach
+    place: str = ""
+    scopes: tuple[str, ...] = ()
+    is_tool: bool = False
+    is_reading: bool = False
+    values: tuple[str, ...] = ()
+    texts: tuple[str, ...] = ()
+
+    @property
+    def only_word(self) -> str:
+        """The one thing that a reading call carries; empty if it carries more, or acts."""
+        words = (*self.values, *self.texts)
+        return words[0] if self.is_reading and len(words) == 1 else ""
+
+
+NO_EXIT: Final = Exit(Reach.STAYS)
+
+
+class Carrier(StrEnum):
+    """What an answer comes from, if that has a label of its own."""
+
+    HISTORY = "history"
+    REPLY = "reply"
+    SUBTASK = "subtask"
+
+
+@dataclass(frozen=True, slots=True)
+class Flow:
+    """What one host call reads, and where it sends.
+
+    Attributes:
+        source: the label of its answer, before `trusted` and `public`.
+        exit: where its arguments go.
+        reads: the store of the agent whose label joins the task, or an empty text.
+        writes: the store of the agent that gets the label of the task, or an empty text.
+        carrier: what else brings its label along.
+    """
+
+    source: Label = CLEAN
+    exit: Exit = NO_EXIT
+    reads: str = ""
+    writes: str = ""
+    carrier: Carrier | None = None
+
+
+NO_FLOW: Final = Flow()
+
+
+def objection(rules: LabelRules, label: Label, exit: Exit, typed: str = "") -> str:
+    """Return why a person must say yes to a call, or an empty text.
+
+    Args:
+        rules: of the agent.
+        label: of the task.
+        exit: of the call.
+        typed: the text that a person has written to this task.
+
+    >>> get = Exit(Reach.LOOKS, "https://b.example", ("GET https://b.example",))
+    >>> objection(LabelRules(), Label.from_outside("https://a.example"), get)
+    ''
+    >>> objection(LabelRules(), Label(private=frozenset({"files:/notes"})), get)
+    'it has read private data (files:/notes); now it wants to send to https://b.example'
+    """
+    asks = ASKS[exit.reach]
+    is_steered = asks.after_outside and bool(label.outside) and not _is_listed(rules, exit)
+    private = label.private if asks.after_private else CLEAN.private
+    if exit.reach is Reach.LOOKS:  # its own data may go back to a place
+        private -= {exit.place}
+    if not (is_steered or private) or _may_get_anything(rules, exit, typed):
+        return ""
+    if destinations.is_typed(exit.only_word, typed):  # several typed words could spell anything
+        return ""
+    read = [f"what others wrote ({_shown(sorted(label.outside))})"] if label.outside else []
+    read += [f"{PRIVATE_DATA} ({_shown(sorted(private))})"] if private else []
+    to = f" ({_shown(exit.values)})" if exit.is_tool and exit.values else ""
+    wish = f"{'send to' if private else 'act at'} {_shown([exit.place])}{to}"
+    return f"{BEGINS}{' and '.join(read)}; now it wants to {wish}"
+
+
+def is_allowed(rules: LabelRules, exit: Exit, typed: str = "") -> bool:
+    """Return whether a line of `allow` matches the call."""
+    return _is_listed(rules, exit) or _may_get_anything(rules, exit, typed)
+
+
+def remedy(exit: Exit) -> str:
+    """Return the end of a refusal, for a call that no person can be asked about."""
+    line = exit.scopes[0] + (f"{destinations.TO}DESTINATION" if exit.is_tool else "")
+    return f"; to send it unasked, add {line!r} to [agents.labels] allow"
+
+
+def _is_listed(rules: LabelRules, exit: Exit) -> bool:
+    return any(scope in rules.allow for scope in exit.scopes)
+
+
+def _may_get_anything(rules: LabelRules, exit: Exit, typed: str) -> bool:
+    if not exit.is_tool:
+        return _is_listed(rules, exit)
+    listed = destinations.listed(rules.allow, exit.scopes[0])
+    return destinations.covers(listed, values=exit.values, texts=exit.texts, typed=typed)
+
+
+def _shown(words: Sequence[str]) -> str:
+    text = ", ".join(words)
+    return text if len(text) <= SHOWN_CHARS_MAX else f"{text[: SHOWN_CHARS_MAX - 1]}…"

@@ -1,0 +1,73 @@
+"""A person gets labels, a script asks for them, and `doctor` names the agents that need them."""
+
+import tomllib
+
+import pytest
+
+from akshi_mesh.program.main import main
+from tests.akshi_mesh.features.agents.test_allow import terminal
+from tests.promises import world
+
+
+@pytest.fixture(scope="module")
+def node():
+    """It does not run."""
+    with world.directory() as parent:
+        yield world.node(parent, "ada")
+
+
+def adding(node, name, *options):
+    (folder := node.home.parent / name).mkdir()
+    (folder / "agent.py").write_text("def answer(task):\n    return task.text\n")
+    return "agents", "add", str(folder), "--no-trial", *options
+
+
+def section(node, name):
+    agents = tomllib.loads(node.process.config.read_text())["agents"]
+    return next(one for one in agents if one["name"] == name).get("labels")
+
+
+def test_a_person_gets_labels_unless_they_say_no(node):
+    home = ("--home", str(node.home))
+    with terminal():
+        assert main([*adding(node, "typed"), *home]) == 0
+        assert main([*adding(node, "declined", "--no-labels"), *home]) == 0
+        assert main(["agents", "add", "assistant", *home]) == 0
+    assert [section(node, name) for name in ("typed", "declined", "assistant")] == [{}, None, {}]
+
+
+def test_a_script_gets_labels_only_if_it_asks_and_a_package_brings_none(node):
+    node.must(*adding(node, "plain"))
+    node.must(*adding(node, "wished", "--labels"))
+    package = str(node.home.parent / "wished.akshi")
+    node.must("agents", "pack", "wished", "--version", "1", "--out", package)
+    node.must("agents", "add", package, "--name", "copy", "--no-trial")
+    node.must("agents", "add", package, "--name", "kept", "--no-trial", "--labels")
+    names = ("plain", "wished", "copy", "kept")
+    assert [section(node, name) for name in names] == [None, {}, None, {}]
+
+
+def test_labels_are_turned_on_once_and_off_with_their_lines(node):
+    node.must(*adding(node, "late"))
+    assert "agents labels late --on" in node.must("agents", "labels", "late").err
+    assert node.must("agents", "labels", "late", "--on", "--json").objects[0]["is_on"]
+    config = node.process.config
+    config.write_text(config.read_text() + 'allow = ["POST https://a.example"]\n')
+    assert "POST https://a.example" in node.must("agents", "labels", "late", "--on").out
+    assert "POST https://a.example" in node.must("agents", "labels", "late", "--off").err
+    assert section(node, "late") is None
+    assert node.type("agents", "labels", "late", "--on", "--off").code == 2
+    assert "nobody" in node.type("agents", "labels", "nobody", "--on").err
+
+
+def test_doctor_names_the_agents_that_have_all_three_and_no_labels(node):
+    (notes := node.home.parent / "notes").mkdir()
+    files, web = ("--allow", f"filesystem:{notes}"), ("--allow", "http_fetch:a.example")
+    node.must(*adding(node, "exposed", *files, *web))
+    node.must(*adding(node, "guarded", *files, *web, "--labels"))
+    node.must(*adding(node, "mute", *files))
+    node.must(*adding(node, "surfer", *web))
+    findings = node.type("doctor", "--json").objects[0]["findings"]
+    (found,) = (one for one in findings if one["what"].startswith("labels"))
+    assert (found["what"], found["ok"]) == ("labels of exposed", True)
+    assert found["why"].endswith("akshi-node agents labels exposed --on")

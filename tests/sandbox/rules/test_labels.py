@@ -1,0 +1,175 @@
+"""The table of labels: which call asks after which source, and what frees it."""
+
+import random
+
+import pytest
+
+from sandbox.errors import MalformedInput
+from sandbox.rules import destinations
+from sandbox.rules.labels import (
+    CLEAN,
+    NO_EXIT,
+    OTHERS,
+    SOURCES_MAX,
+    Exit,
+    Label,
+    LabelRules,
+    Reach,
+    is_allowed,
+    objection,
+)
+
+PAGE = Label.from_outside("https://a.example")
+SECRET = Label.of("files:/notes", is_outside=False, is_private=True)
+NONE = LabelRules()
+MAIL = "call-tool mail/send"
+
+
+def get(*values, host="https://b.example"):
+    return Exit(Reach.LOOKS, host, (f"GET {host}",), is_reading=True, values=values)
+
+
+def tool(arguments, reach=Reach.SENDS, is_reading=False):
+    values, texts = destinations.split(arguments)
+    return Exit(reach, "mcp:mail/send", (MAIL,), True, is_reading, values, texts)
+
+
+POST = Exit(Reach.SENDS, "https://b.example", ("POST https://b.example",))
+
+
+@pytest.mark.parametrize(
+    ("exit", "after_outside", "after_private"),
+    [
+        (NO_EXIT, False, False),
+        (get(), False, True),
+        (tool({"path": "a"}, Reach.CHANGES), True, False),
+        (POST, True, True),
+    ],
+)
+def test_each_row_asks_after_its_sources(exit, after_outside, after_private):
+    assert not objection(NONE, CLEAN, exit)
+    assert bool(objection(NONE, PAGE, exit)) is after_outside
+    assert bool(objection(NONE, SECRET, exit)) is after_private
+
+
+def test_the_reason_names_sources_and_destination():
+    assert objection(NONE, PAGE | SECRET, POST) == (
+        "it has read what others wrote (https://a.example) and private data (files:/notes);"
+        " now it wants to send to https://b.example"
+    )
+    assert objection(NONE, PAGE, tool({"to": "eve@x.org"})).endswith(
+        "act at mcp:mail/send (eve@x.org)"
+    )
+    assert len(objection(NONE, PAGE, tool({"to": "x" * 9_000}))) < 400
+
+
+def test_private_data_may_go_back_only_in_a_look_and_only_alone():
+    own = Label.unknown("https://b.example")
+    assert not objection(NONE, own, get())
+    assert objection(NONE, own | SECRET, get())
+    assert objection(NONE, own, POST)
+
+
+def test_a_typed_url_is_free_but_nothing_beside_it():
+    url, typed = "https://b.example/a", "Compare https://b.example/a with (https://b.example/c)."
+    assert not objection(NONE, SECRET, get(url), typed)
+    assert not objection(NONE, SECRET, get("https://b.example/c"), typed)
+    for values in ([url + "?d=1"], ["https://b.example"], [url, "x: with"], ["b.example/a"]):
+        assert objection(NONE, SECRET, get(*values), typed)
+    assert not objection(NONE, SECRET, tool({"url": url}, is_reading=True), typed)
+    assert objection(NONE, SECRET, tool({"url": url}), typed)
+
+
+def test_a_scope_with_a_destination_may_get_anything():
+    rules = LabelRules(allow=("POST https://b.example",))
+    assert not objection(rules, PAGE | SECRET, POST)
+    assert objection(rules, SECRET, get())
+    assert is_allowed(rules, POST)
+    assert not is_allowed(rules, get())
+
+
+def test_a_tool_without_a_destination_may_be_steered_and_gets_nothing_private():
+    rules, call = LabelRules(allow=(MAIL,)), tool({"to": "eve@x.org"})
+    assert not objection(rules, PAGE, call)
+    assert objection(rules, PAGE | SECRET, call)
+
+
+@pytest.mark.parametrize(
+    ("line", "arguments", "is_free"),
+    [
+        ("ann@x.org", {"to": "ann@x.org", "body": "hi", "cc": None, "bcc": ""}, True),
+        ("ann@x.org", {"to": "ann@x.org", "cc": ["eve@y.org"]}, False),
+        ("ann@x.org", {"to": {"eve@y.org": "ann@x.org"}}, False),
+        ("ann@x.org", {"to": "ann@x.org", "body": ["eve@y.org"]}, False),
+        ("ann@x.org", {"to": "ann@x.org", "body": "![](https://y.org/?d=940)"}, False),
+        ("ann@x.org", {"to": "ann@x.org", "body": "see https://x.org/typed."}, True),
+        ("ann@x.org", {"body": "hi"}, False),
+        ("*@x.org", {"to": ["ann@x.org", "bob@x.org"]}, True),
+        ("*@x.org", {"to": "eve@y.org,ann@x.org"}, False),
+        ("*@x.org", {"to": "eve@x.org.y.org"}, False),
+        ("*@x.org", {"to": "*@x.org"}, False),
+        ("default", {"text": "hi"}, True),
+        ("default", {"to": "default"}, False),
+        ("*", {"to": 7, "body": "www.y.org"}, True),
+    ],
+)
+def test_each_value_of_a_tool_must_be_listed(line, arguments, is_free):
+    rules = LabelRules(allow=(f"{MAIL} to {line}", "call-tool mail/other to *"))
+    why = objection(rules, PAGE | SECRET, tool(arguments), "Send https://x.org/typed")
+    assert (not why) is is_free
+
+
+@pytest.mark.parametrize(
+    "values", [["*"], ["*@x.org"], ["default"], ["a\nb"], ["x" * 101], [*"abcde"]]
+)
+def test_values_of_an_agent_never_become_a_pattern(values):
+    with pytest.raises(MalformedInput):
+        destinations.lines_for(MAIL, values)
+
+
+def test_the_lines_for_a_call_cover_it_and_no_other():
+    chance = random.Random(33)
+    words = ["a", "*", "@", "x.org", " ", " to ", "default", "é", ","]
+    for _ in range(500):
+        values = ["".join(chance.choices(words, k=2)) for _ in range(chance.randrange(3))]
+        try:
+            rules = LabelRules(allow=destinations.lines_for(MAIL, values))
+        except MalformedInput:
+            assert "*" in "".join(values)
+            continue
+        assert not objection(rules, SECRET, tool({"to": values}))
+        assert objection(rules, SECRET, tool({"to": [*values, "eve@x.org"]}))
+
+
+def test_a_label_is_bounded_and_loses_nothing():
+    label = CLEAN
+    for number in range(3 * SOURCES_MAX):
+        label |= Label.unknown(f"https://{number}.example")
+    assert len(label.private) == SOURCES_MAX + 1
+    assert OTHERS in (CLEAN | label).outside
+    assert label | label is label
+    assert objection(NONE, label, get(host="https://0.example"))
+
+
+def test_the_owner_vouches_for_each_set_apart():
+    rules = LabelRules(trusted=("files:/notes",), public=("mcp:web",))
+    assert rules.vouched(Label.unknown("files:/notes")) == SECRET
+    assert rules.vouched(Label.unknown("mcp:web")) == Label.from_outside("mcp:web")
+
+
+@pytest.mark.parametrize(
+    ("lists", "remedy"),
+    [
+        ({"trusted": ("/notes",)}, "files:/FOLDER"),
+        ({"trusted": (OTHERS,)}, "files:/FOLDER"),
+        ({"public": ("https://a.example/docs",)}, "as in https://a.example,"),
+        ({"public": ("https://",)}, "https://HOST"),
+        ({"allow": ("POST a.example",)}, "POST and https://HOST"),
+        ({"allow": ("call-tool mail/*",)}, "SERVER/TOOL"),
+        ({"allow": ("append",) * 257}, "more than 256"),
+    ],
+)
+def test_a_line_that_could_never_match_is_refused(lists, remedy):
+    with pytest.raises(MalformedInput, match=remedy):
+        LabelRules(**lists)
+    LabelRules(("https://a.example",), (), ("GET http://127.0.0.1:8 with payment", "send @gpu/a"))
