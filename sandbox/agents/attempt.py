@@ -113,7 +113,7 @@ from sandbox.ports import (
     TaskRun,
 )
 from sandbox.rules.approvals import SHOWN_BYTES_MAX, Decision, Question, TimedOut
-from sandbox.rules.labels import Exit, remedy
+from sandbox.rules.labels import Egress, remedy
 from sandbox.runtimes.base import Worker
 
 log = structlog.get_logger()
@@ -498,7 +498,7 @@ class Attempt:
             return await call.wait_with_clock_paused(answer)
         return TimedOut()
 
-    async def _require_displayable(self, question: Question, exit: Exit) -> None:
+    async def _require_displayable(self, question: Question, exit: Egress) -> None:
         """Raise ActFailed if a person cannot or must not see the whole request.
 
         A password that can be guessed is not refused: see `SecretsPort.leaks`.

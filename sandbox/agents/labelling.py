@@ -19,7 +19,7 @@ from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelPort, LabelStep,
 from sandbox.errors import PortRefused
 from sandbox.ports import TaskRun
 from sandbox.rules import destinations
-from sandbox.rules.labels import ATTACHMENT, CLEAN, Carrier, Exit, Flow, Label, LabelRules
+from sandbox.rules.labels import ATTACHMENT, CLEAN, Carrier, Egress, Flow, Label, LabelRules
 from sandbox.runtimes.base import ProcessLabel
 
 STEPS_MAX: Final = 48  # of a way; a label grows at most 18 times, and later questions are left out
@@ -106,7 +106,7 @@ class LabelTracker:
         self._process = process
         process.label |= self._label
 
-    def typed_for(self, exit: Exit, number: int) -> str:
+    def typed_for(self, exit: Egress, number: int) -> str:
         """Return what a person has typed. It frees each word once: repeats could spell data."""
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
@@ -115,7 +115,7 @@ class LabelTracker:
             self._looks.setdefault(word, number)
         return self._typed if self._looks.get(word) == number else ""
 
-    def note_question(self, call: HostCall, exit: Exit) -> None:
+    def note_question(self, call: HostCall, exit: Egress) -> None:
         """Store that the label has made `call` ask."""
         step = LabelStep(_what(call), place=exit.place[:WHAT_CHARS_MAX])
         if step not in self._way and len(self._way) < STEPS_MAX:

@@ -37,7 +37,7 @@ from sandbox.capabilities.conversation import conversations_of
 from sandbox.capabilities.labels import labels_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import guest_json
-from sandbox.rules.labels import NO_FLOW, Carrier, Exit, Flow, Reach
+from sandbox.rules.labels import NO_FLOW, Carrier, Egress, Flow, Reach
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.rules.permissions import Use
 
@@ -269,7 +269,7 @@ class SendTask(HostCall):
             return NO_FLOW  # the label goes along, and holds there
         named = f"{labels.name_of(node)}/{name}"
         scopes = (self.scope(f"{node}/{name}"), self.scope(named))
-        return Flow(exit=Exit(Reach.SENDS, f"agent:{named}", scopes))
+        return Flow(exit=Egress(Reach.SENDS, f"agent:{named}", scopes))
 
     async def perform(self, context: CallContext, target: str) -> str:
         task = context.task

@@ -19,7 +19,7 @@ from sandbox.errors import Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules.approvals import ApprovalRule, Risk, RiskTable
 from sandbox.rules.budget import Account, Cost, Headroom, Money
-from sandbox.rules.labels import CLEAN, NO_EXIT, NO_FLOW, Exit, Flow, Label
+from sandbox.rules.labels import CLEAN, NO_EXIT, NO_FLOW, Egress, Flow, Label
 from sandbox.rules.permissions import Permissions, Use
 
 if TYPE_CHECKING:
@@ -140,7 +140,7 @@ class NodeState:
     newer: Rules | None = None
     facts: tuple[tuple[str, str], ...] = ()
     label: Label = CLEAN
-    exit: Exit = NO_EXIT
+    exit: Egress = NO_EXIT
     typed: str = ""
 
 

@@ -32,7 +32,7 @@ from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import json_cbor
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, EndpointRule, Url
-from sandbox.rules.labels import Exit, Flow, Label, Reach
+from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
@@ -389,11 +389,13 @@ class Fetch(HostCall):
         is_private = has_secret or any(rule.is_private for rule in rules)
         source, scope = Label.of(url.origin, is_outside=True, is_private=is_private), self.scope("")
         if request.method not in _BODILESS or scope != f"{request.method} {url.origin}":
-            return Flow(source, Exit(Reach.SENDS, url.origin, (scope,)))
+            return Flow(source, Egress(Reach.SENDS, url.origin, (scope,)))
         headers = (f"{name.lower()}: {value}" for name, value in request.headers)
         own = [header for header in headers if not _USUAL_HEADER.fullmatch(header)]
         values = (url.origin if url.target == "/" else str(url), *own)
-        return Flow(source, Exit(Reach.LOOKS, url.origin, (scope,), is_reading=True, values=values))
+        return Flow(
+            source, Egress(Reach.LOOKS, url.origin, (scope,), is_reading=True, values=values)
+        )
 
     def use(self, target: str, state: NodeState) -> Use:  # noqa: ARG002 - as its base
         return Use(Capability.HTTP_FETCH, url=self.request.url, method=self.request.method)

@@ -22,7 +22,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.labels import JOURNAL, labels_of
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
-from sandbox.rules.labels import Exit, Flow, Reach
+from sandbox.rules.labels import Egress, Flow, Reach
 
 Mode = Literal["keyword", "vector", "hybrid"]
 MODES: Final[tuple[Mode, ...]] = ("keyword", "vector", "hybrid")
@@ -113,7 +113,7 @@ class AppendEntry(CallWithoutTarget):
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         if not labels_of(context).of_entries(agent.name).outside:
             return Flow(writes=JOURNAL)
-        shared = Exit(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
+        shared = Egress(Reach.LOOKS, f"journal:{agent.name}", (self.scope(""),))
         return Flow(exit=shared, writes=JOURNAL)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base

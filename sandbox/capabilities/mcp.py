@@ -27,7 +27,7 @@ from sandbox.capabilities.base import (
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput
 from sandbox.formats import guest_json
 from sandbox.rules import destinations
-from sandbox.rules.labels import Exit, Flow, Label, Reach
+from sandbox.rules.labels import Egress, Flow, Label, Reach
 from sandbox.rules.permissions import Use
 
 if TYPE_CHECKING:
@@ -292,7 +292,7 @@ class UseTool(HostCall):
         if is_reading and (world == "own" or not has_network):
             return Flow(source, reads=name)
         values, texts = destinations.split(json.loads(self.asked.arguments_json))
-        exit = Exit(
+        exit = Egress(
             Reach.SENDS if has_network else Reach.CHANGES,
             f"mcp:{self.target}",
             (self.scope(self.target),),

@@ -22,7 +22,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.rules.budget import INFERENCE, PAYEE_CHARS_MAX, Account, Cost, Money, check_rail
-from sandbox.rules.labels import Exit, Flow, Reach
+from sandbox.rules.labels import Egress, Flow, Reach
 
 if TYPE_CHECKING:
     from sandbox.ports import Grants, Ports
@@ -226,7 +226,7 @@ class Pay(CallWithoutTarget):
         return HostCall.scope(self, f"{cost.payee} by {cost.rail}")
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
-        return Flow(exit=Exit(Reach.SENDS, f"payee:{self.charge.cost.payee}", (self.scope(""),)))
+        return Flow(exit=Egress(Reach.SENDS, f"payee:{self.charge.cost.payee}", (self.scope(""),)))
 
     def preview(self, agent: str, ports: "Ports") -> CallPreview:  # noqa: ARG002 - as its base
         return CallPreview(cost=self.charge.cost)

@@ -171,7 +171,7 @@ ASKS: Final[Mapping[Reach, Asks]] = {
 
 
 @dataclass(frozen=True, slots=True)
-class Exit:
+class Egress:
     """Where a call sends.
 
     Attributes:
@@ -199,7 +199,7 @@ class Exit:
         return words[0] if self.is_reading and len(words) == 1 else ""
 
 
-NO_EXIT: Final = Exit(Reach.STAYS)
+NO_EXIT: Final = Egress(Reach.STAYS)
 
 
 class Carrier(StrEnum):
@@ -223,7 +223,7 @@ class Flow:
     """
 
     source: Label = CLEAN
-    exit: Exit = NO_EXIT
+    exit: Egress = NO_EXIT
     reads: str = ""
     writes: str = ""
     carrier: Carrier | None = None
@@ -232,7 +232,7 @@ class Flow:
 NO_FLOW: Final = Flow()
 
 
-def objection(rules: LabelRules, label: Label, exit: Exit, typed: str = "") -> str:
+def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") -> str:
     """Return why a person must say yes to a call, or an empty text.
 
     Args:
@@ -241,7 +241,7 @@ def objection(rules: LabelRules, label: Label, exit: Exit, typed: str = "") -> s
         exit: of the call.
         typed: the text that a person has written to this task.
 
-    >>> get = Exit(Reach.LOOKS, "https://b.example", ("GET https://b.example",))
+    >>> get = Egress(Reach.LOOKS, "https://b.example", ("GET https://b.example",))
     >>> objection(LabelRules(), Label.from_outside("https://a.example"), get)
     ''
     >>> objection(LabelRules(), Label(private=frozenset({"files:/notes"})), get)
@@ -263,22 +263,22 @@ def objection(rules: LabelRules, label: Label, exit: Exit, typed: str = "") -> s
     return f"{BEGINS}{' and '.join(read)}; now it wants to {wish}"
 
 
-def is_allowed(rules: LabelRules, exit: Exit, typed: str = "") -> bool:
+def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:
     """Return whether a line of `allow` matches the call."""
     return _is_listed(rules, exit) or _may_get_anything(rules, exit, typed)
 
 
-def remedy(exit: Exit) -> str:
+def remedy(exit: Egress) -> str:
     """Return the end of a refusal, for a call that no person can be asked about."""
     line = exit.scopes[0] + (f"{destinations.TO}DESTINATION" if exit.is_tool else "")
     return f"; to send it unasked, add {line!r} to [agents.labels] allow"
 
 
-def _is_listed(rules: LabelRules, exit: Exit) -> bool:
+def _is_listed(rules: LabelRules, exit: Egress) -> bool:
     return any(scope in rules.allow for scope in exit.scopes)
 
 
-def _may_get_anything(rules: LabelRules, exit: Exit, typed: str) -> bool:
+def _may_get_anything(rules: LabelRules, exit: Egress, typed: str) -> bool:
     if not exit.is_tool:
         return _is_listed(rules, exit)
     listed = destinations.listed(rules.allow, exit.scopes[0])

@@ -11,7 +11,7 @@ from sandbox.rules.labels import (
     NO_EXIT,
     OTHERS,
     SOURCES_MAX,
-    Exit,
+    Egress,
     Label,
     LabelRules,
     Reach,
@@ -26,15 +26,15 @@ MAIL = "call-tool mail/send"
 
 
 def get(*values, host="https://b.example"):
-    return Exit(Reach.LOOKS, host, (f"GET {host}",), is_reading=True, values=values)
+    return Egress(Reach.LOOKS, host, (f"GET {host}",), is_reading=True, values=values)
 
 
 def tool(arguments, reach=Reach.SENDS, is_reading=False):
     values, texts = destinations.split(arguments)
-    return Exit(reach, "mcp:mail/send", (MAIL,), True, is_reading, values, texts)
+    return Egress(reach, "mcp:mail/send", (MAIL,), True, is_reading, values, texts)
 
 
-POST = Exit(Reach.SENDS, "https://b.example", ("POST https://b.example",))
+POST = Egress(Reach.SENDS, "https://b.example", ("POST https://b.example",))
 
 
 @pytest.mark.parametrize(
