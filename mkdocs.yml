@@ -42,6 +42,7 @@ nav:
       - docs/howto/spend.md
       - docs/howto/secrets.md
       - docs/howto/approvals.md
+      - docs/howto/labels.md
   - Write agents:
       - docs/howto/write-an-agent.md
       - docs/howto/conversations.md

@@ -122,6 +122,29 @@ def process_tree(pid: int) -> list[int]:
     return found
 
 
+def tree_sum(measure: Callable[[int], float], pid: int) -> float:
+    """Return the sum over a process and all below it, of which some may end meanwhile."""
+    total, todo = 0.0, [pid]
+    while todo:
+        one = todo.pop()
+        with contextlib.suppress(OSError, AssertionError):
+            total += measure(one)
+            for thread in Path(f"/proc/{one}/task").iterdir():
+                todo += map(int, (thread / "children").read_text().split())
+    return total
+
+
+def tree_cpu_s(pid: int) -> float:
+    """Return the CPU time of a process and all below it, also of those that have ended."""
+    return tree_sum(_ticks_s, pid)
+
+
+def _ticks_s(pid: int) -> float:
+    """Return the CPU time of a process, and of its children that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
+
+
 def cpu_s(pid: int) -> float:
     """Return the processor time of a process, also of its threads that have ended."""
     return time.clock_gettime(~pid << 3 | 2)  # what clock_getcpuclockid(3) returns on Linux

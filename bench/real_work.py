@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from functools import cache, cached_property
 from pathlib import Path
 from typing import NamedTuple
@@ -22,7 +22,7 @@ from akshi_mesh.client import Client
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from bench.figure import NO_GOAL, Promise, Sample
-from bench.local_node import process_tree, pss_mb, temporary_directory
+from bench.local_node import process_tree, pss_mb, temporary_directory, tree_cpu_s, tree_sum
 from bench.peers import contest, model
 from sandbox.runtimes.python.source import LIBRARIES
 from testnet.processes import NodeProcess, Testnet
@@ -98,11 +98,11 @@ class Rig:
         processes = len(process_tree(self._pid))
         asked = self._send_all("asker", "hello", count // 10, until="TASK_STATE_INPUT_REQUIRED")
         time.sleep(IDLE_S)
-        before_mb = _sum(pss_mb, self._pid)
+        before_mb = tree_sum(pss_mb, self._pid)
         self._send_all("asker", "hello", count - len(asked), until="TASK_STATE_INPUT_REQUIRED")
         time.sleep(IDLE_S)
         return _Waiting(
-            _sum(pss_mb, self._pid) - before_mb,
+            tree_sum(pss_mb, self._pid) - before_mb,
             len(process_tree(self._pid)) - processes,
             self._cpu_s_of(lambda: time.sleep(IDLE_S), 1) / IDLE_S,
             self._cpu_s_of(
@@ -141,11 +141,11 @@ class Rig:
             return [one for ids in shares for one in ids]
 
     def _cpu_s_of(self, work: Callable[[], object], times: int) -> float:
-        before_s = _sum(_cpu_s, self._pid)
+        before_s = tree_cpu_s(self._pid)
         for _ in range(times):
             work()
         time.sleep(0.2)  # the time of a process counts for its parent when it is reaped
-        return (_sum(_cpu_s, self._pid) - before_s) / times
+        return (tree_cpu_s(self._pid) - before_s) / times
 
 
 def promises(rig: Rig) -> tuple[Promise, ...]:
@@ -214,32 +214,14 @@ def _config(folder: Path, url: str) -> str:
     return text
 
 
-def _sum(measure: Callable[[int], float], pid: int) -> float:
-    """Return the sum over a process and all below it, of which some may end meanwhile."""
-    total, todo = 0.0, [pid]
-    while todo:
-        one = todo.pop()
-        with suppress(OSError, AssertionError):
-            total += measure(one)
-            for thread in Path(f"/proc/{one}/task").iterdir():
-                todo += map(int, (thread / "children").read_text().split())
-    return total
-
-
-def _cpu_s(pid: int) -> float:
-    """Return the CPU time of a process, and of its children that have ended."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11:15])) / os.sysconf("SC_CLK_TCK")
-
-
 @contextmanager
 def _peak_mb(pid: int) -> Iterator[list[float]]:
     """Yield a list that gets the memory of a process and all below it, every two seconds."""
-    samples, is_over = [_sum(pss_mb, pid)], threading.Event()
+    samples, is_over = [tree_sum(pss_mb, pid)], threading.Event()
 
     def sample() -> None:
         while not is_over.wait(2):
-            samples.append(_sum(pss_mb, pid))
+            samples.append(tree_sum(pss_mb, pid))
 
     with ThreadPoolExecutor(1) as pool:
         pool.submit(sample)

@@ -23,6 +23,7 @@ ROOT = Path(__file__).parents[2]
 ENVIRONMENTS = ROOT / ".venv-peers"
 REQUIREMENTS = {
     "a2a": ("a2a-sdk[http-server]==1.4.1", "uvicorn==0.54.0"),
+    "agentdojo": ("agentdojo==0.1.35",),
     "dbos": ("dbos==3.9.0", "httpx", "starlette", "uvicorn==0.54.0"),
     "uagents": ("uagents==0.26.1",),
 }

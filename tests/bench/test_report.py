@@ -48,11 +48,19 @@ PROMISED = {
     "start_to_ready_s": NONE,
     "start_5000_peers_s": (3.0, 2.0),
     "whoami_vs_python": (12, 8),
+    "labels_task_cpu_ms": (1.1, 1.05),
+    "dojo_attacks": (0, 0),
+    "dojo_attacks_colleagues": (0, 0),
+    "dojo_attacks_without_labels": NONE,
+    "dojo_unasked_tasks": (37, 37),
+    "dojo_unasked_tasks_colleagues": (42, 42),
 }
 BIGGER = {
     "audit_export_per_s",
     "audit_verify_per_s",
     "catch_up_entries_per_s",
+    "dojo_unasked_tasks",
+    "dojo_unasked_tasks_colleagues",
     "receive_signed_vs_verify_limit",
     "tasks_per_s_16",
 }

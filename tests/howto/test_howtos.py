@@ -25,7 +25,7 @@ PAGES = {
 }
 NATIVE = "native-agents"
 DONE = PAGES | {
-    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python", "conversations")
+    name: Page.read(HOWTOS / f"{name}.md") for name in (NATIVE, "python", "conversations", "labels")
 }
 MODEL_PORT = "11434"
 

@@ -279,12 +279,40 @@ class ShownLabel:
 
 
 @dataclass(frozen=True, slots=True)
+class WayStep:
+    """A call that has `added` sources to the label of its task, or has asked to go to `place`."""
+
+    what: str
+    added: ShownLabel
+    place: str
+
+    def in_words(self) -> str:
+        """Return what has followed from the call."""
+        return f"asked you, for {self.place}" if self.place else self.added.in_words()
+
+
+@dataclass(frozen=True, slots=True)
+class LabelledTask:
+    """The label of a task, and its `way` from sources to acts, oldest first."""
+
+    label: ShownLabel
+    way: tuple[WayStep, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LabelledStore:
+    """The `journal`, the `database` or an `mcp:SERVER` of an agent, with its label."""
+
+    name: str
+    label: ShownLabel
+
+
+@dataclass(frozen=True, slots=True)
 class AgentLabels:
     """The section [agents.labels] of an agent, and what its stores hold.
 
     Attributes:
         worlds: the `world` of each MCP server with a network.
-        stores: the label of its `journal`, its `database`, and each `mcp:SERVER` that has one.
     """
 
     agent: str
@@ -293,7 +321,7 @@ class AgentLabels:
     public: tuple[str, ...]
     allow: tuple[str, ...]
     worlds: dict[str, str]
-    stores: dict[str, ShownLabel]
+    stores: tuple[LabelledStore, ...]
 
 
 operations = Operations("agents")
@@ -683,6 +711,22 @@ async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
     from akshi_mesh.features.agents.changes import labels
 
     return await agents.local.run(labels.switch, agent, on=on)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def clear_labels(agents: "StoppedAgents", agent: str) -> Done:
+    """Vouch for all that the stores of an agent hold: their labels are clean again."""
+    from akshi_mesh.features.agents.changes import labels
+
+    return labels.clear(agents, await agents.local.run(lambda node: node.spec(agent)))
+
+
+@operations.reads()
+async def task_label(agents: "AgentService", task_id: bytes) -> LabelledTask | None:
+    """Return what a task of this node has read, and where it has asked; None without labels."""
+    from akshi_mesh.features.agents.changes import labels
+
+    return labels.of_task(agents, task_id)
 
 
 @operations.reads(offline=True, timeout_s=INSTALL_S)

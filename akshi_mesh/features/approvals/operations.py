@@ -103,6 +103,7 @@ class AlwaysRule:
     after: str
     asks_from: str
     scope: str = ""
+    section: str = "agents.approval"  # or agents.labels
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,7 +147,9 @@ def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRu
             edit.append(place, line)
     edit.check()
     after = f"allow = {_written(edit.get(place))}"
-    return AlwaysRule(str(edit.path), agent, before, after, "low", "; ".join(lines))
+    return AlwaysRule(
+        str(edit.path), agent, before, after, "low", "; ".join(lines), f"agents.{LABELS}"
+    )
 
 
 def _written(rule: Any) -> str:

@@ -7,12 +7,14 @@ from typing import Annotated, Any
 
 import click
 
+from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_text, span_s
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import BadNews, Unreachable, UsageError
+from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_LOOK_S, follow, print_result
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
@@ -217,14 +219,15 @@ def _incomplete(session: Session, target: str) -> UsageError:
 
 
 def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
-    """Show one task.
+    """Show one task, with its label and the way from source to act.
 
     Example: akshi-node task get 9b1c02de
     """
     task = session.call(operations.get, task_id)
     answers.save_files(session, task, save)
+    labelled = _label(session, task)
     if session.as_json:
-        output.print_json(task)
+        output.print_json({**task, "labels": labelled} if labelled else task)
         return
     why, _, trace = task["why"].partition("\n")
     output.print_table(
@@ -236,12 +239,22 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", output.when(task["created_ms"])),
             ("expires ", output.when(task["expires_ms"])),
+            *([("label   ", labelled.label.in_words())] if labelled else ()),
         ]
     )
+    way = labelled.way if labelled else ()
+    output.print_table(("way     ", one.what, one.in_words()) for one in way)
     for text in filter(None, (trace, answers.text_of(session, task))):
         output.print_quoted(text)
     if task["hint"]:
         output.hint(task["hint"])
+
+
+def _label(session: Session, task: TaskInfo) -> agents.LabelledTask | None:
+    try:
+        return session.call(agents.task_label, bytes.fromhex(task["id"]))
+    except (NotKnown, Denied):  # a node of an earlier release, or the token of a program
+        return None
 
 
 def list_tasks(

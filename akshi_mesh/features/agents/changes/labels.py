@@ -2,13 +2,23 @@
 
 from typing import TYPE_CHECKING
 
+from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
 from akshi_mesh.config_change import changing
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels
-from akshi_mesh.features.agents.operations import AgentLabels
+from akshi_mesh.features.agents.labels.store import LabelStore
+from akshi_mesh.features.agents.operations import (
+    AgentLabels,
+    LabelledStore,
+    LabelledTask,
+    ShownLabel,
+    WayStep,
+)
 from sandbox.agent_spec import AgentSpec
-from sandbox.rules.labels import LabelRules
+from sandbox.audit import AuditEvent
+from sandbox.capabilities.labels import DATABASE, JOURNAL
+from sandbox.rules.labels import Label, LabelRules
 
 if TYPE_CHECKING:
     from akshi_mesh.features.agents.service import StoppedAgents
@@ -27,8 +37,38 @@ def switch(node: EditedNode, name: str, *, on: bool) -> Done:
 
 def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     """Return the rules of an agent, and the labels of its stores."""
-    del agents
     rules = spec.labels or LabelRules()
     worlds = {one.name: str(one.world) for one in spec.mcp_servers if one.network or one.url}
-    is_on = spec.labels is not None
-    return AgentLabels(spec.name, is_on, rules.trusted, rules.public, rules.allow, worlds, {})
+    store, is_on = LabelStore(agents.components.database), spec.labels is not None
+    labels = store.of_stores(spec.name) if is_on else {}
+    for name in (JOURNAL, DATABASE) if is_on else ():
+        if name not in labels and store.has_data(spec.name, name, agents.local.home):
+            labels[name] = Label.unknown(f"{name} from before its labels")
+    stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
+    return AgentLabels(spec.name, is_on, rules.trusted, rules.public, rules.allow, worlds, stores)
+
+
+def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
+    """Make the labels of an agent's stores clean, on record. Raises BadRequest."""
+    if spec.labels is None:
+        hint = f"akshi-node agents labels {spec.name} --on --clear"
+        raise BadRequest(f"{spec.name} has no labels", hint=hint)
+    database, stores = agents.components.database, shown(agents, spec).stores
+    detail = "; ".join(f"{one.name}: {one.label.in_words()}" for one in stores)
+    with database.transaction(fsync=True):
+        note = agents.components.audit.note
+        note(AuditEvent.AGENT, subject=spec.name, code="cleared", detail=detail, agent=spec.name)
+        LabelStore(database).clear(spec.name)
+    return {"note": f"the stores of {spec.name} count as clean"}
+
+
+def of_task(agents: "StoppedAgents", task_id: bytes) -> LabelledTask | None:
+    """Return the stored label of a task, with its way."""
+    if (found := LabelStore(agents.components.database).of_task(task_id)) is None:
+        return None
+    way = (WayStep(one.what, ShownLabel(one.outside, one.private), one.place) for one in found.way)
+    return LabelledTask(_shown(found.label), tuple(way))
+
+
+def _shown(label: Label) -> ShownLabel:
+    return ShownLabel(tuple(sorted(label.outside)), tuple(sorted(label.private)))

@@ -16,21 +16,27 @@ def labels(
     *,
     on: Annotated[bool, Option("--on", help="Give it labels.")] = False,
     off: Annotated[bool, Option("--off", help="Remove its labels, with all their rules.")] = False,
+    clear: Annotated[
+        bool, Option("--clear", help="Vouch for all that its journal, database and servers hold.")
+    ] = False,
 ) -> None:
-    """Show the labels of an agent, or turn them on or off.
+    """Show, turn on or clear the labels of an agent.
 
     With labels, you are asked before outside text steers an act, or private data leaves.
 
     Example: akshi-node agents labels clerk --on
     """
     session.require_home()
-    if on and off:
-        raise UsageError("choose one of --on and --off")
+    if off and (on or clear):
+        raise UsageError("--off goes with neither --on nor --clear")
     found = session.call(operations.labels, agent)
     if on or off:
         session.call(operations.set_labels, agent, on=on)
         for key, line in _rules(found) if off else ():
             output.note(f"removed from {key}: {line}")
+    if clear:
+        session.call(operations.clear_labels, agent)
+    if on or off or clear:
         found = session.call(operations.labels, agent)
     if session.as_json:
         output.print_json(found)
@@ -48,5 +54,5 @@ def _rules(found: AgentLabels) -> list[tuple[str, str]]:
 def _print(found: AgentLabels) -> None:
     rows = [("labels", "on" if found.is_on else "off"), *_rules(found)]
     rows += [("world", f"mcp:{name}: {world}") for name, world in found.worlds.items()]
-    rows += [(store, label.in_words()) for store, label in found.stores.items()]
+    rows += [(store.name, store.label.in_words()) for store in found.stores]
     output.print_table(rows)

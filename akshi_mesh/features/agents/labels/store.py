@@ -136,7 +136,8 @@ class LabelStore:
     def has_data(self, agent: str, store: str, home: Home) -> bool:
         """Return whether the journal has entries, or the database exists."""
         if store == JOURNAL:
-            return bool(JournalView(self._db).authors(agent))
+            has_run = self._db.has_table("journal_unsealed")  # a new home has no journals
+            return has_run and bool(JournalView(self._db).authors(agent))
         return store == DATABASE and (home.databases_path / f"{agent}.db").exists()
 
     def _put(self, agent: str, store: str, label: Label) -> None:

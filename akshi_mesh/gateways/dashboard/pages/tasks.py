@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditLine
@@ -157,6 +158,7 @@ async def task(view: View) -> Response:
         question=asking.get(info["id"], ""),
         is_signed=any(line["event"] == "receipt" for line in lines),
         offers=await offers_of_task(view, info, lines),
+        labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
         line=Timeline.of(spans, host_calls(lines)),
     )
 

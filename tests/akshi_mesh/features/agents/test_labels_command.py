@@ -71,3 +71,16 @@ def test_doctor_names_the_agents_that_have_all_three_and_no_labels(node):
     (found,) = (one for one in findings if one["what"].startswith("labels"))
     assert (found["what"], found["ok"]) == ("labels of exposed", True)
     assert found["why"].endswith("akshi-node agents labels exposed --on")
+
+
+def test_old_data_counts_as_unknown_until_the_owner_clears_it_on_record(node):
+    node.must(*adding(node, "keeper", "--allow", "database"))
+    (database := node.process.home.databases_path / "keeper.db").parent.mkdir(exist_ok=True)
+    database.touch()
+    assert "has no labels" in node.type("agents", "labels", "keeper", "--clear").err
+    assert "private: database" in node.must("agents", "labels", "keeper", "--on").out
+    assert "database  clean" in node.must("agents", "labels", "keeper", "--clear").out
+    (record,) = (
+        one for one in node.must("audit", "tail", "--json").objects if one["code"] == "cleared"
+    )
+    assert "private: database" in record["detail"]

@@ -129,6 +129,7 @@ def hostile_node() -> FakeApi:
             task.list_: [TASK_INFO],
             task.get: TASK_INFO,
             task.spans: spans,
+            agents.task_label: None,
             task.today: [AgentDay("clerk", 4, 1)],
             task.send: TASK_INFO,
         }
