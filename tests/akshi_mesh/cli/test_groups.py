@@ -53,7 +53,7 @@ def test_headings_and_tried_words_name_commands_that_exist():
         ("agents rm clerk", "agents remove"),
         ("secrets add key", "secrets set"),
         ("deploy x.akshi --to bob", "agents deploy FILE --to NODE"),
-        ("agents update", "agents update --help"),
+        ("agents update", "agents update FILE"),
         ("frobnicate", "--help"),
     ],
 )

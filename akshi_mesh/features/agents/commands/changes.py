@@ -267,7 +267,7 @@ def update(
     from akshi_mesh.features.agents.commands.add import Choices
 
     if not words:
-        raise UsageError("name the file of the package, such as clerk.akshi")
+        raise UsageError("name the file of the package", hint="akshi-node agents update FILE")
     if not 1 <= len(words) <= 2:
         raise UsageError("name one package, after its agent if that has another name")
     agent = words[0] if len(words) == 2 else None
