@@ -24,8 +24,8 @@ from identity.trust import Capability
 from sandbox import gate
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents import seat
-from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
+from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.errors import ApprovalRefused, FaultCode, PortRefused, WorkerLost
 from sandbox.hostcall import Call, GuestReturned, Run

@@ -47,7 +47,8 @@ if TYPE_CHECKING:  # commands that only read files need no supervisor
     from akshi_mesh.features.agents.changes.local import EditedNode
     from akshi_mesh.features.agents.running.agent_log import AgentLog
     from akshi_mesh.stopped_node import StoppedNode
-    from sandbox.agents.agent import AgentStatus, Supervisor
+    from sandbox.agents.agent import AgentStatus
+    from sandbox.agents.supervisor import Supervisor
 
 _OWN_TABLES: Final = (
     """

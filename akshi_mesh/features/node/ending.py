@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.shapes import Done
-from sandbox.agents.agent import Supervisor
+from sandbox.agents.supervisor import Supervisor
 from sandbox.pacing import drain
 
 log = structlog.get_logger()

@@ -46,8 +46,8 @@ from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import Trusted
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
+from sandbox.agents.supervisor import Supervisor
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, upgrade_hint

@@ -44,7 +44,7 @@ from akshi_mesh.router import SharedCommit
 from akshi_mesh.trusted_nodes import TrustedNodes, hint_for_name
 from identity.blobs import SCHEME, uploader
 from identity.keys import Did
-from sandbox.agents.agent import Supervisor
+from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.trace import Trace
 from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.blobs import BlobPort

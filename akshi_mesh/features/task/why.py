@@ -20,7 +20,8 @@ from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
 from identity.envelope import Kind
 from identity.keys import Did
-from sandbox.agents.agent import Condition, Supervisor
+from sandbox.agents.agent import Condition
+from sandbox.agents.supervisor import Supervisor
 from sandbox.rules.approvals import Approval, ApprovalState
 from sandbox.rules.remedies import allow_command, trust_command
 from sync.clock import Moment

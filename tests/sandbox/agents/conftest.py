@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import Supervisor
+from sandbox.agents.supervisor import Supervisor
 from sandbox.runtimes.wasm.runtime import Compiler, WasmRuntime
 from tests.forks import ForkedZygote
 from tests.sandbox.agents.world import World, echo, hostile

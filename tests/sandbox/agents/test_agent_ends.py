@@ -12,8 +12,9 @@ import trio
 import trio.testing
 
 from sandbox.agents import task_context
-from sandbox.agents.agent import ATTEMPTS_MAX, Condition, Supervisor
+from sandbox.agents.agent import ATTEMPTS_MAX, Condition
 from sandbox.agents.pool import Lease, WorkerPool
+from sandbox.agents.supervisor import Supervisor
 from sandbox.ports import (
     AttemptCancelled,
     AttemptCompleted,

@@ -7,7 +7,8 @@ import trio
 from trio.testing import MockClock
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import Condition, Supervisor
+from sandbox.agents.agent import Condition
+from sandbox.agents.supervisor import Supervisor
 from sandbox.errors import InvalidAgent, WorkerLost
 from sandbox.hostcall import Answer, AttemptLimits, Call, Frame, GuestReturned, Run
 from sandbox.ports import AttemptCompleted, AttemptFailed

@@ -269,7 +269,7 @@ async def test_repeated_calls_are_recorded_while_the_task_runs(
     start: ..., monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that dies under a task of hours has the counts of all but the last second."""
-    monkeypatch.setattr(module, "FLUSH_S", 0.01)
+    monkeypatch.setattr("sandbox.agents.supervisor.FLUSH_S", 0.01)
     world = await start(hostile(wall_clock_s=WAIT_S))
     agent, agent_context = world.supervisor.agent("hostile"), world.supervisor._contexts[0]
     agent.hold("its owner said stop")

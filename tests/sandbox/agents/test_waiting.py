@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from sandbox.agents import seat
-from sandbox.agents.agent import Supervisor
+from sandbox.agents.supervisor import Supervisor
 from sandbox.errors import Fault, FaultCode, WorkerLost
 from sandbox.hostcall import Call, GuestReturned
 from sandbox.ports import AttemptCancelled, AttemptCompleted, AttemptInterrupted, AttemptParked

@@ -7,7 +7,8 @@ from pathlib import Path
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import AgentStatus, Supervisor
+from sandbox.agents.agent import AgentStatus
+from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.ports import Outcome, TaskRun
 from sandbox.runtimes.wasm.zygote import Zygote

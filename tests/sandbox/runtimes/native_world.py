@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import Supervisor
+from sandbox.agents.supervisor import Supervisor
 from sandbox.capabilities.http_fetch import FetchOrder, answer_of
 from sandbox.capabilities.inference import AskedCall, ModelAnswer, Prompt, Route
 from sandbox.capabilities.inference import answer_of as model_answer_of

@@ -39,8 +39,8 @@ from akshi_mesh.router import SharedCommit
 from identity.keys import Did, SigningKey
 from identity.trust import Scope
 from sandbox import ports
-from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
+from sandbox.agents.supervisor import Supervisor
 from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.journal import FindEntries
 from sandbox.errors import (

@@ -41,8 +41,8 @@ from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
-from sandbox.agents.agent import Supervisor
 from sandbox.agents.databases import Databases
+from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
 from sandbox.errors import JailMissing

@@ -1,0 +1,228 @@
+"""All agents of a node: adds and removes them, passes tasks on, and stops them together."""
+
+import contextlib
+from collections.abc import Callable, Sequence
+from typing import NoReturn
+
+import trio
+
+from sandbox.agent_spec import AgentSpec
+from sandbox.agents.agent import Agent, AgentStatus, Condition
+from sandbox.agents.task_context import AgentContext, HostContext
+from sandbox.errors import AuditUnavailable, UnknownAgent
+from sandbox.pacing import drain
+from sandbox.pacing.signal import Signal
+from sandbox.ports import AttemptFailed, AttemptInterrupted, Outcome, TaskRun
+from sandbox.runtimes.base import CodePort, Runtime
+
+FLUSH_S = 1.1  # pause between two writes of merged audit records, which collect for a second
+
+
+class Supervisor:
+    """Runs all agents: construct, then ``await nursery.start(supervisor.run)``.
+
+    Args:
+        agents: the configured agents; their names are distinct.
+        host_context: the node's side of host calls.
+        runtime: runs their code.
+        codes: keeps the code of tasks that have begun; without it, each attempt has the newest.
+        refusal: why no agent may start on this host (the jail is missing), or None.
+    """
+
+    def __init__(
+        self,
+        agents: Sequence[AgentSpec],
+        *,
+        host_context: HostContext,
+        runtime: Runtime,
+        refusal: str | None = None,
+        codes: CodePort | None = None,
+    ) -> None:
+        assert len({spec.name for spec in agents}) == len(agents), "agents have distinct names"
+        self._specs = tuple(agents)
+        self._host_context = host_context
+        self._runtime = runtime
+        self._refusal = refusal
+        self._codes = codes
+        self._runners: dict[str, Agent] = {}
+        self._contexts: list[AgentContext] = []
+        self._nursery: trio.Nursery | None = None
+        self._scopes: dict[str, trio.CancelScope] = {}  # of the agents that run
+        self._stopped_why: str | None = None
+        self._held_why = ""
+        self.on_room: Callable[[str], None] = lambda _agent: None  # `places` of it has grown
+        self._ran = Signal()  # a task has run since the last write of audit records
+
+    @property
+    def acts(self) -> drain.OpenActs:
+        """The acts outside the node that an orderly end waits for."""
+        return self._host_context.ports.acts
+
+    def hold_all(self, why: str) -> None:
+        """Start no agent until its owner does; `why` is for the status. Call this before `run`."""
+        self._held_why = why
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Run the agents until cancelled; then stop all of them."""
+        for spec in self._specs:
+            self._construct(spec)
+            if self._held_why:
+                hint = f"akshi-node agents start {spec.name}"
+                self._runners[spec.name].hold(self._held_why, hint=hint)
+        try:
+            with self._host_context.deadlines.running():
+                async with trio.open_nursery() as nursery:
+                    self._nursery = nursery
+                    async with trio.open_nursery() as starting:
+                        for runner in self._runners.values():
+                            if self._refusal is None:
+                                starting.start_soon(nursery.start, self._run_agent, runner)
+                            else:
+                                runner.stop(self._refusal)
+                    task_status.started()
+                    await self._write_audit()
+        finally:
+            self.stop_now("the node is stopping")
+            self._close_audit(self._contexts)
+        raise AssertionError("unreachable: audit records are written until cancelled")
+
+    def _construct(self, spec: AgentSpec) -> Agent:
+        agent_context = self._host_context.agent_context(spec)
+        self._contexts.append(agent_context)
+        runner = self._runners[spec.name] = Agent(spec, agent_context, self._runtime, self._codes)
+        runner.on_room = lambda: self.on_room(spec.name)
+        return runner
+
+    async def add(self, spec: AgentSpec) -> None:
+        """Run one more agent, or run it with another `spec` from now on; see `Agent.change`."""
+        assert self._nursery is not None, "agents are added while the node runs"
+        runner = self._runners.get(spec.name)
+        if runner is not None:
+            runner.change(spec)
+        else:
+            runner = self._construct(spec)
+            if self._refusal is None:
+                await self._nursery.start(self._run_agent, runner)
+        if self._refusal is not None:
+            runner.stop(self._refusal)
+
+    async def _run_agent(self, runner: Agent, *, task_status: trio.TaskStatus[None]) -> None:
+        with trio.CancelScope() as self._scopes[runner.spec.name]:
+            await runner.run(task_status=task_status)
+
+    def remove(self, name: str, why: str) -> None:
+        """Stop an agent, and forget it. Its tasks fail with `why`."""
+        runner = self._runners.pop(name, None)
+        if runner is None:
+            return
+        runner.stop(why)
+        if scope := self._scopes.pop(name, None):
+            scope.cancel()
+        gone = [one for one in self._contexts if one.spec.name == name]
+        self._contexts = [one for one in self._contexts if one.spec.name != name]
+        self._close_audit(gone)
+
+    async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
+        """Run a task as `Agent.run_task` does. If this call is cancelled, there is no outcome.
+
+        Raises:
+            AgentBusy: the agent's queue is full.
+        """
+        if self._stopped_why is not None:
+            return AttemptInterrupted(self._stopped_why)
+        self._ran.notify()
+        try:
+            if runner := self._runners.get(task.agent):
+                return await runner.run_task(task, is_begun=is_begun)
+            return AttemptFailed("agent-stopped", f"no agent {task.agent} on this node")
+        finally:
+            self._ran.notify()
+
+    def cancel(self, task_id: bytes) -> bool:
+        """Cancel a task; it is killed if it does not end in time. Return False if it is unknown."""
+        return any(runner.cancel(task_id) for runner in self._runners.values())
+
+    def stop_now(self, why: str = "the node is stopping") -> None:
+        """Stop all agents and refuse all their calls before this returns, without blocking.
+
+        Running tasks end as `AttemptInterrupted` and get another attempt after the next start.
+        """
+        if self._stopped_why is None:
+            self._stopped_why = why
+        self._host_context.stop(why)
+        for runner in self._runners.values():
+            runner.stop(why, node_stops=True)
+        self._runtime.kill_all()
+
+    async def wait_stopped(self) -> None:
+        """Return when the processes that `stop_now` killed have ended, which takes a few ms."""
+        await self._runtime.wait_killed()
+
+    def capacity(self, agent: str) -> int:
+        """Return how many tasks an agent works on at a time."""
+        runner = self._runners.get(agent)
+        return 0 if runner is None else runner.capacity
+
+    def places(self, agent: str) -> int:
+        """Return how many tasks of an agent to pass to `run_task` at a time."""
+        runner = self._runners.get(agent)
+        return 0 if runner is None else runner.places
+
+    def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
+        """Do as `Agent.storing`, around `run_task` and the transaction with its outcome."""
+        runner = self._runners.get(agent)
+        return contextlib.nullcontext() if runner is None else runner.storing(task_id)
+
+    def blocks_others(self, task_id: bytes) -> bool:
+        """Return whether other tasks of its agent may have to wait until this one has ended."""
+        return any(runner.blocks_others(task_id) for runner in self._runners.values())
+
+    def is_ready(self, agent: str) -> bool:
+        """Return True if the agent has a worker, idle or at work, or rests."""
+        runner = self._runners.get(agent)
+        return runner is not None and runner.condition is Condition.READY
+
+    def waiting(self) -> list[bytes]:
+        """Return the tasks that were passed to `run_task`, and that no worker has begun."""
+        return [task_id for runner in self._runners.values() for task_id in runner.waiting]
+
+    def status(self) -> list[AgentStatus]:
+        """Return the status of every agent, sorted by name."""
+        return [self._runners[name].status for name in sorted(self._runners)]
+
+    def agent(self, name: str) -> Agent:
+        """Return an agent, for its owner to start, hold, restart or reload.
+
+        Raises:
+            UnknownAgent: there is no agent of this name.
+        """
+        runner = self._runners.get(name)
+        if runner is None:
+            raise UnknownAgent(name)
+        return runner
+
+    async def _write_audit(self) -> NoReturn:
+        """Write merged records while tasks run and until all are written; sleep otherwise."""
+        while True:
+            await self._ran.wait()
+            if any(runner.is_busy for runner in self._runners.values()):
+                self._ran.notify()
+            await trio.sleep(FLUSH_S)
+            self._flush_audit()
+
+    def _flush_audit(self) -> None:
+        now_ms = self._host_context.wall_ms()
+        for agent_context in self._contexts:
+            try:
+                agent_context.audit_writer.flush(now_ms)
+            except AuditUnavailable as unavailable:
+                self._host_context.ports.log.note("audit.unavailable", why=str(unavailable))
+
+    def _close_audit(self, contexts: Sequence[AgentContext]) -> None:
+        for agent_context in contexts:
+            try:
+                agent_context.audit_writer.close()
+            except AuditUnavailable as unavailable:
+                self._host_context.ports.log.note("audit.unavailable", why=str(unavailable))
