@@ -90,6 +90,38 @@ def test_a_member_of_a_fleet_works_with_a_paired_release(release, member_dials, 
         assert old.post("status")["refusals"] == {}
 
 
+LABELLED = """
+[[agents]]
+name = "careful"
+source = "careful.py"
+capabilities.a2a = true
+peers.allowed = ["old/echo"]
+labels = {}
+"""
+CAREFUL = """import akshi
+
+def answer(task):
+    for _ in range(2):
+        text = akshi.a2a.wait([akshi.a2a.send("old/echo", "ping")], 600_000).text
+    return text
+"""
+
+
+@pytest.mark.parametrize("release", [FIRST, "87278921"])
+def test_a_release_takes_a_task_with_a_label_and_its_answer_is_unknown(release, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+    (new.home / "careful.py").write_text(CAREFUL)
+    add_agent(new, LABELLED)
+    trust(new, old, "old")
+    trust(old, new, "new")
+    with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
+        task = new.send("self/careful", "go")
+        (question,) = wait_for(lambda: new.post("approvals_list", state="pending"))
+        assert "wrote (agent:old/echo) and private data (agent:old/echo)" in question["why"]
+        new.approve(question)
+        assert new.answer(task) == "ping"
+
+
 def check_that_a_deployment_names_the_upgrade(new, folder):
     upload = new.post("agents_upload", data=Path(package(folder, "sent", "1")).read_bytes().hex())
     (target,) = new.post("deploy_start", upload=upload, to=["old"])["targets"]
