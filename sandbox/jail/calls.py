@@ -36,6 +36,7 @@ EPERM: Final = _ERRNO | 1
 EINVAL: Final = _ERRNO | 22
 IGNORED: Final = _ERRNO  # the call does nothing, and succeeds
 ENOSYS: Final = _ERRNO | 38
+ENOTSUP: Final = _ERRNO | 95
 _LOAD_NUMBER: Final = (LOAD, 0, 0, 0)  # of the call, for the blocks that follow
 
 NEWEST: Final = 469  # file_setattr, of 6.17
@@ -178,6 +179,7 @@ _UNCOUNTED: Final[dict[str, _Numbers]] = {
     "inotify_init": (253, None),
     "inotify_init1": (294, 26),
 }
+_FALLOCATE: Final = (285, 47)
 # With these, one byte in a buffer keeps a whole page, up to 2 MiB. After EINVAL, programs copy.
 _ZERO_COPY: Final[dict[str, _Numbers]] = {
     "sendfile": (40, 71),
@@ -209,19 +211,30 @@ _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
 _TIOCSTI, _TIOCLINUX, _TIOCSETD = 0x5412, 0x541C, 0x5423
 _F_SETLEASE, _F_SETDELEG = 1024, 1040  # the second is new in Linux 6.19
 _PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_MM, _PR_SET_PTRACER = 1, 22, 35, 0x59616D61
+_S_IFMT, _S_IFIFO = 0o170000, 0o010000
+# The ioctls of file systems, by their second byte: of all and ext4, XFS, btrfs, F2FS.
+_IOCTL_KIND, _OF_FILE_SYSTEMS = 0xFF00, (0x6600, 0x5800, 0x9400, 0xF500)
 
 
 def denylist(
-    of: Table, *, network: bool, is_agent: bool = False, has_own_mounts: bool = False
+    of: Table,
+    *,
+    network: bool,
+    is_agent: bool = False,
+    has_own_mounts: bool = False,
+    has_workspace: bool = False,
 ) -> Program:
     """Return the filter of a native program on the architecture of `of`.
 
     `network` and `is_agent` are as in `JailPolicy`. With `has_own_mounts`, all that the program
     may not write is mounted read-only. Only then may it change modes and times, as an agent may.
+    `has_workspace` gives an agent the wider jail.
     """
     which = 0 if of is X86_64 else 1
     program = preamble(of)
     program += [(IF_AT_LEAST, 0, 1, NEWEST + 1), (RETURN, 0, 0, ENOSYS)]
+    if has_workspace:
+        program += _wider(which)
     for answer, calls in ((KILL_PROCESS, _KILLED), (EPERM, _REFUSED)):
         program += _always(calls.values(), which, answer)
     if is_agent or has_own_mounts:
@@ -256,6 +269,27 @@ def denylist(
         program += _always([*_NETWORK.values(), _SOCKET], which, EPERM)
         program += _unless_null(_SENDTO[which], 4)
     return [*program, (RETURN, 0, 0, ALLOW)]
+
+
+def _wider(which: int) -> Program:
+    """Return what the wider jail decides otherwise. It comes first, and the first verdict holds."""
+    inotify = [numbers for name, numbers in _UNCOUNTED.items() if name.startswith("inotify")]
+    program = _always([*inotify, _SETSID], which, ALLOW)
+    # The end of the process namespace ends all, whatever signal a process has chosen.
+    program += _when(_PRCTL[which], ALLOW, (0, _ALL, _PR_SET_PDEATHSIG))
+    for number in (_SOCKET[which], _SOCKETPAIR[which]):
+        program += _when(number, ALLOW, (0, _ALL, _AF_UNIX))
+    for name, mode in (("mknod", 1), ("mknodat", 2)):
+        if (known := _REFUSED[name][which]) is not None:
+            program += _when(known, ALLOW, (mode, _S_IFMT | _SET_ID_BITS, _S_IFIFO))
+    # After EPERM, `cp -a` fails; after this error, it goes on without the attributes.
+    attributes = [numbers for name, numbers in _REFUSED.items() if "xattr" in name]
+    program += _always(attributes, which, ENOTSUP)
+    # These take any amount of disk space at once, between two looks of `sandbox.jail.disk`.
+    program += _always([_FALLOCATE], which, ENOTSUP)
+    for kind in _OF_FILE_SYSTEMS:
+        program += _when(_IOCTL[which], ENOTSUP, (1, _IOCTL_KIND, kind))
+    return program + _no_new_set_id_files(which)
 
 
 def _no_new_set_id_files(which: int) -> Program:

@@ -14,10 +14,12 @@ import os
 import resource
 import select
 import signal
+import time
 from collections.abc import Callable
 from typing import Final, Literal, NoReturn
 
-from sandbox.jail import calls, namespaces
+from sandbox.jail import calls, namespaces, workroot
+from sandbox.jail.disk import DiskWatch
 from sandbox.jail.memory import TreeMemory
 from sandbox.jail.policy import CannotJail, JailPolicy, PathGrant, grants
 from sandbox.kernel import landlock, libc, seccomp
@@ -28,16 +30,18 @@ Level = Literal["full", "no-namespaces"]
 
 POLICY_BYTES_MAX: Final = 1 << 20
 WHY_BYTES_MAX: Final = 4_096
+EXIT_DISK: Final = 123  # its workspace has too much; the last line of standard error says what
 EXIT_MEMORY: Final = 124  # its processes used more than `JailPolicy.memory_bytes` together
 EXIT_NOT_STARTED: Final = 125
 SIGNALLED: Final = 128  # plus the signal, as in shells
+_RESERVED_BYTES_MAX: Final = 1 << 40  # of a process in the wider jail; Bun reserves 8 GiB
 _ROUNDS_MAX: Final = 1_000  # rounds of killing; each kills all processes that existed at its start
 
 
 def main(words: list[str]) -> int:
-    """Run the launcher: `LEVEL POLICY LIFELINE STATUS` (three descriptors), or `probe`."""
-    if words == ["probe"]:
-        return _probe()
+    """Run the launcher: `LEVEL POLICY LIFELINE STATUS` (three descriptors), or `probe [PLACE]`."""
+    if words[0] == "probe":
+        return _probe(JailPolicy(argv=(), workspace="".join(words[1:]), is_agent=len(words) > 1))
     level: Level = "full" if words[0] == "full" else "no-namespaces"
     policy_from, lifeline, status = (int(word) for word in words[1:])
     policy = JailPolicy.from_json(_read_whole(policy_from))
@@ -68,6 +72,10 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
     granted = grants(policy)
     nothing = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
     memory = None
+    if policy.workspace:
+        if level != "full" or not policy.is_agent:
+            raise CannotJail("only an agent with namespaces has a workspace")
+        return _launch_wider(of, policy, granted, lifeline=lifeline, status=status, nothing=nothing)
     if level == "full":
         # The new root has no /proc, but a descriptor of the old one stays valid.
         memory = TreeMemory(policy.descriptors) if policy.is_agent else None
@@ -100,6 +108,66 @@ def _launch(policy: JailPolicy, level: Level, lifeline: int, status: int) -> int
     return _outlive(first, lifeline, memory, policy, kill_orphans=level != "full")
 
 
+def _launch_wider(
+    of: seccomp.Table,
+    policy: JailPolicy,
+    granted: list[PathGrant],
+    *,
+    lifeline: int,
+    status: int,
+    nothing: int,
+) -> int:
+    memory = TreeMemory(policy.descriptors)
+    disk = DiskWatch(policy, lambda: memory.open_files(first))
+    others = 0 if os.geteuid() else _threads_of(confine.UNPRIVILEGED_ID)
+    heartbeat, ours = os.pipe()
+
+    def prepare() -> None:
+        disk.require_room()  # here, no mode of a directory keeps the launcher out
+        _network(policy, memory)()
+
+    def in_child() -> None:
+        memory.close()
+        disk.close()
+        os.close(ours)
+        os.close(lifeline)
+        os.close(nothing)
+
+    first, is_apart = namespaces.fork_wider(of, granted, policy, prepare=prepare, in_child=in_child)
+    if first == 0:
+        policy = policy._replace(processes=policy.processes + (0 if is_apart else others))
+        _be_first(of, policy, granted, status, heartbeat)
+    os.close(heartbeat)
+    errors = os.dup(2)
+    _let_go(nothing, status, policy)
+    try:
+        code, why = _watch_wider(first, lifeline, memory, disk, policy)
+    finally:
+        os.kill(first, signal.SIGKILL)
+        _, how = os.waitpid(first, 0)
+    if why:
+        _write_status(errors, f"\n{why}\n")
+    return code or exit_code(how)
+
+
+def _watch_wider(
+    child: int, lifeline: int, memory: TreeMemory, disk: DiskWatch, policy: JailPolicy
+) -> tuple[int, str]:
+    """Wait for the end of `child` or of the node, and return 0; or the exit code of a limit."""
+    waiting = select.poll()
+    waiting.register(libc.pidfd_open(child), select.POLLIN)
+    waiting.register(lifeline, select.POLLIN)
+    looked = time.monotonic()
+    while not waiting.poll(min(policy.look_ms, disk.pause_s * 1_000)):
+        if why := disk.why_over():
+            return EXIT_DISK, why
+        if time.monotonic() >= looked + policy.look_ms / 1_000:
+            if memory.may_have_grown() and memory.is_over(child, policy.memory_bytes):
+                return EXIT_MEMORY, ""
+            looked = time.monotonic()
+    return 0, ""
+
+
 def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None]:
     """Return the function that sets up the program's network in its namespace."""
     if policy.loopback < 0:
@@ -114,14 +182,14 @@ def _network(policy: JailPolicy, memory: TreeMemory | None) -> Callable[[], None
     return prepare
 
 
-def _probe() -> int:
-    """Try the jail, and print two lines.
+def _probe(policy: JailPolicy) -> int:
+    """Try the jail of `policy`, and print two lines.
 
     The first is the level, or `no`. The second is `users` or `root` if namespaces work, with or
     without one for users; else it has the step that failed and the number of its error.
     """
     of = confine.find()
-    spaces = "" if of is None else _try_namespaces(of)
+    spaces = "" if of is None else _try_namespaces(of, policy)
     if of is None or not landlock.abi():
         level = "no"
     elif spaces in {"users", "root"}:
@@ -132,13 +200,18 @@ def _probe() -> int:
     return 0
 
 
-def _try_namespaces(of: seccomp.Table) -> str:
+def _try_namespaces(of: seccomp.Table, policy: JailPolicy) -> str:
     reader, writer = os.pipe()
     child = os.fork()  # a process that fails halfway cannot be used any more
     if child == 0:
         try:
-            policy = JailPolicy(argv=())
-            has_users = namespaces.enter(of, grants(policy), policy)
+            if policy.workspace:
+                first, has_users = namespaces.fork_wider(of, grants(policy), policy)
+                if first:
+                    os.waitpid(first, 0)
+                    os._exit(0)
+            else:
+                has_users = namespaces.enter(of, grants(policy), policy)
             _write_status(writer, "users" if has_users else "root")
         except OSError as failure:
             step = getattr(failure, "__notes__", ["setup"])[0]
@@ -188,7 +261,7 @@ def _be_program(
             os.nice(confine.BEHIND)  # the launcher must get its turn to look at the memory
         else:
             os.setsid()
-        os.umask(0o022 if policy.write else 0o077)  # the owner's files look as they usually do
+        os.umask(0o022 if policy.write or policy.workspace else 0o077)  # as the owner's files
         _limit(policy, level)
         for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM, signal.SIGINT):
             signal.signal(number, signal.SIG_DFL)
@@ -208,15 +281,21 @@ def _be_program(
             rules += [(path, landlock.READ) for path in folders]
             if policy.accelerator:  # QEMU opens each directory on the way to a file
                 rules.append(("/", landlock.READ))
-        network = policy.network or policy.loopback >= 0
-        landlock.restrict(landlock.abi(), rules, network=network)
+        is_wider = bool(policy.workspace)
+        rules += workroot.RULES if is_wider else ()
+        network = policy.network or policy.loopback >= 0 or is_wider
+        landlock.restrict(landlock.abi(), rules, network=network, has_unix=is_wider)
         for channel in policy.channels:
             os.set_inheritable(channel, True)
         libc.close_all_but({0, 1, 2, status, *policy.channels})
         seccomp.install(
             of,
             calls.denylist(
-                of, network=network, is_agent=policy.is_agent, has_own_mounts=level == "full"
+                of,
+                network=network,
+                is_agent=policy.is_agent,
+                has_own_mounts=level == "full",
+                has_workspace=is_wider,
             ),
         )
         os.execve(policy.argv[0], policy.argv, dict(policy.env))  # noqa: S606 - no shell is wanted
@@ -232,7 +311,7 @@ def _limit(policy: JailPolicy, level: Level) -> None:
         processes += _threads_of(os.getuid())
     for kind, limit in (
         (resource.RLIMIT_CORE, 0),
-        (resource.RLIMIT_DATA, policy.memory_bytes),
+        (resource.RLIMIT_DATA, _RESERVED_BYTES_MAX if policy.workspace else policy.memory_bytes),
         (resource.RLIMIT_FSIZE, policy.file_bytes),
         (resource.RLIMIT_NOFILE, policy.descriptors),
         (resource.RLIMIT_NPROC, processes),
@@ -244,6 +323,8 @@ def _limit(policy: JailPolicy, level: Level) -> None:
             most += policy.processes_max - policy.processes
             allowed = resource.getrlimit(kind)[1]
             most = most if allowed == resource.RLIM_INFINITY else min(most, allowed)
+        if policy.workspace and (allowed := resource.getrlimit(kind)[1]) != resource.RLIM_INFINITY:
+            most = min(most, allowed)
         resource.setrlimit(kind, (min(limit, most), most))
 
 

@@ -15,6 +15,7 @@ import contextlib
 import os
 import resource
 import time
+from collections.abc import Iterator
 from typing import Final
 
 _PAGE_BYTES: Final = resource.getpagesize()
@@ -123,6 +124,16 @@ class TreeMemory:
             return False
         # This takes about 1 ms for 100 MiB.
         return sum(map(self._proportional, resident)) > left
+
+    def open_files(self, root: int) -> Iterator[os.stat_result]:
+        """Yield the state of each file that one of the processes has open."""
+        ran_ns = self._ran_ns
+        tree, self._ran_ns = self._tree(root), ran_ns  # this is no look at the memory
+        for thread, _ in tree:
+            with contextlib.suppress(OSError):  # it has ended
+                for number in self._list(f"{thread}/fd"):
+                    with contextlib.suppress(OSError):  # it was closed
+                        yield os.stat(f"{thread}/fd/{number}", dir_fd=self._proc)
 
     def _pins_over(self, bytes_max: int) -> bool:
         counts = self._read("self/net/dev").partition(b" lo:")[2].split()

@@ -12,8 +12,8 @@ import struct
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from sandbox.jail import calls, ownership
-from sandbox.jail.policy import KVM, JailPolicy, PathGrant, is_covered
+from sandbox.jail import calls, ownership, workroot
+from sandbox.jail.policy import KVM, WORK_DIRECTORIES, JailPolicy, PathGrant, is_covered
 from sandbox.kernel import libc
 from sandbox.kernel.seccomp import Table
 from sandbox.worker import confine
@@ -76,6 +76,54 @@ def enter(
     finally:
         os.close(own)
     return True
+
+
+def fork_wider(
+    of: Table,
+    granted: list[PathGrant],
+    policy: JailPolicy,
+    *,
+    prepare: Callable[[], None] = lambda: None,
+    in_child: Callable[[], None] = lambda: None,
+) -> tuple[int, bool]:
+    """Do as `enter` and `os.fork` for the wider jail; return the results of both.
+
+    The child makes the root, after `in_child`, because only it can mount its own /proc. The parent
+    keeps its rights, with which it reads directories of any mode. Both may raise, as in `enter`.
+    """
+    os.umask(0o022)
+    is_root = os.geteuid() == 0
+    has_users = not is_root or _has_user_namespaces(of)
+    if is_root:
+        _unshare(of, _NEWPID | _NEWNET)
+    else:
+        with _own_directory() as own:
+            _enter_users(of, own, _NEWPID | _NEWNET)
+    prepare()
+    if child := os.fork():
+        return child, has_users
+    in_child()
+    with _own_directory() as own:
+        _unshare(of, _NEWNS | _NEWIPC | _NEWUTS | _NEWCGROUP)
+        _make_root(of, granted, policy, {})
+        if is_root:
+            for pipe in (0, 1, 2):  # so that the program can open /dev/stderr
+                if stat.S_ISFIFO(os.fstat(pipe).st_mode) and policy.argv:
+                    os.fchown(pipe, confine.UNPRIVILEGED_ID, confine.UNPRIVILEGED_ID)
+            confine.leave_privileges()
+            if has_users:
+                _enter_users(of, own)
+    return 0, has_users
+
+
+@contextlib.contextmanager
+def _own_directory() -> Iterator[int]:
+    """Open the directory of this process in the /proc of the host."""
+    own = os.open("/proc/self", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield own
+    finally:
+        os.close(own)
 
 
 def _has_user_namespaces(of: Table) -> bool:
@@ -148,6 +196,8 @@ def _make_root(
         os.makedirs(place)
         no_exec = fresh | _MS_NOEXEC
         libc.syscall(mount, b"tmpfs", place.encode(), b"tmpfs", no_exec, _TMP_BYTES.encode())
+    if policy.workspace:
+        workroot.add_directories(of, _STAGE, policy.workspace, "tmp")
     shown: list[PathGrant] = []
     for grant in granted:
         if not is_covered(grant, shown):
@@ -155,6 +205,12 @@ def _make_root(
             shown.append(grant)
     for number, (path, text) in enumerate(own_files(policy).items()):
         _place(of, path, text, kept_as=f"{_STAGE}/.file{number}")
+    if policy.workspace:
+        workroot.add_directories(of, _STAGE, policy.workspace, "project", "home")
+        with _step("proc"):
+            workroot.add_proc(of, _STAGE)
+        with _step("devpts"):
+            workroot.add_terminals(of, _STAGE)
     old = f"{_STAGE}/.old"
     os.mkdir(old)
     libc.syscall(calls.number_of("pivot_root", of), _STAGE.encode(), old.encode())
@@ -171,6 +227,8 @@ def _make_root(
 
 def own_directories(policy: JailPolicy) -> tuple[str, ...]:
     """Return the directories in which the program finds an empty file system of its own."""
+    if policy.workspace:
+        return ("/dev/shm",)  # noqa: S108 - in the new root
     return ("/tmp", "/dev/shm") if policy.is_agent else ("/tmp",)  # noqa: S108 - in the new root
 
 
@@ -179,8 +237,11 @@ def own_files(policy: JailPolicy) -> dict[str, str]:
     if not policy.is_agent:
         return dict(policy.files)
     uid, gid = os.getuid() or confine.UNPRIVILEGED_ID, os.getgid() or confine.UNPRIVILEGED_ID
+    place = "/tmp:/bin/sh"  # noqa: S108 - in the new root
+    if policy.workspace:
+        place = f"{WORK_DIRECTORIES['home']}:{dict(policy.env).get('SHELL', '/bin/sh')}"
     accounts = {
-        "/etc/passwd": "".join(f"agent:x:{one}:{gid}::/tmp:/bin/sh\n" for one in (uid, _own_uid())),
+        "/etc/passwd": "".join(f"agent:x:{one}:{gid}::{place}\n" for one in (uid, _own_uid())),
         "/etc/group": f"agent:x:{gid}:\n",
     }
     return accounts | dict(policy.files)

@@ -47,6 +47,12 @@ class JailPolicy(NamedTuple):
         look_ms: between two looks at the memory of an agent, while it runs.
         accelerator: if the program runs a microVM, "tcg" or "kvm". Then it may list all directories
             of its own root, and with "kvm" use that device.
+        workspace: a directory with `WORK_DIRECTORIES`, whose files an agent may change and
+            execute. Then it has the wider jail, with /proc, terminals, sessions, unix sockets and
+            inotify, and memory that it only reserves does not count.
+        disk_bytes: of the workspace.
+        files_max: of the workspace.
+        reserve_bytes: the program ends when the disk of its workspace has less free space.
     """
 
     argv: tuple[str, ...]
@@ -70,6 +76,10 @@ class JailPolicy(NamedTuple):
     look_ms: int = 200
     accelerator: str = ""
     processes_max: int = 0
+    workspace: str = ""
+    disk_bytes: int = 0
+    files_max: int = 0
+    reserve_bytes: int = 1 << 30
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()
@@ -119,6 +129,8 @@ SYSTEM: Final = (
     "/usr/share/ca-certificates",
 )
 _FOR_NETWORK: Final = ("/etc/resolv.conf", "/etc/hosts", "/etc/services", "/etc/gai.conf")
+# The directories of a workspace, with their paths in the jail.
+WORK_DIRECTORIES: Final = {"project": "/akshi/project", "home": "/akshi/home", "tmp": "/tmp"}  # noqa: S108
 KVM: Final = "/dev/kvm"
 _ZERO: Final = "/dev/zero"  # a shared mapping of it is memory that no process is charged for
 _DEVICES: Final = ("/dev/null", _ZERO, "/dev/full", "/dev/random", "/dev/urandom")
@@ -155,6 +167,8 @@ def grants(policy: JailPolicy) -> list[PathGrant]:
         asked += [(path, landlock.READ) for path in _FOR_NETWORK if os.path.exists(path)]
     devices = [path for path in _DEVICES if not (policy.is_agent and path == _ZERO)]
     asked += [(path, landlock.CHANGE) for path in devices if os.path.exists(path)]
+    if policy.workspace and os.path.exists("/dev/tty"):
+        asked.append(("/dev/tty", landlock.CONTROL))  # the terminal of the caller's own session
     if policy.accelerator == "kvm":
         asked.append((KVM, landlock.CONTROL))
     asked += [(path, landlock.RUN) for path in policy.run]

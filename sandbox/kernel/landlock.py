@@ -19,6 +19,7 @@ SYS_ADD_RULE = 445
 SYS_RESTRICT_SELF = 446
 CREATE_RULESET_VERSION = 1
 SCOPES_ABI = 6  # the version that confines signals to the jail; Linux 6.12
+UNIX_ABI = 9  # the version that checks the path of a unix socket at a connection
 
 # The highest file system right of each ABI version: 13 in the first, then REFER, TRUNCATE,
 # IOCTL_DEV.
@@ -31,6 +32,7 @@ _RULE_PATH_BENEATH = 1
 _EXECUTE, _WRITE_FILE, _READ_FILE, _READ_DIR = 1 << 0, 1 << 1, 1 << 2, 1 << 3
 _REMOVE_DIR, _REMOVE_FILE, _MAKE_DIR, _MAKE_REG = 1 << 4, 1 << 5, 1 << 7, 1 << 8
 _MAKE_SYM, _REFER, _TRUNCATE, _IOCTL_DEV = 1 << 12, 1 << 13, 1 << 14, 1 << 15
+_MAKE_SOCK, _MAKE_FIFO, _RESOLVE_UNIX = 1 << 9, 1 << 10, 1 << 16
 _OF_FILES = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 
 READ = _READ_FILE | _READ_DIR
@@ -48,6 +50,8 @@ CHANGE = (
     | _REFER
     | _TRUNCATE
 )
+LIST = _READ_DIR
+WORK = CHANGE | _EXECUTE | _MAKE_SOCK | _MAKE_FIFO | _RESOLVE_UNIX  # in a workspace
 
 
 def abi() -> int:
@@ -67,12 +71,13 @@ def failure() -> int:
     return 0
 
 
-def ruleset(version: int, *, network: bool = False) -> bytes:
+def ruleset(version: int, *, network: bool = False, has_unix: bool = False) -> bytes:
     """Return a `struct landlock_ruleset_attr` that forbids everything.
 
-    With `network`, landlock does not restrict TCP.
+    With `network`, landlock does not restrict TCP. `has_unix` is for a program that can make
+    unix sockets.
     """
-    fields = [_rights_known(version)]
+    fields = [_rights_known(version, has_unix=has_unix)]
     if version >= 4:
         fields.append(0 if network else _NET_BIND_AND_CONNECT_TCP)
     if version >= SCOPES_ABI:
@@ -81,17 +86,21 @@ def ruleset(version: int, *, network: bool = False) -> bytes:
 
 
 def restrict(
-    version: int, allowed: Iterable[tuple[str, int]] = (), *, network: bool = False
+    version: int,
+    allowed: Iterable[tuple[str, int]] = (),
+    *,
+    network: bool = False,
+    has_unix: bool = False,
 ) -> None:
     """Restrict this process permanently, except for the paths in `allowed` with their rights.
 
     Needs no_new_privs. Raises OSError, also for a path that cannot be opened.
     """
-    attributes = ruleset(version, network=network)
+    attributes = ruleset(version, network=network, has_unix=has_unix)
     descriptor = libc.syscall(SYS_CREATE_RULESET, attributes, len(attributes), 0)
     try:
         for path, rights in allowed:
-            _allow(descriptor, path, rights & _rights_known(version))
+            _allow(descriptor, path, rights & _rights_known(version, has_unix=has_unix))
         libc.syscall(SYS_RESTRICT_SELF, descriptor, 0)
     finally:
         os.close(descriptor)
@@ -108,5 +117,6 @@ def _allow(ruleset_descriptor: int, path: str, rights: int) -> None:
         os.close(opened)
 
 
-def _rights_known(version: int) -> int:
-    return (1 << _FS_RIGHTS_BY_ABI[min(version, max(_FS_RIGHTS_BY_ABI))]) - 1
+def _rights_known(version: int, *, has_unix: bool) -> int:
+    known = (1 << _FS_RIGHTS_BY_ABI[min(version, max(_FS_RIGHTS_BY_ABI))]) - 1
+    return known | _RESOLVE_UNIX if has_unix and version >= UNIX_ABI else known

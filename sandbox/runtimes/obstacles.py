@@ -46,10 +46,28 @@ _FILTER: Final = Obstacle(
     "a filter of system calls around the node denies namespaces",
     f"in Docker, start the container with {_DOCKER}; under systemd, remove RestrictNamespaces",
 )
+# The kernel gives a new /proc only to those who can see all of an old one.
+_COVERED_IN_CONTAINER: Final = Obstacle(
+    "the container covers parts of /proc, so the kernel refuses the jail a /proc of its own",
+    "start the container with --security-opt systempaths=unconfined (Docker) or "
+    "--security-opt unmask=ALL (Podman); in Kubernetes, set procMount: Unmasked",
+)
+_COVERED: Final = Obstacle(
+    "parts of /proc are covered, so the kernel refuses the jail a /proc of its own",
+    "under systemd, remove ProtectKernelTunables, ProtectKernelLogs, ProtectHostname and "
+    "ProcSubset from the unit",
+)
 
 
 def of_namespaces(step: str, number: int) -> Obstacle:
-    """Explain the error `number` at `step`, which is `unshare`, `uid_map` or `mount`."""
+    """Explain the error `number` at `step`, which is `unshare`, `uid_map` or `mount`.
+
+    The wider jail also has the steps `proc` and `devpts`.
+    """
+    if step == "proc" and number == errno.EPERM:
+        return _COVERED_IN_CONTAINER if _is_container() else _COVERED
+    if step == "devpts" and number == errno.ENODEV:
+        return Obstacle("this kernel has no terminals", "boot one with CONFIG_UNIX98_PTYS")
     is_root, is_creation = os.geteuid() == 0, step == "unshare"
     if is_creation and number in {errno.ENOSPC, errno.EUSERS}:
         return _LIMIT

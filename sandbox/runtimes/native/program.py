@@ -57,8 +57,17 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
     if sys.platform != "linux":
         return NativeJail(None, f"no jail on {sys.platform}")
     try:
+        level, spaces = probe_lines(command)
+    except OSError as failure:
+        return NativeJail(None, f"the launcher does not start: {failure}"[:300], is_known=False)
+    return replace(_explained(level, spaces), has_user_namespaces=spaces == "users")
+
+
+def probe_lines(command: Sequence[str], *words: str) -> tuple[str, str]:
+    """Return the two lines of the launcher's probe. Blocks, and raises OSError."""
+    try:
         done = subprocess.run(
-            [*command, "probe"],
+            [*command, "probe", *words],
             env={},
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -66,10 +75,10 @@ def probe(command: Sequence[str] = COMMAND) -> NativeJail:
             check=True,
             text=True,
         )
-    except (OSError, subprocess.SubprocessError) as failure:
-        return NativeJail(None, f"the launcher does not start: {failure}"[:300], is_known=False)
+    except subprocess.SubprocessError as failure:
+        raise OSError(str(failure)) from failure
     level, _, spaces = done.stdout.strip().partition("\n")
-    return replace(_explained(level, spaces), has_user_namespaces=spaces == "users")
+    return level, spaces
 
 
 def _explained(level: str, spaces: str) -> NativeJail:

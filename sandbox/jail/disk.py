@@ -1,0 +1,172 @@
+"""The disk space and the files of a workspace.
+
+Only root could set a quota of the file system. So the launcher counts, and ends the program if
+it has too much. Two rules work together:
+
+- The limit. The workspace cannot have grown more than its file system, whose use is cheap to read.
+  When that growth could have passed the limit, the launcher counts the files again.
+- The reserve. A program can hide files from a count, as by moving them meanwhile. So it also ends,
+  whoever has used the space, when the file system has only its reserve left.
+
+`sandbox.jail.calls` refuses the calls that take space without writing it, so growth takes time.
+"""
+
+import os
+import stat
+import time
+from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
+from typing import Final
+
+from sandbox.jail.policy import WORK_DIRECTORIES, CannotJail, JailPolicy
+
+DEPTH_MAX: Final = 200  # of directories; a count keeps two descriptors open for each level
+_BLOCK_BYTES: Final = 512  # the unit of st_blocks
+_RESERVED_FILES: Final = 50_000  # or a twentieth of all, on a small file system
+_BYTES_PER_S_MAX: Final = 8 << 30  # several processes that write to the page cache
+_PAUSE_S_MIN: Final = 0.02  # between two looks; also how long one look may count
+_RECOUNT_S: Final = 10.0  # others may free as much as the program writes
+_RECOUNT_PAUSES: Final = 50  # times the duration of a count, so that idle programs cost little
+_DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_REMEDY: Final = "raise its limit, or remove the workspace"
+
+
+class Uncountable(Exception):
+    """A part of a workspace cannot be counted; the message says why."""
+
+
+class Tally:
+    """The bytes on disk and the number of some files. Each name counts as a file."""
+
+    def __init__(self) -> None:
+        self.bytes = self.files = 0
+        self._seen: set[int] = set()
+
+    def add(self, state: os.stat_result) -> None:
+        self.files += 1
+        if state.st_nlink != 1 and not stat.S_ISDIR(state.st_mode):
+            if state.st_ino in self._seen:
+                return
+            self._seen.add(state.st_ino)
+        self.bytes += state.st_blocks * _BLOCK_BYTES
+
+
+def files_in(place: int) -> Iterator[os.stat_result]:
+    """Yield the state of all that an agent can change in the directory `place`; follow no link.
+
+    Raises:
+        Uncountable: a directory is too deep, or cannot be read.
+    """
+    for name in WORK_DIRECTORIES:
+        yield from _files_below(place, name, 0)
+
+
+def _files_below(above: int, name: str, depth: int) -> Iterator[os.stat_result]:
+    if depth > DEPTH_MAX:
+        raise Uncountable(f"its directories are more than {DEPTH_MAX} deep")
+    try:
+        opened = os.open(name, _DIRECTORY, dir_fd=above)
+        try:
+            with os.scandir(opened) as entries:
+                for entry in entries:
+                    try:
+                        yield (state := entry.stat(follow_symlinks=False))
+                    except FileNotFoundError:
+                        continue
+                    if stat.S_ISDIR(state.st_mode):
+                        yield from _files_below(opened, entry.name, depth + 1)
+        finally:
+            os.close(opened)
+    except (FileNotFoundError, NotADirectoryError):  # it was removed or replaced meanwhile
+        return
+    except OSError as failure:
+        raise Uncountable(f"a directory cannot be read: {failure.strerror}") from failure
+
+
+class DiskWatch:
+    """Watches the workspace of `policy`. It keeps a descriptor of that directory.
+
+    `open_files` returns the state of each file that the program has open.
+    """
+
+    def __init__(
+        self, policy: JailPolicy, open_files: Callable[[], Iterable[os.stat_result]]
+    ) -> None:
+        self._policy = policy
+        self._open_files = open_files
+        self._place = os.open(policy.workspace, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self._device = os.fstat(self._place).st_dev
+        self._last = os.fstatvfs(self._place)
+        self._tally = Tally()
+        self._grown_bytes = self._grown_files = 0  # since the last count began
+        self._counting: Iterator[os.stat_result] | None = None
+        self._began = self._ended = 0.0  # of the last count
+
+    def close(self) -> None:
+        os.close(self._place)
+
+    @property
+    def pause_s(self) -> float:
+        """Return the time until the next look: less than the program needs to pass a limit."""
+        room = min(
+            self._policy.disk_bytes - self._tally.bytes - self._grown_bytes,
+            self._last.f_bavail * self._last.f_frsize - self._policy.reserve_bytes,
+        )
+        return _PAUSE_S_MIN if self._counting else max(room / _BYTES_PER_S_MAX, _PAUSE_S_MIN)
+
+    def require_room(self) -> None:
+        """Count all files, before the program runs. Raises CannotJail."""
+        self._begin(())
+        if why := self._why_short() or self._count(until=float("inf")):
+            raise CannotJail(why)
+
+    def why_over(self) -> str:
+        """Look once, for a short time; return why the program must end, or nothing."""
+        before, self._last = self._last, os.fstatvfs(self._place)
+        self._grown_bytes += max(before.f_bfree - self._last.f_bfree, 0) * before.f_frsize
+        self._grown_files += max(before.f_ffree - self._last.f_ffree, 0)
+        now = time.monotonic()
+        if self._counting is None and self._is_due(now):
+            self._begin(self._open_files())
+        return self._why_short() or self._count(until=now + _PAUSE_S_MIN)
+
+    def _is_due(self, now: float) -> bool:
+        may_be_over = (
+            self._tally.bytes + self._grown_bytes > self._policy.disk_bytes
+            or self._tally.files + self._grown_files > self._policy.files_max
+        )
+        took_s = self._ended - self._began
+        pause_s = took_s if may_be_over else max(_RECOUNT_S, _RECOUNT_PAUSES * took_s)
+        return now >= self._ended + pause_s
+
+    def _begin(self, open_files: Iterable[os.stat_result]) -> None:
+        self._began, self._tally = time.monotonic(), Tally()
+        self._grown_bytes = self._grown_files = 0
+        removed = (one for one in open_files if not one.st_nlink and one.st_dev == self._device)
+        self._counting = chain(files_in(self._place), removed)
+
+    def _count(self, *, until: float) -> str:
+        if self._counting is None:
+            return ""
+        policy, tally = self._policy, self._tally
+        try:
+            for state in self._counting:
+                tally.add(state)
+                if tally.bytes > policy.disk_bytes:
+                    return f"its workspace has more than {policy.disk_bytes >> 20:,} MiB; {_REMEDY}"
+                if tally.files > policy.files_max:
+                    return f"its workspace has more than {policy.files_max:,} files; {_REMEDY}"
+                if time.monotonic() > until:
+                    return ""
+        except Uncountable as failure:
+            return f"its workspace cannot be measured: {failure}; remove the workspace"
+        self._counting, self._ended = None, time.monotonic()
+        return ""
+
+    def _why_short(self) -> str:
+        disk, reserve = self._last, self._policy.reserve_bytes
+        if disk.f_bavail * disk.f_frsize < reserve:
+            return f"the disk of its workspace has less than {reserve >> 20:,} MiB free; make room"
+        if disk.f_favail < min(_RESERVED_FILES, disk.f_files // 20):  # btrfs shows 0 of 0
+            return "the disk of its workspace has few inodes left; remove files"
+        return ""

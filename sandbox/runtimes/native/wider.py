@@ -1,0 +1,219 @@
+"""The wider jail, in which tool chains work. Only an agent with a workspace gets it.
+
+A place is the directory of one conversation. The agent sees three directories in it: `project` and
+`home`, which the caller makes, and `tmp`, which is new at each start. All that lies in these is
+hostile: a name may be a link or a FIFO, and a directory may have any mode and any depth.
+"""
+
+import contextlib
+import os
+import re
+import stat
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from sandbox.errors import InvalidAgent
+from sandbox.jail.disk import Tally, Uncountable, files_in
+from sandbox.jail.policy import SYSTEM, WORK_DIRECTORIES, JailPolicy
+from sandbox.runtimes import obstacles
+from sandbox.runtimes.native.program import COMMAND, probe_lines
+from sandbox.runtimes.obstacles import Obstacle
+from sandbox.worker.confine import UNPRIVILEGED_ID
+
+PROJECT: Final = WORK_DIRECTORIES["project"]
+HOME: Final = WORK_DIRECTORIES["home"]
+FILES_MAX: Final = 500_000  # a large node_modules has 100,000, and npm's cache as many again
+PROCESSES_MAX: Final = 512  # with threads
+_DESCRIPTORS_MAX: Final = 4_096  # of each process; installers open many files at once
+_ENVIRONMENT: Final = {
+    "HOME": HOME,
+    "SHELL": "/bin/bash" if Path("/bin/bash").exists() else "/bin/sh",
+    "UV_LINK_MODE": "copy",  # the cache and the project are two mounts
+    "NPM_CONFIG_UPDATE_NOTIFIER": "false",
+    "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+    **dict.fromkeys(("GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"), "agent"),
+    **dict.fromkeys(("GIT_AUTHOR_EMAIL", "GIT_COMMITTER_EMAIL"), "agent@akshi.internal"),
+}
+_CERTIFICATE_VARIABLES: Final = ("GIT_SSL_CAINFO", "PIP_CERT", "CARGO_HTTP_CAINFO")
+_OF_THE_JAIL: Final = ("/proc", "/sys", "/dev", "/run", PROJECT, HOME)
+# Directories and files in which people keep keys, by the end of their path.
+_KEYS: Final = re.compile(
+    r"/(\.ssh|\.gnupg|\.aws|\.azure|\.kube|\.docker|\.password-store|\.netrc|\.git-credentials"
+    r"|\.pypirc|\.config/gcloud|\.config/gh|\.cargo/credentials\.toml|\.cargo/credentials)\Z"
+)
+
+
+def widen(
+    policy: JailPolicy,
+    place: Path,
+    *,
+    disk_bytes: int,
+    readable: Sequence[str] = (),
+    files_max: int = FILES_MAX,
+) -> JailPolicy:
+    """Return `policy` with the wider jail around `place`, in which no program may run. Blocks.
+
+    Args:
+        policy: of an agent of tier 2.
+        place: a directory with `project` and `home`.
+        disk_bytes: of all that the agent can change.
+        readable: further paths whose files the agent may read and execute.
+        files_max: of all that the agent can change, with directories and links.
+
+    Raises:
+        InvalidAgent: a path may not be shown to the agent.
+        OSError: `place` cannot be prepared.
+    """
+    for path in readable:
+        if why := why_not_readable(path, policy.hidden):
+            raise InvalidAgent(path, why=why)
+    for path in policy.run:
+        if why := _why_not_shown(Path(path), refuses_keys=False):
+            raise InvalidAgent(path, why=why)
+    remove(place / "tmp")
+    (place / "tmp").mkdir()
+    if os.geteuid() == 0:
+        _give_away(place)
+    environment = dict(policy.env) | _ENVIRONMENT
+    if certificate := environment.get("SSL_CERT_FILE"):
+        environment |= dict.fromkeys(_CERTIFICATE_VARIABLES, certificate)
+    return policy._replace(
+        workspace=str(place.resolve()),
+        cwd=PROJECT,
+        env=tuple(environment.items()),
+        run=(*policy.run, *readable),
+        processes=PROCESSES_MAX,
+        processes_max=0,
+        descriptors=_DESCRIPTORS_MAX,
+        file_bytes=2 * disk_bytes,  # so the launcher's message comes before a bare SIGXFSZ
+        disk_bytes=disk_bytes,
+        files_max=files_max,
+    )
+
+
+def why_not_readable(path: str, hidden: Sequence[str]) -> str:
+    """Return why an agent may not read `path`, or nothing. Blocks: it lists all below `path`."""
+    real = Path(os.path.realpath(path))
+    if not Path(path).is_absolute() or not os.path.exists(path):  # noqa: PTH110 - never raises
+        return "there is nothing at this path; name the whole path of a file or directory"
+    if any(_overlap(real, Path(os.path.realpath(one))) for one in hidden):
+        return "it would show what belongs to the node; name only the folder of the tool"
+    home = Path(os.path.realpath(os.path.expanduser("~")))  # noqa: PTH111 - never raises
+    if home.is_relative_to(real):
+        return "it would show the whole home directory; name only the folder of the tool"
+    if real == Path(WORK_DIRECTORIES["tmp"]) or any(_overlap(real, Path(p)) for p in _OF_THE_JAIL):
+        return "the jail has its own, or none; name only the folder of the tool"
+    if any(_KEYS.search(str(one)) for one in (real, *real.parents)):
+        return "keys are kept there, and an agent gets none"
+    return _why_not_shown(real, refuses_keys=True)
+
+
+def probe(command: Sequence[str] = COMMAND) -> Obstacle | None:
+    """Try the wider jail; return why this host refuses it, or None. Blocks for about 50 ms."""
+    try:
+        with tempfile.TemporaryDirectory() as place:
+            Path(place).chmod(0o755)  # it is empty; `command` may change the user
+            for name in WORK_DIRECTORIES:
+                Path(place, name).mkdir()
+            level, spaces = probe_lines(command, place)
+    except OSError as failure:
+        return Obstacle(f"the jail cannot be tried: {failure}"[:300], "akshi-node doctor")
+    if level == "full":
+        return None
+    step, _, number = spaces.partition(" ")
+    if not number.isdigit():
+        return obstacles.of_landlock()
+    return obstacles.of_namespaces(step, int(number))
+
+
+def size_of(place: Path) -> tuple[int, int]:
+    """Return the bytes on disk and the files of the agent in `place`, as far as readable."""
+    tally = Tally()
+    with contextlib.suppress(OSError, Uncountable):
+        opened = os.open(place, os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            for state in files_in(opened):
+                tally.add(state)
+        finally:
+            os.close(opened)
+    return tally.bytes, tally.files
+
+
+def remove(top: Path) -> None:
+    """Remove a directory that an agent has had, if it exists; follow no link. Raises OSError.
+
+    Each directory is first moved up into `top`, so that any depth takes only two descriptors.
+    """
+    if not os.path.lexists(top):
+        return
+    with _opened(str(top), None) as first:
+        waiting = ["."]
+        for name in waiting:  # the list grows meanwhile
+            with _opened(name, first) as directory:
+                with os.scandir(directory) as listing:
+                    entries = [(one.name, one.is_dir(follow_symlinks=False)) for one in listing]
+                for entry, is_directory in entries:
+                    if not is_directory:
+                        os.unlink(entry, dir_fd=directory)
+                        continue
+                    waiting.append(os.urandom(16).hex())
+                    with _opened(entry, directory):  # only a writable directory can move
+                        os.rename(entry, waiting[-1], src_dir_fd=directory, dst_dir_fd=first)
+            if name != ".":
+                os.rmdir(name, dir_fd=first)
+    top.rmdir()
+
+
+@contextlib.contextmanager
+def _opened(name: str, above: int | None) -> Iterator[int]:
+    """Open a directory whatever its mode is, and let its owner change it."""
+    with contextlib.ExitStack() as stack:
+        flags = os.O_DIRECTORY | os.O_CLOEXEC
+        place = os.open(name, flags | os.O_PATH | os.O_NOFOLLOW, dir_fd=above)
+        stack.callback(os.close, place)
+        Path(f"/proc/self/fd/{place}").chmod(0o700)
+        opened = os.open(".", flags | os.O_RDONLY, dir_fd=place)
+        stack.callback(os.close, opened)
+        yield opened
+
+
+def _give_away(place: Path) -> None:
+    """Give the files to the user that root becomes in the jail, unless it has them."""
+    os.chown(place / "tmp", UNPRIVILEGED_ID, UNPRIVILEGED_ID)
+    for name in ("project", "home"):
+        if (place / name).lstat().st_uid != UNPRIVILEGED_ID:
+            for _, directories, files, above in os.fwalk(place / name):
+                for one in (*directories, *files):
+                    os.chown(
+                        one, UNPRIVILEGED_ID, UNPRIVILEGED_ID, dir_fd=above, follow_symlinks=False
+                    )
+            os.lchown(place / name, UNPRIVILEGED_ID, UNPRIVILEGED_ID)  # last: it marks the end
+
+
+def _why_not_shown(top: Path, *, refuses_keys: bool) -> str:
+    """Search `top` for sockets and FIFOs: a read-only mount does not keep a program from them."""
+    if any(map(top.is_relative_to, SYSTEM)):
+        return ""
+    waiting = [str(top)]
+    while waiting:
+        path = waiting.pop()
+        if refuses_keys and _KEYS.search(path):
+            return f"keys are kept in {path}; name only folders beside it"
+        with contextlib.suppress(OSError):  # what the node cannot read, the agent cannot either
+            mode = os.lstat(path).st_mode
+            if stat.S_ISSOCK(mode) or stat.S_ISFIFO(mode):
+                return f"{path} leads to a program outside the jail; name only folders beside it"
+            if stat.S_ISDIR(mode):
+                with os.scandir(path) as entries:
+                    waiting += [one.path for one in entries if _needs_look(one)]
+    return ""
+
+
+def _needs_look(entry: os.DirEntry[str]) -> bool:
+    return not entry.is_file(follow_symlinks=False) or _KEYS.search(entry.path) is not None
+
+
+def _overlap(one: Path, other: Path) -> bool:
+    return one.is_relative_to(other) or other.is_relative_to(one)

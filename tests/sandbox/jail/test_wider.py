@@ -1,0 +1,126 @@
+"""Tool chains work in the wider jail, which shows only what the owner has named."""
+
+import errno
+import os
+import socket
+from pathlib import Path
+
+import pytest
+
+from sandbox.errors import InvalidAgent
+from sandbox.jail.life import EXIT_MEMORY
+from sandbox.runtimes import obstacles
+from sandbox.runtimes.native import wider
+from sandbox.runtimes.native.program import COMMAND
+from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
+from tests.sandbox.jail.wider_world import Workplace, needs_wider_jail, work
+from tests.sandbox.runtimes.test_native_hosts import NO_USERS
+
+__all__ = ["work"]
+pytestmark = needs_wider_jail
+needs_root = pytest.mark.skipif(not IS_ROOT, reason="only root can be other users")
+
+TOOLS = """
+printf '#!/bin/sh\\necho ran\\n' > run.sh; chmod +x run.sh; ./run.sh
+cp -a run.sh /tmp/copy; /tmp/copy
+cat <(echo substituted); { echo written > /dev/stderr; } 2>&1 | cat
+mkfifo fifo; head -c 3 /dev/zero | wc -c
+git init -q .; git add run.sh; git commit -qm first; git log --format=%an
+readlink /proc/self/exe > /dev/null; grep -c ^MemTotal /proc/meminfo
+echo kept > ~/note
+"""
+CALLS = """
+import ctypes, mmap, os, pty, signal, socket
+child, terminal = pty.fork()
+if child == 0:
+    os.write(os.open("/dev/tty", os.O_WRONLY), b"%d" % (os.getsid(0) == os.getpid()))
+    signal.pause()
+assert os.read(terminal, 1) == b"1"
+os.killpg(child, signal.SIGKILL)
+libc = ctypes.CDLL(None)
+assert libc.prctl(1, signal.SIGTERM, 0, 0, 0) == 0  # PR_SET_PDEATHSIG
+assert libc.inotify_add_watch(libc.inotify_init1(0), b".", 0x100) > 0
+socket.socketpair(type=socket.SOCK_SEQPACKET)
+for name in ("/tmp/socket", "socket", "\\0abstract"):
+    server = socket.create_server(name, family=socket.AF_UNIX)
+    socket.socket(socket.AF_UNIX).connect(name)
+os.posix_fallocate(os.open("file", os.O_CREAT | os.O_RDWR), 0, 8192)
+mmap.mmap(-1, 8 << 30, flags=mmap.MAP_PRIVATE | 0x4000)  # MAP_NORESERVE
+print("all work")
+"""
+
+
+async def test_shell_tools_work_and_files_are_kept(work: Workplace) -> None:
+    ended = await work.shell(TOOLS)
+    assert ended.errors == ""
+    assert ended.out.split() == ["ran", "ran", "substituted", "written", "3", "agent", "1"]
+    again = await work.shell("cat ~/note; ./run.sh; ls /tmp")
+    assert again.out.split() == ["kept", "ran"]
+
+
+async def test_terminals_sessions_sockets_inotify_and_reservations_work(work: Workplace) -> None:
+    ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", CALLS))
+    assert (ended.errors, ended.out) == ("", "all work\n")
+
+
+async def test_used_memory_counts(work: Workplace) -> None:
+    script = "import signal; kept = b'x' * (96 << 20); signal.pause()"
+    ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", script, memory_bytes=64 << 20))
+    assert ended.code == EXIT_MEMORY
+
+
+async def test_named_path_can_be_executed_but_not_changed(work: Workplace) -> None:
+    tool = work.top / "tools" / "hello"
+    tool.parent.mkdir()
+    tool.write_text("#!/bin/sh\necho hello\n")
+    tool.chmod(0o777)
+    ended = await work.shell(f"{tool}; echo >> {tool}", readable=[str(tool.parent)])
+    assert ended.out == "hello\n"
+    assert "Read-only file system" in ended.errors
+
+
+@needs_root
+@pytest.mark.parametrize("work", ["as we are"], indirect=True)
+async def test_root_needs_no_user_namespace(work: Workplace) -> None:
+    work.command = (*COMMAND[:-1], "-c", NO_USERS)
+    ended = await work.shell("id -u; touch file; echo written > /dev/stderr")
+    assert (ended.out, ended.errors) == ("65534\n", "written\n")
+
+
+@pytest.mark.parametrize("work", ["as we are"], indirect=True)
+def test_paths_with_keys_or_ways_out_are_not_readable(
+    work: Workplace, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("owner/.ssh", "backup/old/.aws", "served", "piped"):
+        (work.top / name).mkdir(parents=True)
+    monkeypatch.setenv("HOME", str(work.top / "owner"))
+    (work.top / "link").symlink_to(work.home)
+    os.mkfifo(work.top / "piped" / "fifo")
+    with socket.socket(socket.AF_UNIX) as server:
+        server.bind(str(work.top / "served" / "socket"))
+    for path, why in {
+        "missing": "nothing at this path",
+        "node/workspaces": "belongs to the node",
+        "link": "belongs to the node",
+        ".": "belongs to the node",
+        "owner": "whole home directory",
+        "owner/.ssh": "keys are kept",
+        "backup": "keys are kept",
+        "served": "leads to a program outside",
+        "piped": "leads to a program outside",
+        "/proc/sys": "the jail has its own",
+    }.items():
+        with pytest.raises(InvalidAgent, match=why):
+            work.policy("/bin/true", readable=[str(work.top / path)])
+
+
+@needs_root
+def test_covered_proc_is_explained(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Docker covers files of /proc, as this mount namespace does."""
+    cover = 'mount --bind /dev/null /proc/cmdline && exec "$@"'
+    command = ("/usr/bin/unshare", "--mount", "/bin/sh", "-c", cover, "-", *AS_USER)
+    monkeypatch.setattr(obstacles, "ROOT", tmp_path)
+    assert wider.probe(AS_USER) is None
+    assert "ProtectKernelTunables" in wider.probe(command).remedy
+    (tmp_path / ".dockerenv").touch()
+    assert "systempaths=unconfined" in obstacles.of_namespaces("proc", errno.EPERM).remedy

@@ -1,0 +1,73 @@
+"""The wider jail around a workspace, for root and for an ordinary user."""
+
+import os
+import tempfile
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import trio
+
+from sandbox.jail.policy import JailPolicy
+from sandbox.runtimes.native import wider
+from sandbox.runtimes.native.program import COMMAND, running
+from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, ORDINARY
+
+OBSTACLE = wider.probe()
+needs_wider_jail = pytest.mark.skipif(OBSTACLE is not None, reason=f"no wider jail: {OBSTACLE}")
+LAUNCHERS = {"as we are": COMMAND} | ({"as a user": AS_USER} if IS_ROOT else {})
+
+
+@dataclass
+class Ended:
+    code: int
+    out: str
+    errors: str
+
+
+@dataclass
+class Workplace:
+    """A node's home with one conversation in it, and the launcher of that node."""
+
+    top: Path
+    command: tuple[str, ...]
+
+    @property
+    def home(self) -> Path:
+        return self.top / "node"
+
+    @property
+    def place(self) -> Path:
+        return self.home / "workspaces" / "one"
+
+    def policy(self, *argv: str, readable=(), **values) -> JailPolicy:
+        environment = (("PATH", "/usr/bin:/bin"),)
+        narrow = JailPolicy(argv=argv, env=environment, is_agent=True, hidden=(str(self.home),))
+        policy = wider.widen(narrow, self.place, disk_bytes=64 << 20, readable=readable)
+        if self.command == AS_USER:  # all belongs to the user of the node, as it would
+            for path in (self.top, *self.top.rglob("*")):
+                os.lchown(path, ORDINARY, ORDINARY + 1)
+        return policy._replace(**values)
+
+    async def run(self, policy: JailPolicy) -> Ended:
+        with trio.fail_after(120):
+            async with running(policy, "full", command=self.command) as program:
+                out = b"".join([piece async for piece in program.stdout])
+                errors = b"".join([piece async for piece in program.stderr])
+                return Ended(await program.wait(), out.decode(), errors.decode())
+
+    async def shell(self, script: str, **values) -> Ended:
+        return await self.run(self.policy("/bin/bash", "-ec", script, **values))
+
+
+@pytest.fixture(params=LAUNCHERS)
+def work(request: pytest.FixtureRequest) -> Iterator[Workplace]:
+    top = Path(tempfile.mkdtemp(prefix="akshi-wider-"))  # pytest's own are for one user only
+    top.chmod(0o755)
+    made = Workplace(top, LAUNCHERS[request.param])
+    for name in ("project", "home"):
+        (made.place / name).mkdir(parents=True)
+    made.home.chmod(0o700)
+    yield made
+    wider.remove(top)
