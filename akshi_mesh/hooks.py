@@ -214,8 +214,8 @@ class HomeHooks:
         self.check_approvals: Hook[[Database], list[str]] = Hook()
         # The records of agents that cannot be read, each with its remedy.
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
-        # `join` with a line and `--name`; False if it is not the line of a fleet.
-        self.join_fleet: Hook[[Session, str, str | None], bool] = Hook(lambda *_: False)
+        # `join` with a line, `--name`, `--accept` and `--start`; False if it is not a fleet's line.
+        self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
         # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
         self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
         # The lines of `doctor` about the node's fleet.

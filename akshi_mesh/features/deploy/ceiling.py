@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Annotated, Final
 
 from akshi_mesh.api.errors import BadRequest
-from identity.cbor import Length, Record
+from identity.cbor import OPTIONAL, Length, Record
 from identity.trust import Capability, matches
 from sandbox.agent_spec import ALLOWED_MAX, FUEL_DEFAULT, MEMORY_MB_MAX
 from sandbox.capabilities.a2a import AgentPattern
@@ -34,6 +34,7 @@ class DeployCeiling(Record):
             keep the directories and servers that the owner gives it.
         daily: for all agents that came by this right, together.
         limits: such as ``wall_clock_s=300``.
+        may_read_errors: of the agents with these names that its holder has deployed.
     """
 
     key: Annotated[bytes, 1]
@@ -43,6 +44,7 @@ class DeployCeiling(Record):
     daily: Annotated[Money | None, 5] = None
     limits: Annotated[frozenset[str], 6] = frozenset()
     may_schedule: Annotated[bool, 7] = False
+    may_read_errors: Annotated[bool, 8, OPTIONAL] = False
 
     @property
     def holder(self) -> bytes:

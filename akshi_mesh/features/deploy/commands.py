@@ -112,7 +112,8 @@ def _print_forgotten(nodes: list[str]) -> None:
 
 
 def _ceiling(right: DeployRight) -> str:
-    return ", ".join(right.in_words()) or "no capability"
+    errors = "; and may read their errors" * right.errors
+    return (", ".join(right.in_words()) or "no capability") + errors
 
 
 def _print_allowed(right: DeployRight) -> None:

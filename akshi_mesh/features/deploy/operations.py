@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument, Option
@@ -77,11 +77,23 @@ class DeployRight:
     daily: str
     limits: tuple[str, ...]
     schedule: bool
+    errors: bool = False
 
     def in_words(self) -> list[str]:
         """Return each item of the ceiling for people."""
         daily = [f"{self.daily} a day in all"] * bool(self.daily)
         return [*self.caps, *daily, *self.limits, *["a schedule"] * self.schedule]
+
+
+class CeilingWords(NamedTuple):
+    """The options of `allow`, as they were typed."""
+
+    agents: Sequence[str]
+    caps: Sequence[str] = ()
+    budget: str | None = None
+    limits: Sequence[str] = ()
+    schedule: bool = False
+    errors: bool = False
 
 
 operations = Operations("deploy")
@@ -158,6 +170,7 @@ async def allow(
         Option("--limit", metavar="KEY=N", help="Such as wall_clock_s=300; repeatable."),
     ] = (),
     schedule: Annotated[bool, "They may run on a schedule."] = False,
+    errors: Annotated[bool, "It may read the errors of its agents, with `agents logs`."] = False,
 ) -> DeployRight:
     """Let a peer or a tag deploy agents here, up to a ceiling.
 
@@ -168,10 +181,25 @@ async def allow(
     Example: akshi-node deploy allow ann --agent clerk --cap journal --budget 2.00USD
     """
     given = deploy.rights.allow(
-        who, tag, agents=agents, caps=caps, budget=budget, limits=limits, schedule=schedule
+        who, tag, CeilingWords(agents, caps, budget, limits, schedule, errors)
     )
     deploy.rights_changed()
     return given
+
+
+@operations.reads(offline=True)
+async def check(
+    deploy: "StoppedDeploy",
+    *,
+    agents: Sequence[str],
+    caps: Sequence[str] = (),
+    budget: str | None = None,
+    limits: Sequence[str] = (),
+    schedule: bool = False,
+    errors: bool = False,
+) -> None:
+    """Refuse a ceiling that `allow` would refuse."""
+    deploy.rights.check(CeilingWords(agents, caps, budget, limits, schedule, errors))
 
 
 @operations.changes(offline=True, urgent=True)

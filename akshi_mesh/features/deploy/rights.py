@@ -1,6 +1,5 @@
 """Keep the rights to deploy, and say which of them a sender has."""
 
-from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -12,7 +11,7 @@ from akshi_mesh.features.deploy.ceiling import (
     checked_names,
     read_limit,
 )
-from akshi_mesh.features.deploy.operations import DeployRight
+from akshi_mesh.features.deploy.operations import CeilingWords, DeployRight
 from akshi_mesh.features.deploy.store import RIGHTS, SCHEMA, RecordTable
 from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
@@ -54,37 +53,20 @@ class DeployRights:
     def listed(self) -> list[DeployRight]:
         return list(map(self._shown, self._table))
 
-    def allow(
-        self,
-        who: str,
-        tag: str | None,
-        *,
-        agents: Sequence[str],
-        caps: Sequence[str],
-        budget: str | None,
-        limits: Sequence[str],
-        schedule: bool,
-    ) -> DeployRight:
+    def check(self, words: CeilingWords) -> None:
+        _raised(DeployCeiling(b"", ""), words)
+
+    def allow(self, who: str, tag: str | None, words: CeilingWords) -> DeployRight:
         """Give a right, or add to it. Raises BadRequest, NotKnown, MalformedInput."""
         right = self._find(who, tag)
         is_known = self.trust.has_entry(right.key) or self.trust.members.get(right.key)
         if not right.tag and not is_known:
             raise NotKnown(f"{who[:80]} is not trusted here", hint="akshi-node trust list")
-        numbers = dict(map(read_limit, (*right.limits, *limits)))
-        right = replace(
-            right,
-            agents=right.agents.union(checked_names(agents)),
-            caps=right.caps.union(checked_caps(caps)),
-            daily=Money.parse_written(budget.removesuffix("/day")) if budget else right.daily,
-            limits=frozenset(f"{key}={number}" for key, number in numbers.items()),
-            may_schedule=right.may_schedule or schedule,
-        )
-        if not right.agents:
-            raise BadRequest("name the agents that it may deploy: --agent NAME, or --agent '*'")
-        DeployCeiling.decode(right.encode())  # raises if a list is too long
+        right = _raised(right, words)
         shown = self._shown(right)
         with self.database.transaction(fsync=True):
             detail = f"{', '.join(shown.agents)}: {', '.join(shown.in_words()) or 'no capability'}"
+            detail += "; it reads their errors" * right.may_read_errors
             self._note(right, "deploy-allowed", detail)
             self._table.put(right.holder, right)
         return shown
@@ -132,9 +114,28 @@ class DeployRights:
             str(right.daily or ""),
             tuple(sorted(right.limits)),
             right.may_schedule,
+            right.may_read_errors,
         )
 
     def _note(self, right: DeployCeiling, code: str, detail: str) -> None:
         subject = str(Did(right.key)) if right.key else ""
         facts = [("tag", right.tag)] if right.tag else []
         self.audit.note(AuditEvent.TRUST, subject=subject, code=code, detail=detail, facts=facts)
+
+
+def _raised(right: DeployCeiling, words: CeilingWords) -> DeployCeiling:
+    """Return `right` with what `words` add to it. Raises BadRequest, MalformedInput."""
+    numbers, budget = dict(map(read_limit, (*right.limits, *words.limits))), words.budget
+    right = replace(
+        right,
+        agents=right.agents.union(checked_names(words.agents)),
+        caps=right.caps.union(checked_caps(words.caps)),
+        daily=Money.parse_written(budget.removesuffix("/day")) if budget else right.daily,
+        limits=frozenset(f"{key}={number}" for key, number in numbers.items()),
+        may_schedule=right.may_schedule or words.schedule,
+        may_read_errors=right.may_read_errors or words.errors,
+    )
+    if not right.agents:
+        raise BadRequest("name the agents that it may deploy: --agent NAME, or --agent '*'")
+    DeployCeiling.decode(right.encode())  # raises if a list is too long
+    return right

@@ -1,6 +1,7 @@
 """`fleet …`, and `join` with the line of a fleet, as people type and read them."""
 
 import shlex
+import sys
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -13,7 +14,7 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.init import ensure_node
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.fleet import operations
 from akshi_mesh.features.fleet.operations import (
@@ -31,6 +32,7 @@ if has("pool", "operations"):
 
 SHORT_DIGITS = 12
 TAGS_SHOWN = 20
+_ACCEPTED = {"no": "proposed", "now": "accepted", "before": "accepted before"}
 
 
 def register(app: click.Group) -> None:
@@ -141,19 +143,48 @@ def _print_start(*, has_broker: bool) -> None:
     output.hint("akshi-node run --detach" if has_broker else listening)
 
 
-def join(session: Session, line: str, name: str | None) -> None:
+def join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> None:
     """Join the fleet that made `line`; a home without a node gets one."""
     from akshi_mesh.features.fleet.line import FleetLine
 
-    ensure_node(session, network=FleetLine.parse(line).contact.network)
-    joined = session.call(operations.join, line, name=name)
-    session.answer(joined, text=[f"joined: {joined.fleet_name}", *_status(joined)[1:]])
-    if session.as_json:
+    contact, is_new = FleetLine.parse(line).contact, not session.home.config_path.exists()
+    ensure_node(session, network=contact.network)
+    more = {"accept": True} if accept else {}  # a running node of release 0.2 does not know it
+    joined = session.call(operations.join, line, name=name, **more)
+    rights = (f"{_ACCEPTED[joined.accepted]}: {one}" for one in joined.proposed)
+    session.answer(joined, text=[f"joined: {joined.fleet_name}", *_status(joined)[1:], *rights])
+    if not session.as_json:
+        _print_rights_to_give(joined)
+    if session.home.is_held():
         return
-    output.note("members may do nothing here until you give rights to a tag")
-    output.hint(f"akshi-node trust add {joined.fleet} --tag TAG --allow a2a:AGENT")
-    if not session.home.is_held():
+    if starts:  # at a broker, a node needs no port
+        is_own = not is_new or session.config_path is not None
+        _start(session, listen=None if is_own else "off" if contact.brokers else "0.0.0.0:4820")
+    elif not session.as_json:
         _print_start(has_broker=bool(joined.brokers))
+
+
+def _print_rights_to_give(joined: FleetStatus) -> None:
+    if not joined.proposed:
+        output.note("members may do nothing here until you give rights to a tag")
+        output.hint(f"akshi-node trust add {joined.fleet} --tag TAG --allow a2a:AGENT")
+    elif joined.accepted == "no":
+        output.hint("to give these rights, with the same line: akshi-node join --accept")
+    elif joined.accepted == "before":
+        output.note("what you have changed since then stays")
+
+
+def _start(session: Session, *, listen: str | None) -> None:
+    """Start the node in the background; keep `listen`, if there is one."""
+    import subprocess
+
+    words = ["run", "--detach", "--home", str(session.home.path)]
+    words += ["--config", str(session.config_path)] * (session.config_path is not None)
+    words += ["--listen", listen, "--keep"] if listen else []
+    command = [sys.executable, "-I", "-m", "akshi_mesh", *words]
+    printed = subprocess.DEVNULL if session.as_json else None
+    if subprocess.run(command, stdout=printed, check=False).returncode:
+        raise Refused("the node has joined, but does not start", hint="akshi-node doctor")
 
 
 def note_unused_tag(session: Session, tag: str, did: str) -> None:
@@ -185,7 +216,10 @@ def _print_line(made: NewLine) -> None:
         output.note("only this machine reaches the registrar, so the line works only here")
     nodes, until = output.plural(made.uses, "node"), output.when(made.until_ms)
     output.note(f"line {made.id[:SHORT_DIGITS]}: for {nodes}, until {until}; keep it secret")
-    output.hint("on each machine, to paste the line there: akshi-node join")
+    for right in made.proposed:
+        output.note(f"it proposes: {right}")
+    typed = "akshi-node join --accept --start" if made.proposed else "akshi-node join"
+    output.hint(f"on each machine, to paste the line there: {typed}")
 
 
 def _print_revoked(result: RevokedMembers) -> None:

@@ -12,7 +12,7 @@ from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
 from akshi_mesh.features.fleet.line import RegistrarContact
 from akshi_mesh.features.fleet.member import check_name, name_of_machine
-from akshi_mesh.features.fleet.operations import NewFleet
+from akshi_mesh.features.fleet.operations import REGISTRAR_TAG, NewFleet
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.server_config import (
     BrokerServer,
@@ -75,7 +75,8 @@ def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
     row = registrar.roll.get(host.me) or roll.RollRow(
         host.me, name_of_machine(), "member", joined_ms=host.now_ms()
     )
-    tags = " ".join(sorted(set(plan.tags))) or row.tags
+    kept = {REGISTRAR_TAG}.intersection(row.tags.split())  # members have given rights to it
+    tags = " ".join(sorted({*plan.tags, *kept})) if plan.tags else row.tags
     row = replace(row, name=plan.node_name or row.name, tags=tags)
     addresses = enrolment.contact.useful(host.reached_at()) if host.running else ()
     membership = registrar.renew(row, addresses)

@@ -19,12 +19,12 @@ def fill(hooks: HomeHooks) -> None:
     hooks.on_restore.append(_end_open_lines)
 
 
-def _join(session: Session, line: str, name: str | None) -> bool:
+def _join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> bool:
     from akshi_mesh.features.fleet.commands import join
     from akshi_mesh.features.fleet.operations import LINE_PREFIX
 
     if is_of_fleet := line.startswith(LINE_PREFIX):
-        join(session, line, name)
+        join(session, line, name, accept, starts)
     return is_of_fleet
 
 

@@ -1,9 +1,9 @@
 """What the fleet's code needs of a node, whether that runs or not, and the node's own record."""
 
 import secrets
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.audit_log import AuditLog
@@ -48,6 +48,10 @@ class Enrolment(Record):
     servers: Annotated[int, 3, OPTIONAL, Between(0, BROKERS_MAX)] = 0
 
 
+async def _no_feature(*_arguments: object, **_options: object) -> None:
+    raise Denied("this node has no other feature")
+
+
 @dataclass(eq=False, repr=False, kw_only=True)
 class FleetHost:
     """A node. The functions are called only when needed: a stopped node may ask for a passphrase.
@@ -55,6 +59,7 @@ class FleetHost:
     Attributes:
         reached_at: returns the addresses at which other nodes may reach this one.
         access: returns the way to a broker, with the login from the vault. Raises BrokerLost.
+        call: calls an operation of another feature.
         running: the node, if it runs.
     """
 
@@ -68,6 +73,7 @@ class FleetHost:
     now_ms: Callable[[], int]
     reached_at: Callable[[], tuple[Address, ...]]
     access: Callable[[BrokerUrl], BrokerAccess]
+    call: Callable[..., Awaitable[Any]] = _no_feature
     running: "NodeContext | None" = None
 
     def __post_init__(self) -> None:

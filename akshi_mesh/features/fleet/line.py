@@ -22,6 +22,7 @@ BYTES_MAX: Final = 2_048
 
 Key = Annotated[bytes, Length(PUBLIC_KEY_BYTES)]
 Addresses = Annotated[tuple[Address, ...], Length(0, ADDRESSES_MAX)]
+Words = frozenset[str]  # as many as fit the line
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +47,32 @@ class RegistrarContact(Record):
 
 
 @dataclass(frozen=True, slots=True)
+class Proposal(Record):
+    """The rights that a line proposes to the owner of a joining node.
+
+    Attributes:
+        askers, deployers: the tags of the members that would get `rights`, or may deploy `agents`.
+        caps, daily: the most that their tasks, and the agents that they deploy, may use.
+    """
+
+    askers: Annotated[Words, 1, OPTIONAL] = frozenset()
+    rights: Annotated[Words, 2, OPTIONAL] = frozenset()
+    deployers: Annotated[Words, 3, OPTIONAL] = frozenset()
+    agents: Annotated[Words, 4, OPTIONAL] = frozenset()
+    caps: Annotated[Words, 5, OPTIONAL] = frozenset()
+    daily: Annotated[str, 6, OPTIONAL] = ""
+    limits: Annotated[Words, 7, OPTIONAL] = frozenset()
+    may_schedule: Annotated[bool, 8, OPTIONAL] = False
+    may_read_errors: Annotated[bool, 9, OPTIONAL] = False
+
+    def check(self) -> None:
+        if (bool(self.askers), bool(self.deployers)) != (bool(self.rights), bool(self.agents)):
+            raise ValueError("it proposes a right for nobody, or nothing for somebody")
+        if not (self.rights or self.agents):
+            raise ValueError("it proposes nothing")
+
+
+@dataclass(frozen=True, slots=True)
 class FleetLine(Record):
     """The content of a line. `account` and `signature` make its login at a fleet's own broker."""
 
@@ -56,6 +83,7 @@ class FleetLine(Record):
     until_s: Annotated[int, 3, Between(0, 1 << 36)]
     account: Annotated[bytes, 4, OPTIONAL, Length(PUBLIC_KEY_BYTES)] = b""
     signature: Annotated[bytes, 5, OPTIONAL, Length(SIGNATURE_BYTES)] = b""
+    proposal: Annotated[Proposal | None, 6] = None
 
     def __str__(self) -> str:
         return write_line(LINE_PREFIX, self)
@@ -101,4 +129,6 @@ class FleetLine(Record):
 
 def _not_whole(why: str) -> BadRequest:
     hint = f"copy the whole line again, from {LINE_PREFIX} to its end"
+    if why == "a field that does not exist":
+        hint = "a later release has made the line: upgrade this node"
     return BadRequest(f"not a whole line of a fleet: {why}", hint=hint)

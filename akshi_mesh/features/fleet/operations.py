@@ -14,10 +14,13 @@ if TYPE_CHECKING:
 LINE_PREFIX = "akshi-fleet:"
 ASKING_S = 90.0  # a broker and several addresses of the registrar may not answer
 USES_MAX = 1_000_000
+REGISTRAR_TAG = "registrar"  # the registrar takes it when a line proposes rights for it
 
 Tags = Annotated[
     Sequence[str], Option("--tag", metavar="TAG", help="A tag, such as gpu; repeatable.")
 ]
+Texts = Sequence[str]
+_WHO = "Members that would get the right, or '*'; by default this node."
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,7 @@ class NewLine:
     uses: int
     until_ms: int
     is_local: bool  # True if only programs of this machine can use it
+    proposed: tuple[str, ...] = ()  # its rights, as sentences
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +84,12 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class FleetStatus:
-    """This node's place in its fleet. `members` is known only on the registrar."""
+    """This node's place in its fleet. `members` is known only on the registrar.
+
+    Attributes:
+        proposed: only from `join`: the rights that the line proposes, as sentences.
+        accepted: whether this call has given them, or one before it.
+    """
 
     fleet: str
     fleet_name: str
@@ -92,6 +101,8 @@ class FleetStatus:
     brokers: tuple[str, ...]
     members: int | None = None
     is_revoked: bool = False
+    proposed: tuple[str, ...] = ()
+    accepted: Literal["no", "now", "before"] = "no"
 
 
 @dataclass(frozen=True, slots=True)
@@ -167,18 +178,54 @@ async def invite(
             help="Address of this node for those who join, if it differs from --listen.",
         ),
     ] = (),
+    allow: Annotated[Texts, Option(metavar="RIGHT", help="Propose it, such as a2a:clerk.")] = (),
+    askers: Annotated[Texts, Option("--asker", metavar="TAG", help=_WHO)] = (),
+    deploy: Annotated[Texts, Option(metavar="AGENT", help="Propose the right to deploy it.")] = (),
+    deployers: Annotated[Texts, Option("--deployer", metavar="TAG", help=_WHO)] = (),
+    caps: Annotated[
+        Texts, Option("--cap", metavar="CAP", help="Tasks and deployed agents may use this.")
+    ] = (),
+    budget: Annotated[str, Option(metavar="AMOUNT", help="What they may spend a day.")] = "",
+    limits: Annotated[
+        Texts, Option("--limit", metavar="KEY=N", help="As for `deploy allow`.")
+    ] = (),
+    schedule: Annotated[bool, "Deployed agents may run on a schedule."] = False,
+    errors: Annotated[bool, "Who deploys an agent may read its errors."] = False,
 ) -> NewLine:
     """Print a line with which nodes join the fleet, and get these tags.
 
+    With --allow and --deploy, the line proposes rights on each joining node, which its owner takes
+    with `join --accept`. Options for rights, tags, agents, capabilities and limits are repeatable.
+
     Example: akshi-node fleet invite --tag gpu --uses 500
     """
-    return fleet.invite(tags=tags, uses=uses, until_ms=until_ms, addresses=addresses)
+    from akshi_mesh.features.fleet.line import Proposal
+
+    proposal = Proposal(
+        askers=frozenset(askers),
+        rights=frozenset(allow),
+        deployers=frozenset(deployers),
+        agents=frozenset(deploy),
+        caps=frozenset(caps),
+        daily=budget,
+        limits=frozenset(limits),
+        may_schedule=schedule,
+        may_read_errors=errors,
+    )
+    return await fleet.invite(
+        tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, typed=proposal
+    )
 
 
 @operations.changes(offline=True, timeout_s=ASKING_S)
-async def join(fleet: "FleetService", line: str, *, name: str | None = None) -> FleetStatus:
-    """Join the fleet that made a line. A second call with the same line changes nothing."""
-    return await fleet.join(line, name=name)
+async def join(
+    fleet: "FleetService", line: str, *, name: str | None = None, accept: bool = False
+) -> FleetStatus:
+    """Join the fleet that made a line. A second call with the same line changes nothing.
+
+    With `accept`, give the rights that the line proposes, unless that was done before.
+    """
+    return await fleet.join(line, name=name, accept=accept)
 
 
 @operations.reads(offline=True)

@@ -12,7 +12,7 @@ from typing import Final, assert_never
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.features.fleet.accounts import LOGIN_LIFE_S, BrokerAccounts, login_key
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
-from akshi_mesh.features.fleet.line import ADDRESSES_MAX, SECRET_BYTES, FleetLine
+from akshi_mesh.features.fleet.line import ADDRESSES_MAX, SECRET_BYTES, FleetLine, Proposal
 from akshi_mesh.features.fleet.messages import (
     NEW_KEY,
     NEW_LINE,
@@ -25,7 +25,7 @@ from akshi_mesh.features.fleet.messages import (
     RequestKind,
     RollEntry,
 )
-from akshi_mesh.features.fleet.operations import LINE_PREFIX, USES_MAX
+from akshi_mesh.features.fleet.operations import LINE_PREFIX, REGISTRAR_TAG, USES_MAX
 from akshi_mesh.features.fleet.roll import LISTED_MS, LineRow, Roll, RollRow
 from akshi_mesh.transport.address import Address
 from identity.errors import IdentityError
@@ -82,7 +82,13 @@ class Registrar:
     # --- lines ------------------------------------------------------------------------------------
 
     def make_line(
-        self, *, tags: Iterable[str], uses: int, until_ms: int, addresses: Sequence[str]
+        self,
+        *,
+        tags: Iterable[str],
+        uses: int,
+        until_ms: int,
+        addresses: Sequence[str],
+        proposal: Proposal | None = None,
     ) -> FleetLine:
         """Make a line; only its public key is stored.
 
@@ -104,11 +110,34 @@ class Registrar:
         if self.enrolment.servers:
             signature = self.accounts.line_signature(line.id, line.until_s)
             line = replace(line, account=self.accounts.account, signature=signature)
+        line = replace(line, proposal=proposal)
+        if len(line.encode()) > line.BYTES_MAX:
+            raise BadRequest("the rights do not fit a line; name fewer, or use * in their names")
+        if proposal and REGISTRAR_TAG in proposal.askers | proposal.deployers:
+            self._take_own_tag(given)
         with self._host.database.transaction(fsync=True):
             facts = {"line": line.id.hex(), "tags": given, "uses": str(uses)}
             self._host.note("fleet-line-made", self._fleet, **facts)
             self.roll.put_line(LineRow(line.id, "open", given, uses, 0, now_ms, until_ms))
         return line
+
+    def _take_own_tag(self, given: str) -> None:
+        """Give this node the tag that stands for it; `given` are the tags of the new line."""
+        me, lines = self._host.me, (one.tags for one in self.roll.lines() if one.state == "open")
+        others = self.roll.page(REGISTRAR_TAG, after=b"", limit=2, renewed_after_ms=0)
+        if (
+            any(one.key != me for one in others)
+            or REGISTRAR_TAG in " ".join((given, *lines)).split()
+        ):
+            why = f"other nodes have or get the tag {REGISTRAR_TAG}, so they would get the rights"
+            raise BadRequest(why, hint="name another tag with --asker and --deployer")
+        row, own = self.roll.get(me), self._host.members.own
+        assert row is not None, "`init` enters the registrar"
+        if own is not None and REGISTRAR_TAG not in own.tags:
+            row = replace(
+                row, tags=" ".join(sorted(check_tags({*row.tags.split(), REGISTRAR_TAG})))
+            )
+            self._host.members.join(self.renew(row, map(Address.parse, row.addresses.split())).raw)
 
     def find_line(self, text: str) -> LineRow:
         """Return the line that `text` is, or whose id begins so. Raises NotKnown, BadRequest."""

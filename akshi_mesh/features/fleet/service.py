@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
@@ -10,9 +11,10 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
-from akshi_mesh.features.fleet import roll
+from akshi_mesh.features.fleet import proposal, roll
 from akshi_mesh.features.fleet.founding import FOLDER, FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
+from akshi_mesh.features.fleet.line import FleetLine, Proposal
 from akshi_mesh.features.fleet.lookups import MemberLookups
 from akshi_mesh.features.fleet.member import FleetMember
 from akshi_mesh.features.fleet.messages import PAGE_MAX
@@ -44,7 +46,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-TABLES: Final = (TABLE, *roll.TABLES)
+TABLES: Final = (TABLE, proposal.ACCEPTED, *roll.TABLES)
 RENEW_AFTER_MS: Final = 86_400_000
 LOOK_EVERY_S: Final = 60.0  # at the wall clock, which goes on while a laptop sleeps
 PAUSE_FIRST_S: Final = 1.0
@@ -94,22 +96,41 @@ class FleetService:
         self._host.log_in_again(self.member.enrolment().contact.brokers)
         return made
 
-    def invite(
-        self, *, tags: Sequence[str], uses: int, until_ms: int, addresses: Sequence[str]
+    async def invite(
+        self,
+        *,
+        tags: Sequence[str],
+        uses: int,
+        until_ms: int,
+        addresses: Sequence[str],
+        typed: Proposal,
     ) -> NewLine:
         registrar = self._only_registrar()
-        line = registrar.make_line(tags=tags, uses=uses, until_ms=until_ms, addresses=addresses)
-        given = tuple(sorted(set(tags)))
-        return NewLine(line.id.hex(), str(line), given, uses, until_ms, line.contact.is_local)
+        proposed = await proposal.checked(self._host, typed)
+        line = registrar.make_line(
+            tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, proposal=proposed
+        )
+        given, words = tuple(sorted(set(tags))), proposal.in_words(proposed)
+        return NewLine(
+            line.id.hex(), str(line), given, uses, until_ms, line.contact.is_local, words
+        )
 
-    async def join(self, line: str, *, name: str | None) -> FleetStatus:
+    async def join(self, line: str, *, name: str | None, accept: bool) -> FleetStatus:
+        read = FleetLine.parse(line)
+        if read.proposal is not None:
+            await proposal.require_valid(self._host, read.proposal)
         await self.member.join(line, name)
         self._trouble = None
-        return self.status()
+        status = replace(self.status(), proposed=proposal.in_words(read.proposal))
+        if not (accept and read.proposal):
+            return status
+        is_new = await proposal.accept(self._host, read)
+        return replace(status, accepted="now" if is_new else "before")
 
     async def leave(self, *, force: bool) -> str:
         status = self.status()
         await self.member.leave(force=force)
+        proposal.forget_accepted(self._host)
         return (
             f"this node has left the fleet {status.fleet_name}; to take from its members their"
             f" rights here: akshi-node trust remove {status.fleet}"
@@ -304,6 +325,7 @@ def build(node: "NodeContext") -> FleetService:
         now_ms=wall_ms,
         reached_at=node.reached_at,
         access=partial(broker_access, node.secrets),
+        call=node.call,
         running=node,
     )
     service = FleetService(host)
@@ -349,5 +371,6 @@ def build_offline(node: "StoppedNode") -> FleetService:
             now_ms=wall_ms,
             reached_at=addresses,
             access=lambda url: broker_access(opened_secrets(), url),
+            call=node.call,
         )
     )

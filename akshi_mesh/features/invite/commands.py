@@ -15,6 +15,7 @@ from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
+from akshi_mesh.errors import UsageError
 from akshi_mesh.features.invite import operations
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
 from akshi_mesh.hooks import home_hooks
@@ -118,6 +119,8 @@ def join(
         str | None, Option(help="Name for the other node; in a fleet, for this one.")
     ] = None,
     direct: Annotated[bool, Option(help="Do not use the brokers that the line names.")] = False,
+    accept: Annotated[bool, Option(help="Give the rights that a fleet's line proposes.")] = False,
+    start: Annotated[bool, Option(help="In a fleet: then start the node, unless it runs.")] = False,
 ) -> None:
     """Join the node that printed an invitation.
 
@@ -131,8 +134,10 @@ def join(
     if typed:
         output.note("other users of this machine could read the line; better: akshi-node join")
     line = (" ".join(typed) if typed else _pasted()).strip()
-    if home_hooks().join_fleet(session, line, name):
+    if home_hooks().join_fleet(session, line, name, accept, start):
         return
+    if accept or start:
+        raise UsageError("--accept and --start are for the line of a fleet; leave them out")
     joined = session.call(operations.join, line, name=name, **_if_set(direct=direct))
     who = f"{joined.did} ({joined.name})" if joined.name else joined.did
     text = [

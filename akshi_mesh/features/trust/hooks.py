@@ -16,6 +16,5 @@ def fill(hooks: HomeHooks) -> None:
 
 
 def _trusted_nodes(node: StoppedNode) -> TrustedNodes:
-    from akshi_mesh.features.trust.service import build_offline
-
-    return build_offline(node)
+    trust: TrustedNodes = node.service("trust")  # one for all features, so each sees every change
+    return trust

@@ -84,6 +84,14 @@ async def add(
 
 
 @operations.reads(offline=True)
+async def check_scope(
+    trust: "TrustService", *, caps: Sequence[str] = (), spend: str | None = None
+) -> None:
+    """Refuse capabilities or an amount that `add` would refuse."""
+    trust.check_scope(caps, spend)
+
+
+@operations.reads(offline=True)
 async def list_(trust: "TrustService") -> list[TrustedInfo]:
     """List all trusted nodes and fleets, then the revoked ones.
 

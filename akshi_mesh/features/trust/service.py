@@ -127,6 +127,9 @@ class TrustService(TrustManager):
         )
         return self.info(public_key)
 
+    def check_scope(self, caps: Sequence[str], spend: str | None) -> None:
+        read_scope(caps, spend, TrustStore())  # names of peers mean nothing on another node
+
     def _key_of(self, who: str, *, may_be_fleet: bool = False) -> bytes:
         """Return the key of a fleet's or a node's name, or of a DID."""
         if fleet := self.store.find_fleet(who):

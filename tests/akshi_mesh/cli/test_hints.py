@@ -312,6 +312,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "fleet init --broker URL": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet invite": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet invite --tag TAG --uses 10": "tests/akshi_mesh/features/fleet/test_commands.py",
+    "join --accept": "tests/akshi_mesh/features/fleet/test_proposal.py",
+    "join --accept --start": "docs/howto/fleet.md",
     "fleet lines": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet end X": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet leave --force": "tests/akshi_mesh/features/fleet/test_commands.py",

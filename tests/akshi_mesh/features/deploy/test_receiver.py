@@ -20,6 +20,7 @@ from akshi_mesh.features.deploy.messages import (
     OrderState,
     PackagePiece,
 )
+from akshi_mesh.features.deploy.operations import CeilingWords
 from akshi_mesh.features.deploy.orders import HeldOrders
 from akshi_mesh.features.deploy.question import question_about
 from akshi_mesh.features.deploy.receiver import NOT_FOR_YOU, DeployReceiver, Interruption
@@ -62,7 +63,7 @@ class Bob(Node):
         return key
 
     def allow(self, who, tag=None):
-        self.rights.allow(who, tag, agents=["*"], caps=[], budget=None, limits=[], schedule=False)
+        self.rights.allow(who, tag, CeilingWords(["*"]))
 
     def takes(self, peer, order=ORDER):
         self.receiver.take(peer, order)

@@ -1,0 +1,131 @@
+"""The rights that a line proposes: check them on the registrar, and give them on a member.
+
+A proposal gives nothing by itself. `join --accept` does what `trust add` and `deploy allow` would,
+once for each line, so a start script does not bring back what the owner has taken away since.
+"""
+
+from dataclasses import replace
+from typing import Any, Final
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.feature import has
+from akshi_mesh.features.fleet.host import FleetHost
+from akshi_mesh.features.fleet.line import FleetLine, Proposal
+from akshi_mesh.features.fleet.operations import REGISTRAR_TAG
+from akshi_mesh.features.trust import operations as trust
+from identity.keys import Did
+from identity.membership import check_tags
+from identity.trust import Right
+from sandbox.rules.budget import Money
+
+if has("deploy", "operations"):
+    from akshi_mesh.features.deploy import operations as deploy
+
+ACCEPTED: Final = "CREATE TABLE IF NOT EXISTS fleet_accepted (line BLOB PRIMARY KEY) STRICT"
+_OF_THE_HOST: Final = ("filesystem", "mcp")  # a ceiling names these without a target
+
+
+async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
+    """Return a proposal as a line has it; None if it is empty. Raises BadRequest, Malformed."""
+    if typed == Proposal():
+        return None
+    if not (typed.rights or typed.agents):
+        raise BadRequest("say what the line proposes: --allow a2a:AGENT, or --deploy AGENT")
+    if typed.askers and not typed.rights:
+        raise BadRequest("--asker needs a right, such as --allow a2a:AGENT")
+    if not typed.agents and (
+        typed.deployers or typed.limits or typed.may_schedule or typed.may_read_errors
+    ):
+        raise BadRequest("--deployer, --limit, --schedule and --errors need --deploy AGENT")
+    own = frozenset({REGISTRAR_TAG})
+    proposal = replace(
+        typed,
+        askers=(typed.askers or own) if typed.rights else typed.askers,
+        deployers=(typed.deployers or own) if typed.agents else typed.deployers,
+        daily=typed.daily and str(Money.parse_written(typed.daily.removesuffix("/day"))),
+    )
+    await require_valid(host, proposal)
+    return proposal
+
+
+async def require_valid(host: FleetHost, proposal: Proposal) -> None:
+    """Raise BadRequest or Malformed unless all of a proposal can be given."""
+    check_tags((proposal.askers | proposal.deployers) - {"*"})
+    for right in proposal.rights:
+        Right.parse(right)
+    if proposal.rights:
+        await host.call(trust.check_scope, caps=sorted(proposal.caps), spend=_spend(proposal))
+    if proposal.agents:
+        if not has("deploy", "operations"):
+            raise BadRequest("this build cannot deploy agents")
+        await host.call(deploy.check, **_ceiling(proposal))
+
+
+async def accept(host: FleetHost, line: FleetLine) -> bool:
+    """Give the rights of a line; return False if that was done before."""
+    proposal, fleet = line.proposal, str(Did(line.contact.fleet))
+    assert proposal is not None, "callers look first"
+    if host.database.value("SELECT 1 FROM fleet_accepted WHERE line = ?", (line.id,)):
+        return False
+    if proposal.rights:
+        await host.call(
+            trust.add,
+            fleet,
+            tags=sorted(proposal.askers),
+            allow=sorted(proposal.rights),
+            caps=sorted(proposal.caps),
+            spend=_spend(proposal),
+        )
+    for tag in sorted(proposal.deployers):
+        await host.call(deploy.allow, fleet, tag=tag, **_ceiling(proposal))
+    with host.database.transaction(fsync=True):
+        host.database.execute("INSERT OR IGNORE INTO fleet_accepted VALUES (?)", (line.id,))
+    return True
+
+
+def forget_accepted(host: FleetHost) -> None:
+    with host.database.transaction():
+        host.database.execute("DELETE FROM fleet_accepted")
+
+
+def in_words(proposal: Proposal | None) -> tuple[str, ...]:
+    """Return each right of a proposal as a sentence."""
+    if proposal is None:
+        return ()
+    daily = [f"{proposal.daily} a day in all"] * bool(proposal.daily)
+    found = []
+    if proposal.rights:
+        uses = ", ".join([*sorted(proposal.caps), *daily]) or "no capability"
+        rights = ", ".join(sorted(proposal.rights))
+        found.append(f"{_who(proposal.askers)} may use {rights}; their tasks may use {uses}")
+    if proposal.agents:
+        most = [*_ceiling(proposal)["caps"], *daily, *sorted(proposal.limits)]
+        most += ["a schedule"] * proposal.may_schedule
+        found.append(
+            f"{_who(proposal.deployers)} may deploy {', '.join(sorted(proposal.agents))}, with at"
+            f" most: {', '.join(most) or 'no capability'}"
+            + "; and may read the errors of these agents"
+            * proposal.may_read_errors
+        )
+    return tuple(found)
+
+
+def _who(tags: frozenset[str]) -> str:
+    return "all members" if "*" in tags else f"members with the tag {' or '.join(sorted(tags))}"
+
+
+def _spend(proposal: Proposal) -> str | None:
+    return f"{proposal.daily}/day" if proposal.daily else None
+
+
+def _ceiling(proposal: Proposal) -> dict[str, Any]:
+    """Return the arguments of `deploy allow`."""
+    names = {cap: cap.partition(":")[0] for cap in proposal.caps}
+    return {
+        "agents": sorted(proposal.agents),
+        "caps": sorted({name if name in _OF_THE_HOST else cap for cap, name in names.items()}),
+        "budget": proposal.daily or None,
+        "limits": sorted(proposal.limits),
+        "schedule": proposal.may_schedule,
+        "errors": proposal.may_read_errors,
+    }

@@ -1,0 +1,102 @@
+"""A line proposes rights, and only `join --accept` gives them. The registrar answers in place."""
+
+import json
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from akshi_mesh.config.load import load_config
+from akshi_mesh.features.fleet.line import FleetLine, Proposal
+from akshi_mesh.features.fleet.registrar_client import RegistrarClient
+from akshi_mesh.process.home import Home
+from akshi_mesh.stopped_node import StoppedNode
+from sync.storage.database import Database
+from tests.akshi_mesh.features.fleet.test_commands import BROKER, typed  # noqa: F401 - a fixture
+
+RIGHTS = [
+    "--allow",
+    "a2a:clerk",
+    "--deploy",
+    "clerk*",
+    "--cap",
+    "inference",
+    "--cap",
+    "filesystem:notes",
+]
+RIGHTS += ["--budget", "2.00USD", "--limit", "workers=4", "--errors"]
+
+
+@pytest.fixture
+def hq(typed, tmp_path, monkeypatch):  # noqa: F811
+    typed("fleet", "init", *BROKER, "--name", "acme")
+    home = Home(tmp_path / "hq")
+
+    async def ask(client, request, **_):
+        with closing(Database.open(str(home.database_path), schemas=())) as database:
+            node = StoppedNode(home, lambda: load_config(None, home=home.path), database)
+            return node.service("fleet").registrar().answer(replace(request, at_ms=client.now_ms()))
+
+    monkeypatch.setattr(RegistrarClient, "ask", ask)
+    return typed
+
+
+def given(run):
+    lines = map(json.loads, run("trust", "list", "--json", home="m").splitlines())
+    rights = map(json.loads, run("deploy", "rights", "--json", home="m").splitlines())
+    return [one for one in lines if one["allow"]], list(rights)
+
+
+def test_join_shows_the_rights_and_gives_them_only_with_accept_and_only_once(hq):
+    line = hq("fleet", "invite", "--tag", "gpu", *RIGHTS).strip()
+    assert json.loads(hq("fleet", "status", "--json"))["tags"] == ["registrar"]
+    shown = hq("join", line, home="m")
+    assert "proposed: members with the tag registrar may use a2a:clerk; their tasks" in shown
+    assert "at most: filesystem, inference, 2.00USD a day in all, workers=4; and may read" in shown
+    assert given(hq) == ([], [])
+
+    assert "accepted: " in hq("join", line, "--accept", home="m")
+    (asks,), (deploys,) = given(hq)
+    assert (asks["kind"], asks["tags"], asks["allow"]) == ("fleet", ["registrar"], ["a2a:clerk"])
+    assert {"filesystem:notes", "inference"} <= set(asks["caps"])
+    assert asks["spend"] == "2.00USD/day"
+    assert (deploys["who"], deploys["daily"]) == ("acme --tag registrar", "2.00USD")
+    assert (deploys["agents"], deploys["errors"]) == (["clerk*"], True)
+
+    hq("deploy", "deny", "@registrar", home="m")
+    assert "accepted before: " in hq("join", line, "--accept", home="m")
+    assert given(hq)[1] == [], "a start script brings back nothing that the owner has taken"
+    hq("fleet", "init", *BROKER, "--tag", "ops")
+    assert json.loads(hq("fleet", "status", "--json"))["tags"] == ["ops", "registrar"]
+
+
+def test_rights_for_other_tags_leave_the_registrar_without_its_own(hq):
+    words = ["--allow", "a2a:*", "--asker", "ci", "--deploy", "clerk", "--deployer", "ops"]
+    hq("join", hq("fleet", "invite", *words).strip(), "--accept", home="m")
+    (asks,), (deploys,) = given(hq)
+    assert (asks["tags"], deploys["who"], deploys["errors"]) == (["ci"], "acme --tag ops", False)
+    assert json.loads(hq("fleet", "status", "--json"))["tags"] == []
+
+
+def test_a_proposal_that_cannot_be_given_makes_no_line(hq):
+    for words, why in {
+        "--cap inference": "say what the line proposes",
+        "--allow clerk": "before the colon",
+        "--allow a2a:x --errors": "need --deploy",
+        "--allow a2a:x --cap flying": "flying",
+        "--allow a2a:x --asker C.I": "tag",
+        "--deploy x --limit speed=3": "want KEY=NUMBER",
+        "--deploy x --budget lots": "lots",
+        "--deploy x --tag registrar": "other nodes have or get the tag",
+        " ".join(f"--allow a2a:{n:060}" for n in range(40)): "do not fit a line",
+    }.items():
+        assert why in hq("fleet", "invite", *words.split(), code=2)
+    assert not hq("fleet", "lines", "--json")
+
+
+def test_a_line_with_a_wrong_proposal_is_refused_before_the_node_joins(hq):
+    plain = FleetLine.parse(hq("fleet", "invite"))
+    assert 6 not in plain.to_value(), "release 0.2 reads a line without a proposal"
+    wrong = Proposal(deployers=frozenset("*"), agents=frozenset({"a/b"}))
+    assert "want a name" in hq("join", str(replace(plain, proposal=wrong)), home="m", code=2)
+    assert "in no fleet" in hq("fleet", "status", home="m", code=2)
