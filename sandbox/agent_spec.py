@@ -20,6 +20,7 @@ from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN
+from sandbox.rules.sql import DATABASE_MB_DEFAULT, DATABASE_MB_MAX
 
 # The same rule as for agents: the name appears in log lines and in `AGENT/SERVER`.
 SERVER_NAME = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,63}")
@@ -314,6 +315,7 @@ class AgentSpec:
     # These limits are the defaults, so they begin anew whenever a task makes headway.
     renews_fuel: bool = field(default=False, metadata=_NOT_HASHED)
     renews_clock: bool = field(default=False, metadata=_NOT_HASHED)
+    database_mb: int = field(default=DATABASE_MB_DEFAULT, metadata=_NOT_HASHED)
 
     def __post_init__(self) -> None:
         self._check_name()
@@ -323,6 +325,7 @@ class AgentSpec:
         self._check_number("fuel", self.fuel, 1, FUEL_MAX)
         self._check_number("wall_clock_s", self.wall_clock_s, 0.001, WALL_CLOCK_S_MAX)
         self._check_number("workers", self.workers, 1, WORKERS_MAX)
+        self._check_number("database_mb", self.database_mb, 1, DATABASE_MB_MAX)
         self._check_number("queue", self.queue, 0, QUEUE_MAX)
         self._check_number("max_restarts", self.max_restarts, 0, RESTARTS_MAX)
         self._check_number(

@@ -64,6 +64,7 @@ Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 # The keys of those fields of `AgentSpec` that have another name in the file.
 AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     **{key: ("limits", key) for key in ("memory_mb", "fuel", "wall_clock_s", "workers", "queue")},
+    "database_mb": ("limits", "database_mb"),
     "restart_backoff_s": ("restart_backoff_secs",),
     "peers_allowed": ("peers", "allowed"),
     "filesystem_allowed": ("filesystem", "allowed"),

@@ -48,6 +48,7 @@ import trio
 
 from identity import cbor
 from identity.errors import Malformed
+from sandbox.agent_spec import AgentSpec
 from sandbox.errors import (
     ActFailed,
     ChangesLost,
@@ -287,6 +288,7 @@ class _Database:
     write_lock: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     turn: trio.Lock = field(default_factory=trio.Lock)  # the lock for requests to the process
     process: DatabaseProcess | None = None
+    limits: SqlLimits | None = None  # with which the process has started
     generation: int = 0  # the number of processes so far
     trouble: str = ""  # the last problem that the operator was told
     is_checked: bool = False  # whether the process was asked for missing changes
@@ -350,12 +352,14 @@ class Databases:
         zygote: Zygote,
         *,
         limits: SqlLimits | None = None,
+        spec_of: Callable[[str], AgentSpec | None] = lambda _: None,
         durability: str = "normal",
         refusal: str | None = None,
         on_trouble: Callable[[str, str], None] | None = None,
     ) -> None:
         """Create the object; `directory` is created for the first database.
 
+        `spec_of` returns an agent, whose size of a database replaces that in `limits`.
         `on_trouble` is called with an agent whose database is damaged or missing, and the reason.
         If `refusal` is given, it is the reason why this host cannot run jailed processes, and no
         database is opened.
@@ -363,6 +367,7 @@ class Databases:
         self._directory = directory
         self._zygote = zygote
         self._limits = limits or SqlLimits()
+        self._spec_of = spec_of
         self._durability = durability
         self._refusal = refusal
         self._on_trouble = on_trouble
@@ -499,9 +504,24 @@ class Databases:
     def _session(self, agent: str, task_id: bytes) -> _Session:
         session = self._sessions.get(task_id)
         if session is None:
+            self._follow_limits(self._database(agent))
             session = self._sessions[task_id] = _Session(self._database(agent), task_id)
         assert session.database.agent == agent, "a task runs in one agent"
         return session
+
+    def _limits_of(self, agent: str) -> SqlLimits:
+        spec = self._spec_of(agent)
+        if spec is None:
+            return self._limits
+        # The node's own agents keep copies of files, which must go with the right to read them.
+        return self._limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
+
+    def _follow_limits(self, database: _Database) -> None:
+        """End a process that has other limits than its agent, unless that would lose work."""
+        if database.process is None or database.limits == self._limits_of(database.agent):
+            return
+        if not (database.turn.locked() or database.write_lock.borrowed_tokens):
+            database.process.kill()
 
     def _database(self, agent: str) -> _Database:
         return self._databases.setdefault(agent, _Database(agent))
@@ -615,7 +635,7 @@ class Databases:
         """Start the process of a database. Raises DatabaseClosed."""
         if self._refusal is not None:
             raise _closed(self._refusal)
-        limits = self._limits
+        limits = database.limits = self._limits_of(database.agent)
         path = self._path(database.agent)
         if is_lost(path):
             why = "its file is missing or empty, but tasks had written to it"

@@ -45,6 +45,6 @@ BUILTINS: Final[Mapping[str, Builtin]] = {
         },
         libraries=("pypdf",),
         # It reads for up to ten minutes, and reports its progress only between two pages.
-        limits=(("fuel", 10**13), ("wall_clock_s", 300.0)),
+        limits=(("fuel", 10**13), ("wall_clock_s", 300.0), ("database_mb", 2_048)),
     ),
 }

@@ -35,13 +35,16 @@ COLUMNS_MAX = 100
 # Of an agent's database, with the node's own table and settings; see identity/file_format.py.
 FORMAT = 1
 HIDDEN_TABLE = "akshi_ended"  # one row for each ended task that node.db may not know of
+ROOM = "akshi_room"  # the function that returns how many more bytes the database takes
+DATABASE_MB_DEFAULT = 64
+DATABASE_MB_MAX = 1 << 20
 
 Value = None | int | float | str | bytes
 
 _INTEGER_MAX = 1 << 63
 
-# Names as in SQLite's own list of functions. The last line is what ALTER TABLE calls inside;
-# SQLite refuses these to everybody else.
+# Names as in SQLite's own list of functions. ALTER TABLE calls those that begin with `sqlite_`,
+# and SQLite refuses them to everybody else.
 # fmt: off
 FUNCTIONS = frozenset({
     "->", "->>", "abs", "acos", "acosh", "asin", "asinh", "atan", "atan2", "atanh", "avg",
@@ -61,8 +64,15 @@ FUNCTIONS = frozenset({
     "sqlite_rename_column", "sqlite_rename_test", "sqlite_rename_quotefix",
     "sqlite_drop_column", "sqlite_drop_constraint", "sqlite_fail", "sqlite_add_constraint",
     "sqlite_find_constraint",
-})
+}) | {
+    ROOM, "match", "bm25", "highlight", "snippet",  # of FTS5
+    "vec_add", "vec_bit", "vec_distance_cosine", "vec_distance_hamming", "vec_distance_l1",
+    "vec_distance_l2", "vec_f32", "vec_int8", "vec_length", "vec_normalize", "vec_quantize_binary",
+    "vec_quantize_int8", "vec_slice", "vec_sub", "vec_to_json", "vec_type",
+}
 # fmt: on
+
+MODULES = frozenset({"fts5", "fts5vocab", "vec0"})  # of the virtual tables that a guest may create
 
 # Virtual tables that always exist: only the readers of JSON are allowed.
 TABLE_FUNCTIONS = frozenset({"json_each", "json_tree"})
@@ -156,11 +166,13 @@ class SqlLimits(NamedTuple):
         cpu_s: of one statement.
         memory_bytes: of SQLite's heap, for all current tasks of one database.
         file_bytes: the size of one agent's database.
+        wipes: a commit overwrites what it deletes, in the file and in its log.
     """
 
     cpu_s: float = 5.0
     memory_bytes: int = 64 << 20
-    file_bytes: int = 64 << 20
+    file_bytes: int = DATABASE_MB_DEFAULT << 20
+    wipes: bool = False
 
 
 class Verb(IntEnum):

@@ -21,7 +21,7 @@ import cbor2
 from sandbox.errors import ActFailed, ChangesLost, DatabaseClosed, FaultCode
 from sandbox.kernel import libc
 from sandbox.rules.sql import LENGTH, STOP, SqlLimits, SqlOutcome, Statement, Verb
-from sandbox.worker import confine, passed_files
+from sandbox.worker import confine, passed_files, sql_vectors
 from sandbox.worker.child import EXIT_BUG, EXIT_NODE_GONE, ChildParameters
 from sandbox.worker.confine import NodeGone
 from sandbox.worker.guest_sql import GuestSql, too_much
@@ -36,26 +36,28 @@ def serve(parameters: ChildParameters) -> NoReturn:
     code = EXIT_BUG
     try:
         libc.close_all_but({parameters.channel, *parameters.payloads})
+        sql_vectors.preload()
         confine.leave_privileges()
         confine.die_with(parameters.parent_pid)
         channel = socket.socket(fileno=parameters.channel)
         passed_files.use(*parameters.payloads)
         requests = _RequestReader(parameters.channel)
-        verb, cpu_s, memory_bytes, file_bytes, durability, forgets, idle_s = requests.next()
+        verb, *given, durability, forgets, idle_s = requests.next()
         assert verb == Verb.OPEN
         patience = struct.pack("@ll", idle_s, 0)
         channel.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, patience)
-        limits = SqlLimits(cpu_s, memory_bytes, file_bytes)
-        apsw.hard_heap_limit(memory_bytes)
+        limits = SqlLimits(*given)
+        apsw.hard_heap_limit(limits.memory_bytes)
         sessions = Sessions(limits, durability, forgets=forgets, log=parameters.payloads[1])
         signal.signal(signal.SIGPROF, lambda *_: sessions.stop(too_much("takes too long")))
         signal.signal(STOP, lambda *_: sessions.stop(_STOPPED))
+        file_bytes = max(limits.file_bytes, os.fstat(parameters.payloads[0]).st_size)
         files = confine.OpenFileLimits(
             bytes_max=FILE_FACTOR * file_bytes, descriptors_max=DESCRIPTORS_MAX
         )
         confine.shut(parameters.lock, memory_bytes=parameters.memory_bytes, files=files)
         confine.shut_off_new_code(parameters.lock)
-        _answer_all(parameters.channel, requests, sessions, cpu_s)
+        _answer_all(parameters.channel, requests, sessions, limits.cpu_s)
         code = 0
     except NodeGone:
         code = EXIT_NODE_GONE

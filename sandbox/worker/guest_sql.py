@@ -12,6 +12,8 @@ import errno
 import os
 import struct
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import apsw
@@ -26,6 +28,7 @@ from sandbox.rules.sql import (
     json_table,
 )
 from sandbox.worker.sql_fence import PAGE_BYTES, READS, WRITES, Fence
+from sandbox.worker.sql_vectors import with_small_chunks
 
 STEPS_ASKED = 100  # steps of SQLite between two checks for the signal
 _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
@@ -66,6 +69,8 @@ class GuestSql:
         try:
             pages = limits.file_bytes // PAGE_BYTES
             self._fence = Fence(self._db, pages=pages, durability=durability)
+            if limits.wipes:
+                self._db.pragma("secure_delete", 1)
         except ActFailed:
             self._db.close()
             raise
@@ -92,6 +97,7 @@ class GuestSql:
             ActFailed: as in `query`; nothing has changed, unless `is_lost` is set.
         """
         assert self.in_transaction, "writes are staged"
+        statement = replace(statement, sql=with_small_chunks(statement.sql))
         columns, rows, changes, last = self._run(statement, WRITES)
         table = "," + json_table(columns, rows) if columns else ""
         return f'{{"changes":{changes},"last_row_id":{last}{table}}}'
@@ -173,7 +179,8 @@ class GuestSql:
                 return _unavailable("the node's disk is full")
             case apsw.FullError():
                 size = self._limits.file_bytes >> 20
-                return ActFailed(FaultCode.BUDGET_EXCEEDED, f"a database may hold {size} MiB")
+                why = f"a database may hold {size} MiB; raise database_mb in [agents.limits]"
+                return ActFailed(FaultCode.BUDGET_EXCEEDED, why)
             case (
                 apsw.SQLError()
                 | apsw.ConstraintError()
@@ -205,6 +212,9 @@ class GuestSql:
         """Commit the changes of the task together with its result."""
         self._execute_own(_PUT, (task_id, result))
         self._execute_own("COMMIT")
+        if self._limits.wipes:
+            with suppress(apsw.Error):  # then the next commit does it
+                self._db.wal_checkpoint("main", apsw.SQLITE_CHECKPOINT_TRUNCATE)
 
     def ended(self) -> dict[bytes, bytes]:
         """Return the tasks that ended here, with their results; node.db may not know them yet."""

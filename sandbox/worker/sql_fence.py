@@ -1,8 +1,9 @@
 """Restrict a connection to an agent's database to the SQL that `sandbox.rules.sql` allows.
 
-- An authorizer denies everything that is not listed: other files, pragmas, virtual tables,
+- An authorizer denies everything that is not listed: other files, pragmas, most virtual tables,
   temporary objects, transaction control and our own table. SQLite does not ask it about the
   columns of a join with NATURAL or USING, so such a statement must not name one of these tables.
+  It also judges the statements that FTS5 and sqlite-vec run for a guest.
 - Functions that are not listed are replaced by one that fails, because defaults and checks in an
   existing schema do not always call the authorizer again.
 - SQLite's own limits apply to the parser and to every value.
@@ -22,11 +23,14 @@ from sandbox.rules.sql import (
     FORMAT,
     FUNCTIONS,
     HIDDEN_TABLE,
+    MODULES,
     PARAMETERS_MAX,
+    ROOM,
     SQL_BYTES_MAX,
     TABLE_FUNCTIONS,
     VALUE_BYTES_MAX,
 )
+from sandbox.worker import sql_vectors
 
 PAGE_BYTES = 4_096
 TRIMMED_MAX = 64  # different characters in the second argument of trim()
@@ -34,6 +38,7 @@ BUSY_MS = 1_000  # to wait for the end of an earlier process
 WAL_BYTES_KEPT = 1 << 20  # size of the log after a checkpoint
 CACHE_KIB = 4_096
 _WORD = re.compile(r"[a-z0-9_]+")
+_OF_FTS5 = "data_version"  # the pragma by which it notices the changes of other connections
 _OURS = "that table belongs to the node"
 
 _LIMITS = (
@@ -91,6 +96,8 @@ WRITES = READS | {
     apsw.SQLITE_CREATE_INDEX,
     apsw.SQLITE_CREATE_VIEW,
     apsw.SQLITE_CREATE_TRIGGER,
+    apsw.SQLITE_CREATE_VTABLE,
+    apsw.SQLITE_DROP_VTABLE,
     apsw.SQLITE_DROP_TABLE,
     apsw.SQLITE_DROP_INDEX,
     apsw.SQLITE_DROP_VIEW,
@@ -108,7 +115,10 @@ class Fence:
         self.denied = ""
         self._allowed: frozenset[int] | None = None  # None: the node's own statements run
         self._db = db
+        self._pages = pages
+        self._names_pragma = False
         _check_format(db)
+        sql_vectors.load(db)
         _configure(db, pages, durability)
         # Not SELECT … FROM pragma_function_list, because a guest may have created a table of that
         # name.
@@ -121,8 +131,9 @@ class Fence:
         db.create_scalar_function("unhex", _refuse, 2)
         for function, strip in _STRIPS.items():
             db.create_scalar_function(function, partial(_stripped, strip), 2, deterministic=True)
+        db.create_scalar_function(ROOM, self._room, 0)
         modules = cast(list[tuple[str]], _listed(db, "module_list", "name"))
-        self._modules = {module for (module,) in modules} - TABLE_FUNCTIONS
+        self._modules = {module for (module,) in modules} - TABLE_FUNCTIONS - MODULES
         # Set the limits last, because SQLite creates its own tables for the queries above.
         for limit, value in _LIMITS:
             db.limit(limit, value)
@@ -131,6 +142,7 @@ class Fence:
     def check_joins(self, sql: str) -> None:
         """Raise ActFailed if `sql` may join a table of the node without the authorizer."""
         low = sql.lower()
+        self._names_pragma = _OF_FTS5 in low
         if ("natural" in low or "using" in low) and any(map(self._is_ours, _WORD.findall(low))):
             raise ActFailed(FaultCode.NOT_ALLOWED, _OURS)
 
@@ -169,6 +181,8 @@ class Fence:
     ) -> int:
         if self._allowed is None:
             return apsw.SQLITE_OK
+        if action == apsw.SQLITE_PRAGMA and one == _OF_FTS5 and not self._names_pragma:
+            return apsw.SQLITE_OK
         if action not in self._allowed:
             word = str(apsw.mapping_authorizer_function[action]).removeprefix("SQLITE_")
             self.denied = f"{word.lower().replace('_', ' ')} is not allowed"
@@ -176,12 +190,22 @@ class Fence:
             # `CREATE TABLE temp.x` is not reported as CREATE TEMP TABLE, and no page limit applies
             # to it.
             self.denied = "temporary tables are not allowed"
+        elif action == apsw.SQLITE_CREATE_VTABLE and str(two).lower() not in MODULES:
+            self.denied = f"a virtual table of {two} is not allowed"
         elif action == apsw.SQLITE_FUNCTION:
             if two not in FUNCTIONS:
                 self.denied = f"function {two} is not allowed"
         elif self._is_ours(one) or self._is_ours(two):
             self.denied = _OURS
         return apsw.SQLITE_DENY if self.denied else apsw.SQLITE_OK
+
+    def _room(self, *_: object) -> int:
+        allowed, self._allowed = self._allowed, None
+        try:
+            used = self._db.pragma("page_count") - self._db.pragma("freelist_count")
+        finally:
+            self._allowed = allowed
+        return int(max(0, self._pages - used)) * PAGE_BYTES
 
     def _is_ours(self, name: str | None) -> bool:
         if name is None:
@@ -219,8 +243,9 @@ def _configure(db: apsw.Connection, pages: int, durability: str) -> None:
     for option, setting in _CONFIG:
         is_set = db.config(option, setting)
         assert is_set == setting, f"option {option} is {is_set}, not {setting}"
-    more = (("synchronous", *_SYNCHRONOUS[durability]), ("max_page_count", pages, pages))
     db.execute(f"PRAGMA page_size = {PAGE_BYTES}")
+    pages = max(pages, db.pragma("page_count"))  # a file above its limit opens, and cannot grow
+    more = (("synchronous", *_SYNCHRONOUS[durability]), ("max_page_count", pages, pages))
     if db.execute("PRAGMA journal_mode").fetchone() != ("wal",):
         db.execute("PRAGMA journal_mode = MEMORY")  # otherwise the change to WAL needs a file
     for name, value, want in _PRAGMAS + more:

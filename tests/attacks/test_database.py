@@ -128,8 +128,8 @@ def test_temporary_tables_are_refused(guest: Guest) -> None:
         assert refused.value.code is FaultCode.NOT_ALLOWED, sql
 
 
-def test_virtual_tables_are_refused(guest: Guest) -> None:
-    for module in ("fts5(a)", "fts3(a)", "fts4aux(t)", "rtree(i, a, b)", "dbstat", "json_each"):
+def test_other_virtual_tables_are_refused(guest: Guest) -> None:
+    for module in ("fts3(a)", "fts4aux(t)", "rtree(i, a, b)", "dbstat", "json_each"):
         with pytest.raises(ActFailed) as refused:
             guest.does(f"CREATE VIRTUAL TABLE v USING {module}")
         assert refused.value.code is FaultCode.NOT_ALLOWED

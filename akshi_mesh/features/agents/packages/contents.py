@@ -132,6 +132,7 @@ def manifest_of(
     daily = str(spec.spend.daily) if spec.spend else ""
     files = listed(contents.files)
     limits = {key: math.ceil(value) for key, value in written.get("limits", {}).items()}
+    limits.pop("database_mb", None)  # each owner decides about their own disk
     if limits.get("memory_mb") == MEMORY_MB_MAX:  # what an agent of a package has anyway
         del limits["memory_mb"]
     schedule = written.get("schedule", {})
@@ -148,6 +149,8 @@ def not_packed(spec: AgentSpec, written: Mapping[str, Any]) -> tuple[str, ...]:
     found = [_NOT_PACKED.get(key, key) for key in written if key not in _PACKED]
     if "on_journal" in written.get("schedule", {}):
         found.append("its schedule, which waits for a journal of this node")
+    if "database_mb" in written.get("limits", {}):
+        found.append("the size of its database")
     if spec.spend and len(written.get("spend", {})) > 1:
         found.append("all of [agents.spend] but the daily budget")
     return tuple(found)

@@ -119,6 +119,7 @@ class AgentHost:
         self.databases = Databases(
             node.home.databases_path,
             zygote,
+            spec_of=node.agents.get,
             durability=node.config.mesh.durability,
             refusal=refusal,
             on_trouble=note_database,

@@ -1,0 +1,54 @@
+"""Give the connections to an agent's database the vectors of sqlite-vec.
+
+A jailed process cannot open the library. So `preload` maps it before, and SQLite's `dlopen` finds
+it by its name, without a system call.
+"""
+
+import ctypes
+import re
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final
+
+import apsw
+
+# A chunk of vec0 is one value. Its default of 1,024 vectors is above the limit of a value.
+CHUNK_VECTORS: Final = 8
+_CREATE: Final = re.compile(r"\s*create\s+virtual\s+table\b", re.IGNORECASE)
+_MODULE: Final = re.compile(r"\bvec0\s{0,16}\(", re.IGNORECASE)
+
+
+@cache
+def preload() -> str | None:
+    """Map the library and return its path; None if this installation lacks it."""
+    package = find_spec("sqlite_vec")  # an import would load numpy, too
+    if package is None or package.origin is None:
+        return None
+    path = str(Path(package.origin).with_name("vec0.so"))
+    try:
+        ctypes.CDLL(path)
+    except OSError:
+        return None
+    return path
+
+
+def load(db: apsw.Connection) -> None:
+    """Add the functions and the module of sqlite-vec to a connection, if it is installed."""
+    if (path := preload()) is not None:
+        db.enable_load_extension(True)
+        try:
+            db.load_extension(path, "sqlite3_vec_init")
+        finally:
+            db.enable_load_extension(False)
+
+
+def with_small_chunks(sql: str) -> str:
+    """Return `sql`, with a size of chunks if it creates a table of vec0 and names none.
+
+    >>> with_small_chunks("CREATE VIRTUAL TABLE v USING vec0(a float[384])")
+    'CREATE VIRTUAL TABLE v USING vec0(chunk_size=8, a float[384])'
+    """
+    if not _CREATE.match(sql) or "chunk_size" in sql.lower():
+        return sql
+    return _MODULE.sub(rf"\g<0>chunk_size={CHUNK_VECTORS}, ", sql, count=1)
