@@ -103,8 +103,10 @@ class NodeServices(NodeContext):
             self._agent_host.recordings,
             questions=self._approvals.local.table.open_of_task,
             is_queued=self._approvals.local.queue.has_task,
+            operators=self._approvals.operators.all,
             entries=self.journal.why,
         )
+        task.report_waits(self, self.supervisor, self._approvals.local.asking)
         self.node = self._services["node"] = node.build(
             self,
             self._agent_host.service,

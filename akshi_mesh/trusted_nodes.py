@@ -110,6 +110,7 @@ class TrustedNodes(Protocol):
         spend: str | None = None,
         tags: Sequence[str] = (),
         as_member: bool = False,
+        approves: bool = False,
     ) -> object:
         """Trust a node, or the members of a fleet with `tags`; or add to their rights."""
 

@@ -153,6 +153,7 @@ class TrustStore:
         given_ms: int | None = None,
         tags: Iterable[str] = (),
         as_member: bool = False,
+        approves: bool = False,
     ) -> "TrustStore":
         """Return a store that trusts this node, or gives it more rights; None changes nothing.
 
@@ -176,6 +177,7 @@ class TrustStore:
             before.given_ms if until_ms is None else given_ms,
             before.tags.union(tags),
             before.as_member and as_member,
+            before.approves or approves,
         )
         self._check_no_fleet(public_key, petname)
         holder = None if petname is None else self.by_petname(petname)
@@ -198,6 +200,16 @@ class TrustStore:
             )
         less = replace(trusted, rights=trusted.rights - {right})
         return self._with({**self._trusted, public_key: less})
+
+    def without_approving(self, public_key: bytes) -> "TrustStore":
+        """Return a store in which this node answers no questions. Raises TrustRefused."""
+        trusted = self._trusted.get(public_key)
+        if trusted is None or not trusted.approves:
+            raise TrustRefused(
+                f"{self.name_of(public_key)} is no own device that approves",
+                hint="other operators are in [approval] operators of runtime.toml",
+            )
+        return self._with({**self._trusted, public_key: replace(trusted, approves=False)})
 
     def without_cap(self, public_key: bytes, cap: CapRight) -> "TrustStore":
         """Return a store in which this node has lost exactly `cap`, or raise TrustRefused."""

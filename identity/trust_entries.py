@@ -35,6 +35,7 @@ class Trusted:
     given_ms: int | None = None  # the wall clock when `until_ms` was set, if that is known
     tags: frozenset[str] = frozenset()  # the owner's labels; they give no rights
     as_member: bool = False  # the entry holds only while the node has a valid membership
+    approves: bool = False  # an own device: it answers the questions of agents for the owner
 
     def __post_init__(self) -> None:
         if self.petname is not None and not is_petname(self.petname):

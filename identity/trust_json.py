@@ -27,6 +27,7 @@ def trusted_to_object(trusted: Trusted) -> dict[str, Any]:
         **_scope_fields(trusted.scope),
         "tags": sorted(trusted.tags) or None,
         "as_member": trusted.as_member or None,
+        "approves": trusted.approves or None,
     }
     return _present(fields)
 
@@ -63,6 +64,7 @@ _FIELD_TYPES: Final = {
     "spend": str,
     "tags": list,
     "as_member": bool,
+    "approves": bool,
 }
 _FLEET_TYPES: Final = {"did": str, "lines": list, "name": str}
 _LINE_TYPES: Final = {"tag": str, "rights": list, "caps": list, "spend": str}
@@ -84,6 +86,7 @@ def trusted_from_object(value: object) -> Trusted:
         entry.get("given_ms"),
         tags,
         entry.get("as_member", False),
+        entry.get("approves", False),
     )
 
 

@@ -41,6 +41,7 @@ class Feature(Enum):
     POOLS = ("pools", "take the tasks of a pool")
     MAIL = ("mail", "exchange tasks by mail")
     DEPLOY = ("deploy", "take the deployment of an agent")
+    ALWAYS = ("always", "allow a request of another node always")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

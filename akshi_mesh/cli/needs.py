@@ -64,6 +64,7 @@ def rights_of_own_device(
     caps = [*caps] or caps_of_own_device(pays=bool(spend))
     money = f", and spend {spend}" if spend else ""
     output.note(f"the other node may ask all agents, and use {', '.join(caps)}{money}")
+    output.note("it sees all requests of agents here, and may approve, deny and allow always")
     return [*dict.fromkeys(("a2a:*", *allow))], caps, spend
 
 

@@ -34,6 +34,7 @@ if has("blob", "operations"):
     from akshi_mesh.features.blob import operations as blob_operations
 
 WAIT_S: Final = 3_600.0  # for one call; a turn waits as long as its program does
+LOOK_S: Final = 2.0  # between two looks at why the task of a stream waits
 # The message, its history and the system prompt share one envelope of 60 KB.
 INLINE_BYTES_MAX: Final = 16 << 10  # of the contents of the message; longer ones become blobs
 ANSWER_BYTES_MAX: Final = 1 << 20  # of the long texts of one answer; they are written at once
@@ -51,15 +52,20 @@ class AgentChat:
     async def parts(self, *, is_streamed: bool) -> AsyncGenerator[ModelPart]:
         """Yield the text while the agent writes it, then the reply. Closing cancels the task."""
         task, before = await self._begin()
-        shown, offset = list[str](), len(before)
+        shown, offset, told = list[str](), len(before), ""
+        wait_s = LOOK_S if is_streamed else WAIT_S
         try:
             while not (task["final"] or task["question"]):
-                task = await self._wait(task["id"], WAIT_S, shown=offset if is_streamed else None)
+                task = await self._wait(task["id"], wait_s, shown=offset if is_streamed else None)
                 if piece := task.get("piece"):
                     safe = self._safe(piece, after=shown[-1] if shown else "")
                     shown.append(piece)
                     offset += len(piece)
                     yield ModelPart(safe)
+                elif is_streamed and not (task["final"] or task["question"]):
+                    if task["why"] not in ("", told):
+                        yield ModelPart(waits=self._safe(task["why"]))
+                    told = task["why"]
         finally:
             if not (task["final"] or task["question"]):  # nobody could fetch the answer
                 with trio.CancelScope(shield=True), suppress(ControlError):

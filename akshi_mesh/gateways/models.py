@@ -272,7 +272,9 @@ class ModelServer:
             async with turn, aclosing(parts):
                 async for part in parts:
                     await turn.aclose()
-                    if part.reply is None:
+                    if part.waits:
+                        await write(asked.aside(part.waits, self._encoded))
+                    elif part.reply is None:
                         await write(asked.text(part.text, self._encoded))
                     else:
                         await write(asked.end(_check(part.reply), self._encoded))

@@ -288,6 +288,10 @@ class ChatWriter(ModelWriter):
             "cost": answer["cost"],
         }
 
+    def aside(self, text: str) -> Iterator[Event]:
+        """Yield `text` as a thought: chat programs show those, and keep them out of the answer."""
+        yield self._chunk({"reasoning_content": f"{text}\n"})
+
     def _begin(self) -> Iterator[Event]:
         yield self._chunk({"role": "assistant", "content": ""})
 

@@ -104,6 +104,12 @@ class ProgramRequest:
             return part.encode()
         return b"".join(line_of(event, encode) for event in self._writer.text(part))
 
+    def aside(self, text: str, encode: Callable[[object], bytes]) -> bytes:
+        """Return the lines for words that are no part of the answer; at least a comment."""
+        line = " ".join(text.split())
+        events = b"".join(line_of(event, encode) for event in self._writer.aside(line))
+        return events or b": " + encode(line) + b"\n\n"
+
     def end(self, answer: Answer, encode: Callable[[object], bytes]) -> bytes:
         """Return the lines of the stream for all of the answer that was not told yet."""
         events = self._last_events(answer) if "passed" in answer else self._writer.end(answer)

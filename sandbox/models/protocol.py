@@ -111,6 +111,10 @@ class ModelWriter(ABC):
         self._sent_chars += len(part)
         yield self._text(part)
 
+    def aside(self, text: str) -> Iterator[Event]:  # noqa: ARG002 - for those that have such events
+        """Yield the events that show `text` beside the answer, if the protocol has any."""
+        return iter(())
+
     def end(self, answer: Answer) -> Iterator[Event]:
         """Yield the events for all of the answer that was not told yet."""
         rest = answer["text"][self._sent_chars :]

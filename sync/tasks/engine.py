@@ -64,6 +64,7 @@ from sync.tasks.rows import Outgoing
 from sync.tasks.sender import NewTask, TaskSender
 from sync.tasks.store import TaskStore
 from sync.tasks.views import TaskViews
+from sync.tasks.waits import WaitNotices
 
 _PURGE_PAUSE_S = 600.0
 _PURGE_TASKS = 2_000  # so many new tasks end that pause; a purge reads all rows once
@@ -113,6 +114,7 @@ class TaskEngine:
         )
         self.placing, self.receiver = self._sender.placing, self._receiver
         self.views = TaskViews(store, outbox, clock, self._receiver, self._sender.previews)
+        self.waits = WaitNotices(store, outbox)
         self._previews = self._receiver.previews
         self._of_questions: dict[Kind, Asking | Replying] = {
             Kind.QUESTION: self._receiver.asking,
@@ -332,6 +334,7 @@ class TaskEngine:
             case LinkUp(peer):
                 self._outbox.delivery.link_up(peer)
                 self._previews.send_again(peer, now)
+                self.waits.link_up(peer)
                 return self._outbox.pump(peer, now)
             case LinkDown(peer):
                 self._outbox.link_down(peer)
@@ -456,6 +459,7 @@ class TaskEngine:
             return []
         update = messages.status_update(task_id.hex(), task.context_id, progress.text, now.wall_ms)
         progress.text = None
+        self.waits.replaced(task_id)
         progress.next_at = now.mono_s + self._limits.progress_pause_s
         return self._outbox.send_once(
             Kind.PROGRESS, JsonBody(update).encode(), peer=task.peer, now=now, about=task_id

@@ -481,6 +481,20 @@ class ReceivedTable:
         if self._parked.take(task.id, task.agent):
             self._count(task, 1)
 
+    def sender_of_unfinished(self, task_id: bytes) -> bytes | None:
+        sql = "SELECT peer FROM tasks_received WHERE id = ? AND finished_ms IS NULL"
+        row = self._db.row(sql, (task_id,))
+        return None if row is None else row[0]
+
+    def lasting(self, agent: str, *, before_ms: int, limit: int) -> list[bytes]:
+        """Return some unfinished tasks that came before a time and are not parked."""
+        rows = self._db.rows(
+            "SELECT id FROM tasks_received WHERE finished_ms IS NULL AND agent = ?"
+            f" AND {_NOT_PARKED} AND created_ms < ? LIMIT ?",
+            (agent, before_ms, limit),
+        )
+        return [row[0] for row in rows]
+
     def unfinished_of(self, peer: bytes) -> list[bytes]:
         return self._ids("peer = ?", peer)
 

@@ -18,6 +18,7 @@ RELOAD_S = 180.0  # includes the time to compile a new component
 INSTALL_S = 600.0  # a trial and a start, perhaps behind those of another package
 # The `why` of an agent that its owner has stopped.
 HELD = "stopped by its owner"
+PERSON_APPROVAL_S = 24 * 3_600  # for an answer to an agent that a person adds, who may be away
 HELD_AT_START = "the node was started with --hold"
 
 
@@ -503,12 +504,20 @@ async def add_builtin(
     budget: str | None = None,
     inherit: bool = False,
     labels: bool = False,
+    approval_s: int | None = None,
 ) -> InstalledAgent:
     """Add an agent that comes with the node, such as `documents`, with the rights that it needs."""
     from akshi_mesh.features.agents.changes.create import from_builtin
 
     return await agents.local.run(
-        from_builtin, builtin, name, folders, budget, inherits=inherit, labels=labels
+        from_builtin,
+        builtin,
+        name,
+        folders,
+        budget,
+        inherits=inherit,
+        labels=labels,
+        approval_s=approval_s,
     )
 
 
@@ -526,6 +535,7 @@ async def add_file(
     native: NativeStart | None = None,
     cid: str | None = None,
     labels: bool = False,
+    approval_s: int | None = None,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add a Python file, its folder, a component or a program of this machine as an agent.
@@ -534,7 +544,7 @@ async def add_file(
     that of its folder. With `once`, as in `agents add` and the dashboard, the name is always that
     of the file, and code that is an agent already is refused. With `cid`, only that code is taken.
     A `native` program is not tried. `defaults` is written as its key of that name. With `labels`,
-    it gets [agents.labels].
+    it gets [agents.labels]. `approval_s` is the time for an answer to its questions.
     """
     from akshi_mesh.features.agents.changes import create
 
@@ -545,6 +555,7 @@ async def add_file(
         native=native,
         cid=cid,
         labels=labels,
+        approval_s=approval_s,
         defaults=defaults,
     )
     return await agents.local.run(create.from_file, path, name, terms, inherits=inherit, once=once)
@@ -593,6 +604,7 @@ async def add(
     trial: bool = True,
     deployer: str = "",
     labels: bool = False,
+    approval_s: int | None = None,
     defaults: Defaults | None = None,
 ) -> InstalledAgent:
     """Add the agent of a package to runtime.toml, and start it if the node runs.
@@ -613,6 +625,7 @@ async def add(
         trial=trial,
         deployer=deployer,
         labels=labels,
+        approval_s=approval_s,
     )
     return await agents.local.run(install.add, upload, name, terms, inherits=inherit)
 

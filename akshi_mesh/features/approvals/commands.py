@@ -1,9 +1,7 @@
 """`approvals list|show|approve|deny|watch`: the commands that answer questions of agents."""
 
-import json
 import sys
-import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from typing import Annotated, Final, Literal, TextIO
 
 import click
@@ -13,8 +11,9 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.escape import columns, cut, escape_text, readable
+from akshi_mesh.escape import columns
 from akshi_mesh.features.approvals import operations
+from akshi_mesh.features.approvals.lines import brief, page, request_lines
 from akshi_mesh.features.approvals.operations import ApprovalInfo, Decision
 from akshi_mesh.features.node import operations as node_operations
 
@@ -123,7 +122,7 @@ def always(
     """
     question = session.call(operations.show, id)
     rule = session.call(operations.rule, id)
-    _print(page(question, columns()), file=sys.stderr)
+    _print(request_lines(question, columns()), file=sys.stderr)
     output.note(f"new rule in {rule.file}: {rule.after}")
     output.note(f"then {rule.agent} does not ask for {rule.scope!r}; all else stays as it is")
     if not yes and not (sys.stdin.isatty() and click.confirm("write it?", err=True)):
@@ -131,6 +130,11 @@ def always(
     name = f"{question['node']}/{question['id']}"
     subject = bytes.fromhex(question["hash"])
     session.call(operations.always, name, hash=subject, after=rule.after)
+    if question["name"] != "self":
+        session.answer(
+            rule, text=f"{question['id']} on its way; {question['name']} writes the rule"
+        )
+        return
     session.call(node_operations.reload)
     session.answer(rule, text=f"{question['id']} approved, and the rule is written")
 
@@ -237,7 +241,7 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
         Refused: the person did not confirm, or there is no terminal.
     """
     is_asked = sys.stdin.isatty()
-    show = page if is_asked and decision == "approve" else brief
+    show = request_lines if is_asked and decision == "approve" else brief
     for question in questions:  # show all of each question before a person approves it
         _print(show(question, columns()), file=sys.stderr)
     count = output.plural(len(questions), "question")
@@ -252,109 +256,3 @@ def _confirm(questions: list[ApprovalInfo], decision: Decision) -> None:
     print(f"{decision} {count}? [y/N] ", end="", file=sys.stderr, flush=True)
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise Refused("nothing was answered")
-
-
-# --- a question as lines, in which untrusted text cannot imitate a line of the node ---------------
-#
-#     state     pending, 4 min 41 s left
-#     target  | https://api.example.com/v1/pri
-#     target  | ces
-#
-# Text of an agent or a peer stands behind a bar, and each of its lines begins with a label. The
-# lines are cut to the width of the terminal, so that the terminal itself never wraps one. The whole
-# text is shown, since a person must see what they approve.
-
-
-def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield the lines of one question in a list: a summary and the request."""
-    where = "" if info["name"] == "self" else f" on {info['name']}"
-    risk = f"{info['tier']} {info['score']}"
-    yield escape_text("  ".join((info["id"] + where, info["capability"], risk, _state(info))))
-    yield from _untrusted_lines("asks", f"{info['agent']}: {info['summary']}", width)
-    if info["state"] == "pending" and info["why"]:
-        yield from _untrusted_lines("why", info["why"], width)
-    yield from _answered(info, width)
-
-
-def page(info: ApprovalInfo, width: int) -> Iterator[str]:
-    """Yield the lines of one question with all details."""
-    yield _trusted_line("question", f"{info['id']} on {info['name']}")
-    yield _trusted_line("state", _state(info))
-    yield from _answered(info, width)
-    yield from _untrusted_lines("agent", f"{info['agent']}, {info['agent_did']}", width)
-    yield from _untrusted_lines("does", f"{info['function']} ({info['capability']})", width)
-    yield from _untrusted_lines("target", info["target"] or info["summary"], width)
-    yield _trusted_line("risk", f"{info['tier']}, score {info['score']}")
-    for field in info["fields"]:
-        yield from _untrusted_lines("risk", field, width)
-    if info["price"] or info["payee"]:
-        yield from _untrusted_lines("price", f"{info['price']} to {info['payee']}", width)
-    if info["secrets"]:
-        yield from _untrusted_lines("secrets", ", ".join(info["secrets"]), width)
-    yield from _untrusted_lines("for", info["client"] or info["originator"], width)
-    for number, hop in enumerate(info["chain"]):
-        label = "claimed" if number < info["claimed_hops"] else "through"
-        yield from _untrusted_lines(label, hop, width)
-    yield from _untrusted_lines("module", info["module_cid"], width)
-    yield _trusted_line("task", f"{info['task_id']}, call {info['number']}")
-    yield _trusted_line(
-        "request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}"
-    )
-    is_list = info["capability"] == "deploy"  # this node has written it, an item a line
-    for line in info["request"].split("\n") if is_list else [info["request"]]:
-        yield from _untrusted_lines("request", line, width)
-    for text in filter(None, map(operations.decoded, _texts(info["request"]))):
-        yield from _untrusted_lines("decoded", text, width)
-    if info["is_cut"]:
-        yield _trusted_line("", "the request is too long to be shown, so it can only be denied")
-    if info["body_sha256"]:
-        yield _trusted_line("body", f"sha256 {info['body_sha256']}")
-    yield _trusted_line("hash", f"{info['hash']} (what an answer binds to)")
-    for vote in info["votes"]:
-        note = f": {vote['note']}" if vote["note"] else ""
-        yield from _untrusted_lines("vote", f"{vote['decision']} by {vote['name']}{note}", width)
-    if info["quorum"] > 1:
-        yield _trusted_line("needs", f"{info['quorum']} who say yes")
-    if info["why"]:
-        yield from _untrusted_lines("why", info["why"], width)
-
-
-def _texts(request: str) -> Iterator[str]:
-    """Yield every text in the JSON of a request."""
-    try:
-        waiting = [json.loads(request)]
-    except (ValueError, RecursionError):
-        return
-    while waiting:
-        match waiting.pop():
-            case dict() as table:
-                waiting += reversed(table.values())
-            case list() as items:
-                waiting += reversed(items)
-            case str() as text:
-                yield text
-
-
-def _answered(info: ApprovalInfo, width: int) -> list[str]:
-    """Return the line about this node's answer to a question of another node, if there is one."""
-    if info["answer"] is None or info["name"] == "self":
-        return []
-    return _untrusted_lines("answer", f"{info['answer']}, {info['answer_state']}", width)
-
-
-def _trusted_line(label: str, text: str) -> str:
-    return f"{label:<9} {escape_text(text)}"
-
-
-def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
-    """Return untrusted `text` in lines of at most `width` columns, each after `label` and a bar."""
-    mark = f"{label:<8}| "
-    return [mark + line for line in cut(readable(text), width - len(mark))]
-
-
-def _state(info: ApprovalInfo) -> str:
-    state: str = info["state"]
-    if state == "pending":
-        left_s = max(0.0, info["expires_ms"] / 1000 - time.time())
-        state = f"pending, {output.duration(left_s)} left"
-    return f"{state}, always" if operations.is_always(info) else state

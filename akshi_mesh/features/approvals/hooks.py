@@ -33,8 +33,6 @@ def _print(session: Session) -> None:
 
 def _print_one(info: ApprovalInfo) -> None:
     from akshi_mesh.escape import columns
-    from akshi_mesh.features.approvals.commands import page
+    from akshi_mesh.features.approvals.lines import request_lines
 
-    proofs = ("module ", "task ", "hash ")  # each line begins with a label of ours
-    lines = [line for line in page(info, columns()) if not line.startswith(proofs)]
-    print(*lines, sep="\n", file=sys.stderr, flush=True)
+    print(*request_lines(info, columns()), sep="\n", file=sys.stderr, flush=True)

@@ -79,6 +79,7 @@ CLOSED_PER_AGENT_MAX: Final = 256  # closed questions that are kept; the audit l
 CLOSED_MS_MAX: Final = 30 * 24 * 3_600_000
 ID_BYTES: Final = 8
 WITHDRAWN_MAX: Final = 32  # withdrawn questions of an agent per minute before it may not ask
+QUEUED_TOLD_MAX: Final = 256  # tasks in the queue whose senders are told that they wait
 PAUSE_S_MAX: Final = 5.0  # between two checks of the wall clock, which may jump
 TROUBLE_PAUSE_S: Final = 1.0
 CLOCK_CORRECTED: Final = "the clock was wrong when this was asked"
@@ -284,6 +285,7 @@ class LocalApprovals:
     entitled: Callable[[str], bool]  # whether a DID is an operator now; this node always is
     draw: Callable[[int], bytes]  # the node's source of randomness
     wake: Callable[[bytes], None] = lambda _: None  # as `ParkedTasks.wake`, with a call's nonce
+    is_owner: Callable[[str], bool] = lambda _: False  # this node, or a device that votes for it
 
     def __post_init__(self) -> None:
         self.table = ApprovalStore(self.database)
@@ -446,6 +448,7 @@ class LocalApprovals:
             about = row.subject.hash if subject is None else subject
             # Drop the votes of people who are no operators any more.
             row = row.counting(self.entitled)
+            self._refuse_second_yes(row, operator, approves=approves)
             after = row.voted(
                 operator, approves=approves, subject=about, now_ms=self.clock.ms(), note=note
             )
@@ -453,6 +456,14 @@ class LocalApprovals:
                 after = replace(after, why=bounded(ALWAYS + scope))
             changed.append(self._keep(after))
         return after
+
+    def _refuse_second_yes(self, row: Approval, operator: str, *, approves: bool) -> None:
+        """Raise if the owner has approved on another device: a quorum counts people."""
+        if not (approves and row.state is ApprovalState.PENDING and self.is_owner(operator)):
+            return
+        if any(vote.operator != operator and self.is_owner(vote.operator) for vote in row.votes):
+            why = f"approval {row.id}: the owner has already approved; others must, too"
+            raise ApprovalRefused(why, hint="akshi-node approvals show ID")
 
     def expire(self) -> None:
         """Close expired questions, and withdraw those that a wrong clock dated in the future."""
@@ -467,6 +478,14 @@ class LocalApprovals:
             changed += [self._keep(row.withdrawn(CLOCK_CORRECTED, now_ms=now_ms)) for row in ahead]
             changed += [self._keep(row.at(now_ms)) for row in self.table.overdue(now_ms)]
             self.table.close_unreadable(now_ms)
+
+    def asking(self) -> list[bytes]:
+        """Return the tasks whose question is pending, and the first of those in the queue."""
+        rows = self.database.rows(
+            "SELECT task_id FROM approvals WHERE is_open AND standing = ?",
+            (ApprovalState.PENDING.value,),
+        )
+        return [task_id for (task_id,) in rows] + self.queue.first_tasks(QUEUED_TOLD_MAX)
 
     def now_ms(self) -> int:
         return self.clock.ms()

@@ -4,7 +4,7 @@ import base64
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller, Operations
@@ -34,6 +34,7 @@ class ApprovalInfo(TypedDict):
     `node` is the DID of the asking node, and `name` its name for people. `request` is the canonical
     request, and `request_sha256` its hash. If `is_cut` is true, only the start of the request is
     there, and the question can only be denied.
+    `names` has, by DID, what this node calls the originator and the node of the target.
     `client` is the program with a token that sent the task to this node, or empty.
     `chain` is the way of the task; the first `claimed_hops` of it are only what a peer says.
     `answer` is the answer of this node: null, ``approve`` or ``deny``. `answer_state` is empty,
@@ -63,6 +64,7 @@ class ApprovalInfo(TypedDict):
     body_sha256: str
     secrets: list[str]
     originator: str
+    names: NotRequired[dict[str, str]]
     client: str
     chain: list[str]
     claimed_hops: int
@@ -170,7 +172,7 @@ async def answer(
 
 @operations.reads()
 async def rule(approvals: "ApprovalService", id: str) -> AlwaysRule:
-    """Show the rule that `always` would write into runtime.toml for a question of this node."""
+    """Show the rule that `always` would write into runtime.toml of the node that asks."""
     return await approvals.rule_for(id)
 
 

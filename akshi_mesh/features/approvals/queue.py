@@ -66,6 +66,10 @@ class QuestionQueue:
         sql = "SELECT 1 FROM approvals_queue WHERE task_id = ? LIMIT 1"
         return self._database.value(sql, (task_id,)) is not None
 
+    def first_tasks(self, limit: int) -> list[bytes]:
+        sql = "SELECT task_id FROM approvals_queue ORDER BY place LIMIT ?"
+        return [task_id for (task_id,) in self._database.rows(sql, (limit,))]
+
     def askers(self) -> list[str]:
         """Return those with a call that waits to be called, without reading all rows."""
         found: list[str] = []

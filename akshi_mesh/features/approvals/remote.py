@@ -23,7 +23,7 @@ import trio
 
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.features.approvals.local import LocalApprovals, no_approval
-from identity.cbor import AS_BYTES, Length, Record
+from identity.cbor import AS_BYTES, OPTIONAL, Length, Record, Utf8Length
 from identity.envelope import Envelope, Kind
 from identity.errors import Malformed
 from identity.keys import Did
@@ -44,6 +44,8 @@ from sync.storage.database import Database
 log = structlog.get_logger()
 
 NEWS_BYTES_MAX: Final = 52 * 1024  # a question, and the reason of a refused answer
+SCOPE_BYTES_MAX: Final = 1_024  # of a rule that an own device may accept
+Scope = Annotated[str, Utf8Length(0, SCOPE_BYTES_MAX)]
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS approvals_seen (
     peer BLOB NOT NULL,
@@ -74,6 +76,7 @@ class ApprovalAnswer(Record):
     """The decision of an operator about one question, bound to its subject and node.
 
     The audience of the envelope is the asking node, and its expiry limits the life of the answer.
+    `always` is the offered scope of a rule that the answer accepts, or empty.
     """
 
     BYTES_MAX: ClassVar = NEWS_BYTES_MAX
@@ -83,6 +86,7 @@ class ApprovalAnswer(Record):
     subject: Annotated[bytes, 2, Length(HASH_BYTES)]
     approves: Annotated[bool, 3]
     note: Annotated[ShortText, 4] = ""
+    always: Annotated[Scope, 5, OPTIONAL] = ""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "note", bounded(self.note))
@@ -90,13 +94,16 @@ class ApprovalAnswer(Record):
     def check(self) -> None:
         if not ID_PATTERN.fullmatch(self.approval):
             raise Malformed("approval message", "an id is apr- and 16 hex digits")
+        if self.always and not self.approves:
+            raise Malformed("approval message", "a no that allows always")
 
 
 @dataclass(frozen=True, slots=True)
 class ApprovalNotice(Record):
     """The current state of a question on the asking node.
 
-    `refusal` is the reason why the receiver's last answer did not count, or empty.
+    `refusal` is the reason why the receiver's last answer did not count, or empty. `offer` is
+    the scope that the receiver may allow always, or empty.
     """
 
     BYTES_MAX: ClassVar = NEWS_BYTES_MAX
@@ -104,6 +111,7 @@ class ApprovalNotice(Record):
 
     approval: Annotated[Approval, 1, AS_BYTES]
     refusal: Annotated[ShortText, 2] = ""
+    offer: Annotated[Scope, 3, OPTIONAL] = ""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "refusal", bounded(self.refusal))
@@ -126,7 +134,8 @@ class RemoteApproval:
     """The last known state of a question of another node.
 
     `approves` is the answer of this node, or None. `waits` is True until the other node has
-    confirmed the answer. `refusal` is its reason to refuse the answer.
+    confirmed the answer. `refusal` is its reason to refuse the answer. `offer` is not stored: it
+    comes again with each link.
     """
 
     peer: bytes
@@ -134,6 +143,7 @@ class RemoteApproval:
     refusal: str
     approves: bool | None
     waits: bool
+    offer: str = ""
 
 
 @dataclass(eq=False, repr=False)
@@ -234,7 +244,7 @@ class RemoteApprovals:
         return None
 
     def answer(
-        self, peer: bytes, id: str, *, approves: bool, subject: bytes, note: str
+        self, peer: bytes, id: str, *, approves: bool, subject: bytes, note: str, always: str = ""
     ) -> RemoteApproval:
         """Sign, store and send an answer. Only the operator's command may call this method.
 
@@ -247,7 +257,7 @@ class RemoteApprovals:
             raise no_approval(id)
         approval = seen.approval.at(self.now_ms())
         approval.check_vote(approves=approves, subject=subject)
-        answer = ApprovalAnswer(id, approval.subject.hash, approves, note)
+        answer = ApprovalAnswer(id, approval.subject.hash, approves, note, always)
         data = self.seal(peer, answer, expires_ms=approval.expires_ms)
         with self.database.transaction(fsync=True):
             self._change(
@@ -292,6 +302,8 @@ class RemoteApprovals:
             answer = None
         if cast is not None and answer is None:
             approves = cast.approves
+        elif news.refusal and approval.state is ApprovalState.PENDING:
+            approves = None  # the question waits for the person again
         with self.database.transaction():
             self._change(
                 "INSERT OR REPLACE INTO approvals_seen VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
@@ -306,7 +318,8 @@ class RemoteApprovals:
                     None if approves is None else int(approves),
                 ),
             )
-        self._copy(RemoteApproval(peer, approval, news.refusal, approves, answer is not None))
+        waits = answer is not None
+        self._copy(RemoteApproval(peer, approval, news.refusal, approves, waits, news.offer))
 
     def _waiting(self, peer: bytes, id: str) -> bytes | None:
         found: bytes | None = self.database.value(
@@ -412,6 +425,7 @@ class OperatorNotifier:
 
     `operators` returns the public keys of the current operators. One for whom `lacks_long_tasks`
     holds gets no question that lives more than a day: its release would call that malformed.
+    `offer` and `take_always` are as `offer` and `take` of `DeviceRules`.
     """
 
     approvals: LocalApprovals
@@ -419,6 +433,8 @@ class OperatorNotifier:
     _: KW_ONLY
     operators: Callable[[], Iterable[bytes]]
     lacks_long_tasks: Callable[[bytes], bool]
+    offer: Callable[[bytes, Approval], str | None]
+    take_always: Callable[[bytes, Approval, ApprovalAnswer], None]
 
     def __post_init__(self) -> None:
         self._linked: set[bytes] = set()
@@ -450,15 +466,26 @@ class OperatorNotifier:
     def link_room(self, peer: bytes) -> None:
         """Tell a peer whose link has room what it was not told yet."""
         owed = self._owed.get(peer, {})
-        while owed:
-            id = next(iter(owed))
+        if owed and peer not in self.operators():
+            owed.clear()
+        for id in list(owed):
             row = self.approvals.table.readable(id)
-            if row is None or not self._can_take(peer, row):
-                del owed[id]
-                continue
-            if not self._send(peer, ApprovalNotice(row, owed[id])):
-                return
-            del owed[id]
+            if row is not None and self._can_take(peer, row):
+                if (offer := self.offer(peer, row)) is None:
+                    continue  # `send_owed` follows
+                if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), offer)):
+                    return
+            owed.pop(id, None)
+
+    def send_owed(self) -> None:
+        """Tell all operators what they were not told yet."""
+        for peer in list(self._owed):
+            self.link_room(peer)
+
+    def refuse(self, peer: bytes, id: str, why: str) -> None:
+        """Tell `peer` the question again, and why its answer did not count."""
+        self._owed.setdefault(peer, {})[id] = why
+        self.link_room(peer)
 
     def take(self, peer: bytes, envelope: Envelope) -> str | None:
         """Count an answer whose signature was checked. Return the reason of a refusal, or None.
@@ -472,6 +499,13 @@ class OperatorNotifier:
         """
         answer, operator = ApprovalAnswer.decode(envelope.body), str(Did(peer))
         before = self.approvals.table.readable(answer.approval)
+        if answer.always and before is not None and before.state is ApprovalState.PENDING:
+            try:
+                self.take_always(peer, before, answer)
+            except Denied as refusal:
+                self.refuse(peer, answer.approval, str(refusal))
+                return "an approval for always of somebody who was not offered a rule"
+            return None
         try:
             self.approvals.vote(
                 answer.approval,
@@ -488,8 +522,7 @@ class OperatorNotifier:
             # Confirm a repeated answer, since its sender has not received the first confirmation.
             is_repeat = before is not None and _has_voted(before, operator, answer)
             why = "" if is_repeat else str(refusal)
-            self._owed.setdefault(peer, {})[answer.approval] = why
-            self.link_room(peer)
+            self.refuse(peer, answer.approval, why)
             return "an approval that is late, double or about something else" if why else None
         log.info("approval.answered", approval=answer.approval, by=operator)
         return None

@@ -6,8 +6,8 @@ this node's operator ──▶ RemoteApprovals ◀── questions of other node
 """
 
 import secrets
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import KW_ONLY, dataclass
 from functools import partial
 from typing import NoReturn
@@ -17,6 +17,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.config.model import ApprovalConfig
 from akshi_mesh.config_change import config_file
+from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.local import (
     ONLY_THE_OWNER,
     ApprovalStore,
@@ -32,6 +33,7 @@ from akshi_mesh.features.approvals.operations import (
     Decision,
     VoteInfo,
 )
+from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import SCHEMA as SEEN_SCHEMA
 from akshi_mesh.features.approvals.remote import (
     ApprovalAnswer,
@@ -41,9 +43,12 @@ from akshi_mesh.features.approvals.remote import (
 )
 from akshi_mesh.features.approvals.rules import RuleFile, rule_of
 from akshi_mesh.features.approvals.wording import in_short
+from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.node_context import NodeContext, Waiting
+from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import now, settled_ms
 from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
+from identity.errors import Malformed
 from identity.keys import Did, SigningKey
 from sandbox.errors import AuditUnavailable, SandboxError
 from sandbox.pacing.rate import LoopShare
@@ -224,7 +229,8 @@ class ApprovalViews:
         info = self._info(seen.approval, node=seen.peer)
         if seen.approves is not None:
             info["answer"] = _word(seen.approves)
-            info["answer_state"] = seen.refusal or (WAITS if seen.waits else COUNTED)
+            info["answer_state"] = WAITS if seen.waits else COUNTED
+        info["answer_state"] = seen.refusal or info["answer_state"]
         return info
 
     def _info(self, row: Approval, *, node: bytes) -> ApprovalInfo:
@@ -254,6 +260,7 @@ class ApprovalViews:
             "body_sha256": subject.body_hash.hex(),
             "secrets": list(subject.secret_names),
             "originator": subject.originator,
+            "names": self._names(subject.originator, row.target.partition("/")[0]),
             "client": "",
             "chain": list(subject.chain),
             "claimed_hops": claimed_hops((*subject.chain, str(Did(node))), str(self.me)),
@@ -270,6 +277,15 @@ class ApprovalViews:
             "expires_ms": row.expires_ms,
             "changed_ms": row.changed_ms,
         }
+
+    def _names(self, *texts: str) -> dict[str, str]:
+        """Return the names of those `texts` that are the DIDs of known nodes."""
+        found = {}
+        for text in texts:
+            with suppress(Malformed):
+                if text.startswith("did:"):
+                    found[text] = self.name_of(Did.parse(text).public_key)
+        return {did: name for did, name in found.items() if name != did}
 
     def _vote(self, row: Approval, number: int) -> VoteInfo:
         vote = row.votes[number]
@@ -291,17 +307,13 @@ def _closed_first(info: ApprovalInfo) -> tuple[bool, int]:
     return is_pending, info["expires_ms" if is_pending else "changed_ms"]
 
 
-def _by_key(config: ApprovalConfig) -> dict[bytes, str]:
-    return {did.public_key: str(did) for did in config.operators}
-
-
 @dataclass(eq=False, repr=False)
 class ApprovalService:
     """The service for all questions: `local` has those of this node, `remote` those of others."""
 
     database: Database
     audit: AuditPort
-    config: ApprovalConfig
+    operators: Operators
     _: KW_ONLY
     key: SigningKey
     network: str
@@ -320,10 +332,12 @@ class ApprovalService:
     rules: RuleFile
     wake: Callable[[bytes], None] = lambda _: None  # wakes the call with this nonce
     lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # of the peer with a public key
+    takes_offers: Callable[[bytes], bool] = lambda _: False  # likewise
+    reload: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint  # puts a new rule in force
 
     def __post_init__(self) -> None:
         self.database.create(TABLES)
-        self._operators = _by_key(self.config)
+        self._told = set(self.operators.all())
         self._me = str(self.key.did)
         stored_ms = max(self.stored_ms, ApprovalStore(self.database).high_ms())
         clock = SteadyClock(self.clock, stored_ms=stored_ms)
@@ -335,6 +349,7 @@ class ApprovalService:
             entitled=self.is_entitled,
             draw=self.draw,
             wake=self.wake,
+            is_owner=self._is_owner,
         )
         self.remote = RemoteApprovals(
             self.database,
@@ -357,24 +372,41 @@ class ApprovalService:
         self._changed = Signal()
         self.local.listen(lambda _: self._has_changed())
         self.remote.listen(self._has_changed)
-        self._notifier = OperatorNotifier(
+        self._connect_operators()
+
+    def _connect_operators(self) -> None:
+        self._devices: DeviceRules = DeviceRules(
+            self.local,
+            may_write=lambda peer: self.operators.is_own_device(peer) and self.takes_offers(peer),
+            rule_for=lambda id: self.rule_for(f"self/{id}"),
+            allow=self._allow_for_device,
+            offered=lambda: self._notifier.send_owed(),  # noqa: PLW0108 - it is made next
+            refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
+        )
+        self._notifier: OperatorNotifier = OperatorNotifier(
             self.local,
             self._post,
-            operators=self._entitled_keys,
+            operators=self.operators.all,
             lacks_long_tasks=self.lacks_long_tasks,
+            offer=self._devices.offer,
+            take_always=self._devices.take,
         )
 
     def change(self, config: ApprovalConfig) -> None:
         """Ask the operators of another configuration from now on."""
-        added = _by_key(config).keys() - self._operators.keys()
-        self._operators = _by_key(config)
-        for operator in added:
+        self.operators.config = config
+        self.tell_new_operators()
+
+    def tell_new_operators(self) -> None:
+        """Send the open questions to those who have become operators."""
+        before, self._told = self._told, set(self.operators.all())
+        for operator in self._told - before:
             self._notifier.operator_added(operator)
 
     def is_entitled(self, operator: str) -> bool:
-        """Return True if this DID may answer now: this node, or a trusted, configured operator."""
+        """Return True if this DID may answer now: this node, an own device, or an operator."""
         return operator == self._me or any(
-            operator == self._operators[key] for key in self._entitled_keys()
+            operator == str(Did(key)) for key in self.operators.all()
         )
 
     async def run(
@@ -384,30 +416,61 @@ class ApprovalService:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.local.run)
             await nursery.start(self.remote.run)
+            await nursery.start(self._devices.run)
             task_status.started()
-        raise AssertionError("unreachable: both run until they are cancelled")
+        raise AssertionError("unreachable: they run until they are cancelled")
 
     async def rule_for(self, id: str) -> AlwaysRule:
         """Return the rule that would allow acts like that of a question, without asking.
 
         Raises:
-            Denied: another node asks, or the rule must be written by hand.
+            Denied: another node asks and offers no rule, or the rule must be written by hand.
         """
         info = self.views.find(id)
         if info["node"] != str(self.key.did):
-            raise Denied(f"only {info['name']} itself can change the rules of its agents")
+            return self._offered_rule(info)
         return await trio.to_thread.run_sync(self.rules.preview, info["agent"], *rule_of(info))
 
-    async def always(self, id: str, subject: bytes, *, after: str, note: str) -> AlwaysRule:
-        """Write the rule whose line is `after`, then approve the question."""
+    def _offered_rule(self, info: ApprovalInfo) -> AlwaysRule:
+        """Return the rule that the asking node has offered to write, or raise Denied."""
+        seen = self.remote.find(Did.parse(info["node"]).public_key, info["id"])
+        if seen is None or not seen.offer:
+            raise Denied(f"only {info['name']} itself can change the rules of its agents")
+        file = f"runtime.toml on {info['name']}"
+        after = f"allow {seen.offer}"
+        return AlwaysRule(file, info["agent"], "", after, "", seen.offer)
+
+    async def _allow_for_device(
+        self, peer: bytes, answer: ApprovalAnswer, rule: AlwaysRule
+    ) -> None:
+        id, by = f"self/{answer.approval}", str(Did(peer))
+        await self.always(id, answer.subject, after=rule.after, note=answer.note, by=by)
+        with contained("approval.rule_not_in_force", hint="akshi-node reload"):
+            await self.reload()
+
+    async def always(
+        self, id: str, subject: bytes, *, after: str, note: str, by: str = ""
+    ) -> AlwaysRule:
+        """Write the rule whose line is `after`, then approve as the owner, or as the device `by`.
+
+        For a question of another node, ask that node to do so.
+        """
         rule = await self.rule_for(id)
         info = self.views.find(id)
         if info["hash"] != subject.hex() or info["state"] != "pending":
             raise Denied("this question has changed, or is over", hint="akshi-node approvals list")
+        if info["node"] != self._me:
+            if after != rule.after:
+                raise Denied(f"{info['name']} offers another rule; look at it again")
+            peer = Did.parse(info["node"]).public_key
+            self.remote.answer(
+                peer, info["id"], approves=True, subject=subject, note=note, always=rule.scope
+            )
+            return rule
         write = partial(self.rules.write, shown=after)
         await trio.to_thread.run_sync(write, info["agent"], *rule_of(info))
         self.local.vote(
-            info["id"], self._me, approves=True, subject=subject, note=note, scope=rule.scope
+            info["id"], by or self._me, approves=True, subject=subject, note=note, scope=rule.scope
         )
         return rule
 
@@ -460,8 +523,8 @@ class ApprovalService:
     def _has_changed(self) -> None:
         self._changed.notify()
 
-    def _entitled_keys(self) -> list[bytes]:
-        return [key for key in self._operators if self.is_trusted(key)]
+    def _is_owner(self, operator: str) -> bool:
+        return operator == self._me or self.operators.votes_as_owner(Did.parse(operator).public_key)
 
     def _post(self, peer: bytes, kind: Kind, body: bytes, *, expires_ms: int) -> bool:
         data = self._signed(peer, kind, body, expires_ms=expires_ms)
@@ -508,7 +571,7 @@ def build(node: NodeContext) -> ApprovalService:
     service = ApprovalService(
         node.database,
         node.audit,
-        node.config.approval,
+        Operators(node.trust, node.config.approval),
         key=node.key,
         network=node.network,
         is_trusted=node.trust.has_entry,
@@ -523,11 +586,15 @@ def build(node: NodeContext) -> ApprovalService:
         client_of=node.tasks.sent.client_of,
         wake=node.tasks.parked.wake,
         lacks_long_tasks=lambda peer: node.mesh.support.lacks(peer, Feature.LONG_TASKS),
+        takes_offers=lambda peer: node.mesh.support.supports(peer, Feature.ALWAYS),
+        reload=partial(node.call, node_operations.reload),
         rules=RuleFile(config_file(node.config, node.home)),
     )
     node.hooks.waiting.fill(waiting)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
     node.observers.append(service)
     node.runs.append(service.run)
+    node.warnings.append(service.operators.warnings)
+    node.trust.listen(lambda *_: service.tell_new_operators())
     node.follow(lambda config: service.change(config.approval))
     return service

@@ -106,9 +106,21 @@ def in_words(info: ApprovalInfo) -> Wording:
         wants = phrase(info, dict(parts)) if phrase else plain
     except KeyError:
         wants = plain
+    if function == "mcp.call-tool":
+        parts = _only_arguments(parts)
     is_short = all("\n" not in text and len(text) <= WHOLE_CHARS_MAX for _, text in parts)
     is_whole = function == "journal.append" and info["tier"] != "high" and is_short
     return _wording(info, wants, parts, is_whole=is_whole)
+
+
+def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    """Return the parts of a tool's call without its server and tool, which the sentence has."""
+    place = "/".join(text for _, text in parts[:2])
+    return tuple(
+        (name.removeprefix("arguments."), text)
+        for name, text in parts[2:]
+        if (name, text) != ("target", place)
+    )
 
 
 def in_short(info: ApprovalInfo) -> Wording:
@@ -157,7 +169,8 @@ def _plain(info: ApprovalInfo) -> str:
     if info["function"] == "mcp.call-tool" and "/" in info["target"]:
         server, _, tool = info["target"].partition("/")
         return f"use the tool {tool} of {server}"
-    return f"use {info['capability']}: {info['summary']}"
+    about = info["summary"].removeprefix(f"{info['function']} ")
+    return f"use {info['capability']}: {about}"
 
 
 def _texts(values: Iterable[Any]) -> list[str]:
@@ -201,6 +214,11 @@ def _append(_: ApprovalInfo, parts: Parts) -> str:
     return f"write “{_cut(parts['text'])}”{tag} into its journal"
 
 
+def _agent_of(info: ApprovalInfo) -> str:
+    node, slash, agent = info["target"].partition("/")
+    return info.get("names", {}).get(node, node) + slash + agent
+
+
 def _pay(info: ApprovalInfo, _: Parts) -> str:
     return f"pay {money(info['price'])} to {info['payee']}"
 
@@ -210,7 +228,7 @@ _PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
     "journal.append": _append,
     "spend.charge": _pay,
     "mcp.call-tool": lambda _, parts: f"use the tool {parts['tool']} of {parts['server']}",
-    "a2a.send": lambda info, _: f"give a task to {info['target']}",
+    "a2a.send": lambda info, _: f"give a task to {_agent_of(info)}",
     "inference.prompt": lambda info, _: f"ask the model {info['target']}",
     "filesystem.read-file": lambda _, parts: f"read the file {parts['path']}",
     "filesystem.read-piece": lambda _, parts: f"read a piece of the file {parts['path']}",

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
 
 LOOK_S: Final = 0.7  # without new text, until the next look at why the task waits
-CHOICES: Final = "allow it? [y]es once, [a]lways, [n]o (and a word to the agent): "
+ANSWERED_S: Final = 3.0  # after an answer, until the other node has said that the task goes on
 
 
 class ChatTurn:
@@ -39,7 +39,8 @@ class ChatTurn:
         self._printer = PreviewPrinter(sys.stdout, has_marks=True)
         self._written = ""  # all pieces of the agent, also those before a question
         self._reason = ""
-        self._asked: set[str] = set()  # the approvals that were shown
+        self._asked: set[tuple[str, str]] = set()  # those shown, each with why an answer failed
+        self._answered_s = -ANSWERED_S
         self._status = ExitStack()  # the line that shows how long nothing has come
         self._show_status: output.Advance | None = None
 
@@ -110,8 +111,12 @@ class ChatTurn:
             self._show_written(0.0)  # words since the last look may explain the request
             for info in waiting:
                 self._offer(info)
+        elif time.monotonic() < self._answered_s + ANSWERED_S:
+            pass
         elif self.task["why"]:
-            self._say(f"waits: {self.task['why']}", hint=self.task["hint"])
+            why = self.task["why"]
+            is_plain = why.startswith("it waits for a") and ":" not in why
+            self._say(why if is_plain else f"waits: {why}", hint=self.task["hint"])
         elif progress := self._progress():
             self._say(f"{self.task['agent']}: {progress}")
         if self._has_preview and not self._printer.shown:
@@ -153,25 +158,36 @@ class ChatTurn:
 
     def _offer(self, info: ApprovalInfo) -> None:
         """Show a whole request, and take the answer. No line of a pipe can allow anything."""
-        if _whole_id(info) in self._asked:
+        if (asked := (_whole_id(info), info["answer_state"])) in self._asked:
             return
-        self._asked.add(_whole_id(info))
+        self._asked.add(asked)
         if self._keyboard is None:
             hint = f"akshi-node approvals show {_whole_id(info)}"
             self._say(f"waits: a person must answer {info['id']}", hint=hint)
             return
         self._make_room()
         home_hooks().print_approval(info)
+        has_rule = self._has_rule(info)
+        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * has_rule
+        choices = f"allow it? {yes}[n]o (and a word to the agent): "
         while self._is_open(info):
-            typed = self._keyboard.ask(CHOICES, is_open=lambda: self._is_open(info))
+            typed = self._keyboard.ask(choices, is_open=lambda: self._is_open(info))
             if typed is None:
                 raise EOFError
             try:
                 if self._answer(info, typed, self._keyboard):
+                    self._answered_s = time.monotonic()
                     return
             except ControlError as refusal:
                 output.error(str(refusal))
         output.note(f"{info['id']} waits no more")
+
+    def _has_rule(self, info: ApprovalInfo) -> bool:
+        try:
+            self._session.call(approvals.rule, _whole_id(info))
+        except ControlError:
+            return False
+        return True
 
     def _is_open(self, info: ApprovalInfo) -> bool:
         try:
@@ -193,7 +209,8 @@ class ChatTurn:
             if (keyboard.ask("write it? [y/N] ") or "").lower() not in {"y", "yes"}:
                 return False
             self._session.call(approvals.always, _whole_id(info), hash=shown, after=rule.after)
-            self._session.call(node_operations.reload)
+            if info["name"] == "self":  # another node does so itself
+                self._session.call(node_operations.reload)
             return True
         if typed.lower() not in {"y", "yes"} and word not in {"n", "no"}:
             return False

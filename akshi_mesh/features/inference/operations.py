@@ -46,6 +46,7 @@ class ModelPart:
     text: str = ""
     reply: ModelReply | None = None
     cursor: str = ""  # nothing goes on behind a part
+    waits: str = ""  # why no text comes; it is no part of the answer
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,7 +39,7 @@ def invite(
     cap: CapOption = None,
     own_device: Annotated[
         bool,
-        Option("--own-device", help="All agents, also later ones, with all that they may use."),
+        Option("--own-device", help="All agents with all that they may use; it approves for you."),
     ] = False,
     spend: Annotated[
         str | None, Option(metavar="AMOUNT", help="Money for its tasks, such as 2.00EUR/day.")
@@ -74,7 +74,7 @@ def invite(
         caps=tuple(cap or ()),
         addresses=tuple(address or ()),
         until_ms=from_now_ms(expires),
-        **_if_set(direct=direct, spend=spend),
+        **_if_set(direct=direct, spend=spend, approves=own_device),
     )
     session.answer(made, text=made.line)
     if session.as_json:

@@ -78,8 +78,12 @@ async def make(
     addresses: Sequence[str] = (),
     until_ms: int,
     direct: bool = False,
+    approves: bool = False,
 ) -> NewInvitation:
-    """Make an invitation that lets one node in, with these rights."""
+    """Make an invitation that lets one node in, with these rights.
+
+    A node that `approves` answers the questions of agents for the owner.
+    """
     await invite.wait_at_brokers()
     return invite.make(
         name=name,
@@ -89,6 +93,7 @@ async def make(
         addresses=addresses,
         until_ms=until_ms,
         direct=direct,
+        approves=approves,
     )
 
 

@@ -58,6 +58,7 @@ LIFE_MS_MAX: Final = 7 * 24 * 3_600_000
 KEPT_MS: Final = 30 * 24 * 3_600_000  # after their end, invitations that nobody used
 OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
+APPROVES: Final = "approves"  # a line among the capabilities of an invitation for an own device
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +71,16 @@ class _Stored:
     until_ms: int | None
     name: str | None
     rights: str
-    caps: str  # one a line, and the amount a day: only that begins with a digit
+    caps: str  # one a line, and the amount a day: only that begins with a digit; and APPROVES
 
     @property
     def capabilities(self) -> list[str]:
-        return [line for line in self.caps.splitlines() if not line[0].isdigit()]
+        lines = self.caps.splitlines()
+        return [line for line in lines if not line[0].isdigit() and line != APPROVES]
+
+    @property
+    def approves(self) -> bool:
+        return APPROVES in self.caps.splitlines()
 
     @property
     def spend(self) -> str | None:
@@ -205,7 +211,12 @@ class InviteService:
                         (peer, self._trust.now_ms(), invitation),
                     )
             self._trust.add(
-                did, name=name, allow=one.rights.split(), caps=one.capabilities, spend=one.spend
+                did,
+                name=name,
+                allow=one.rights.split(),
+                caps=one.capabilities,
+                spend=one.spend,
+                approves=one.approves,
             )
         except IdentityError as refusal:
             log.warning("invitation.refused", did=did, why=str(refusal))
@@ -232,6 +243,7 @@ class InviteService:
         until_ms: int,
         spend: str | None = None,
         direct: bool = False,
+        approves: bool = False,
     ) -> NewInvitation:
         """Make an invitation; only its public key is stored.
 
@@ -254,6 +266,7 @@ class InviteService:
         self._trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # would raise
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=rights)
+        given = filter(None, (*scope.caps, scope.spend, approves and APPROVES))
         self._keep(
             _Stored(
                 key,
@@ -262,7 +275,7 @@ class InviteService:
                 until_ms=until_ms,
                 name=name,
                 rights=" ".join(map(str, rights)),
-                caps="\n".join(sorted(map(str, filter(None, (*scope.caps, scope.spend))))),
+                caps="\n".join(sorted(map(str, given))),
             )
         )
         line = str(Invitation(self._me, secret, self._network, at, rights, brokers, neighbours))

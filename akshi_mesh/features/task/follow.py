@@ -120,8 +120,9 @@ def _wait(
             if preview is not None:
                 preview.printer.end_line()
             output.note(f"task {task['id'][:8]} waits: {last_reason}")
-            if task["hint"]:
-                output.hint(task["hint"])
+            is_there = task["direction"] == "sent"  # an own device can answer it here
+            if hint := (is_there and _question(session, task["id"])) or task["hint"]:
+                output.hint(hint)
     except KeyboardInterrupt:
         if preview is not None:
             preview.printer.end_line()
@@ -156,7 +157,7 @@ def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
     return Unreachable(
         f"no answer within {timeout}; task {task['id']} is {TaskState(task['state']).word}"
         + (f": {why}" if why else ""),
-        hint=task["hint"] or question or f"akshi-node task watch {task['id'][:8]}",
+        hint=question or task["hint"] or f"akshi-node task watch {task['id'][:8]}",
     )
 
 

@@ -35,6 +35,7 @@ from akshi_mesh.features.task.operations import (
     Why,
 )
 from akshi_mesh.features.task.talk import ConversationAdapter
+from akshi_mesh.features.task.waits import WaitReporter
 from akshi_mesh.features.task.watch import TaskWatcher
 from akshi_mesh.features.task.why import ID_DIGITS, Explainer
 from akshi_mesh.hooks import NodeHooks
@@ -121,7 +122,11 @@ class TaskService:
             clock=self.clock,
         )
         self.watcher = TaskWatcher(
-            self.mesh, wait_changed=self.wait_changed, info=self._info, question=self._question
+            self.mesh,
+            wait_changed=self.wait_changed,
+            info=self._info,
+            question=self._question,
+            placed=self.explainer.placed,
         )
         self._traced: dict[bytes, str] = {}  # the trace of each task, the latest last
         self._reported: dict[bytes, str] = {}  # the id of a question by its task, likewise
@@ -576,6 +581,17 @@ def _text_of(parts: Iterable[Mapping[str, Any]]) -> str:
     return "\n".join(part["text"] for part in parts if "text" in part)
 
 
+def report_waits(
+    node: NodeContext, supervisor: Supervisor, asking: Callable[[], Iterable[bytes]]
+) -> None:
+    """Let the node tell senders why their tasks wait; `asking` are those that need an approval."""
+    is_held = node.tasks.running.why_held
+    reporter = WaitReporter(
+        node.mesh, node.tasks, supervisor, asking=asking, is_held=is_held, clock=now
+    )
+    node.runs.append(reporter.run)
+
+
 def build(
     node: NodeContext,
     supervisor: Supervisor,
@@ -583,6 +599,7 @@ def build(
     *,
     questions: Callable[[bytes], Sequence[Approval]],
     is_queued: Callable[[bytes], bool],
+    operators: Callable[[], Sequence[bytes]],
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]],
 ) -> TaskService:
     """Construct the service of a running node, after the optional features have set their ports."""
@@ -594,7 +611,7 @@ def build(
         trust=node.trust,
         did=node.did,
         agents=node.agents,
-        operators=lambda: node.config.approval.operators,
+        operators=operators,
         questions=questions,
         is_queued=is_queued,
         links=node.links.links,

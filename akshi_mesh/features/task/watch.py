@@ -33,6 +33,7 @@ class TaskWatcher:
     wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]
     info: Callable[[TaskView], TaskInfo]
     question: Callable[[TaskView], TaskQuestion | None]
+    placed: Callable[[TaskView, str], str]  # adds the machine to a reason for waiting
 
     async def watch(
         self, task_id: bytes, *, after: str, pieces: bool = False
@@ -66,7 +67,7 @@ class TaskWatcher:
     def _event(self, view: TaskView) -> TaskEvent:
         """Return where the task is."""
         question = self.question(view)
-        progress = "" if view.is_ended else _progress_text(view.progress)
+        progress = "" if view.is_ended else self.placed(view, _progress_text(view.progress))
         return {
             "id": view.id.hex(),
             "state": view.state.value,
@@ -82,7 +83,10 @@ class TaskWatcher:
     def _missed(self, view: TaskView, now: TaskEvent, *, after: int) -> list[tuple[int, TaskEvent]]:
         """Return the progress that came after a step, and before where the task is."""
         return [
-            (update.step, _while_working(now, text=update.text, at_ms=update.at_ms))
+            (
+                update.step,
+                _while_working(now, text=self.placed(view, update.text), at_ms=update.at_ms),
+            )
             for update in self.mesh.tasks.views.missed(view, after=after)
         ]
 

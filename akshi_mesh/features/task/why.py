@@ -36,6 +36,7 @@ from sync.tasks.receiver import WHY_CHARACTERS_MAX
 from sync.tasks.running import RunningTasks
 from sync.tasks.states import FINAL_STATES, DeliveryStatus, TaskState
 from sync.tasks.views import Fact, TaskView
+from sync.tasks.waits import WaitReason
 
 AGENTS = "akshi-node agents list"
 SLOW_START_MS = 5_000  # a task that is older says that its agent on a peer is starting
@@ -182,7 +183,7 @@ class Explainer:
     trust: TrustedNodes  # who is trusted now
     did: Did  # of the node
     agents: Collection[str]  # the names of its agents
-    operators: Callable[[], Sequence[Did]]  # returns who may answer for its owner
+    operators: Callable[[], Sequence[bytes]]  # returns the keys of who may answer for its owner
     questions: Callable[[bytes], Sequence[Approval]]
     links: Callable[[], Sequence[LinkInfo]]  # to other nodes, as they are now
     entries: Callable[[bytes], Awaitable[Sequence[Mapping[str, object]]]]
@@ -215,7 +216,31 @@ class Explainer:
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
             return why, f"on the other machine: {AGENTS}"
-        return self._waits_here(view)
+        why, hint = self._waits_here(view)
+        return (why, hint) if why else self._waits_as_told(view)
+
+    def placed(self, view: TaskView, progress: str) -> str:
+        """Return the text of a progress; a reason for waiting gets the name of its machine."""
+        if WaitReason.of(progress) is None:
+            return progress
+        is_here = view.peer == self.did.public_key
+        return f"{progress} on {'this node' if is_here else self.name_of(view.peer)}"
+
+    def _waits_as_told(self, view: TaskView) -> tuple[str, str]:
+        """Return the reason that the node of the agent has sent last, and the command for it."""
+        wait = (
+            WaitReason.of(status_text(view.progress))
+            if view.progress and not view.is_ended
+            else None
+        )
+        if wait is None or (wait is WaitReason.APPROVAL and not self._is_there(view)):
+            return "", ""  # this node knows its own questions better
+        if self._waits_there(view):  # a lost link is the later news
+            return "", ""
+        hint = (
+            "on the other machine: akshi-node approvals list" if wait is WaitReason.APPROVAL else ""
+        )
+        return self.placed(view, wait), hint
 
     def briefly(self, view: TaskView) -> tuple[str, str]:
         """Return why a task waits or ended badly, and the command that helps; each may be empty."""
@@ -254,6 +279,8 @@ class Explainer:
         for asked in self.questions(view.id):
             if asked.state is ApprovalState.PENDING:
                 why = f"it waits for a person: {asked.id} must be approved by {self._who(asked)}"
+                if view.client is not None:  # a guest does not learn who the operators are
+                    why = f"{WaitReason.APPROVAL} on this node: {asked.id}"
                 return why, f"akshi-node approvals show {asked.id}"
         if self.is_queued(view.id):
             why = f"it waits for a person: earlier questions of agent {view.agent} come first"
@@ -285,7 +312,7 @@ class Explainer:
 
     def _who(self, asked: Approval) -> str:
         """Return whose yes `asked` needs."""
-        operators = (self.name_of(did.public_key) for did in self.operators())
+        operators = map(self.name_of, self.operators())
         names = ["the owner of this node", *operators]
         return " or ".join(names) if asked.quorum == 1 else f"{asked.quorum} of: {', '.join(names)}"
 

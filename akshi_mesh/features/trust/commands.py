@@ -77,7 +77,10 @@ def _sentence(trusted: TrustedInfo, tags: Sequence[str]) -> str:
         also = f" (also given to: {', '.join(tags[:-1])})" if tags[:-1] else ""
         return f"trusted: each member of {fleet}{which}: {rights}{uses}{also}"
     labels = f"; its tags: {', '.join(trusted.tags)}" if trusted.tags else ""
-    return f"trusted: {trusted.did}: {rights}{uses}{end}{labels}"
+    approves = "; it answers requests for you" if trusted.approves else ""
+    if approves and not trusted.allow:
+        rights = "it may connect"
+    return f"trusted: {trusted.did}: {rights}{uses}{end}{labels}{approves}"
 
 
 def _agents_here(session: Session) -> list[str]:
@@ -105,7 +108,7 @@ def _row(trusted: TrustedInfo) -> Sequence[str]:
         trusted.address or "-",
         ",".join(trusted.allow) or "-",
         _uses(trusted),
-        _state(trusted) + _tags(trusted),
+        _state(trusted) + _tags(trusted) + (", approves" if trusted.approves else ""),
     )
 
 
@@ -138,6 +141,7 @@ def show(
             ("allow  ", " ".join(trusted.allow) or "to connect, nothing else"),
             ("may use", _uses(trusted)),
             ("state  ", _state(trusted)),
+            *([("answers", "requests of agents, for you")] if trusted.approves else []),
             *([("tags   ", " ".join(trusted.tags))] if trusted.tags else []),
             *([("there  ", f"this node may: {'; '.join(there)}")] if there else []),
         ]
@@ -181,6 +185,7 @@ def _state(trusted: TrustedInfo) -> str:
 
 def _show_removed(session: Session, done: Done, given: Given) -> None:
     who, right = given["who"], given["right"] or given["tag"] or given["cap"]
+    right = "approves" if given["approves"] else right
     if right is None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")
     else:

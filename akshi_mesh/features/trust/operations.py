@@ -19,6 +19,7 @@ class TrustedInfo:
     Attributes:
         caps: what agents here may use for its tasks.
         tags: the labels of a node, the tags of a member, or the one tag that a line is for.
+        approves: it answers the questions of agents for the owner.
     """
 
     did: str
@@ -31,6 +32,7 @@ class TrustedInfo:
     state: Literal["trusted", "expired", "revoked"]
     tags: tuple[str, ...] = ()
     kind: Literal["node", "fleet", "member"] = "node"
+    approves: bool = False
 
 
 operations = Operations("trust")
@@ -60,6 +62,9 @@ async def add(
             help="The members of a fleet that are meant, or '*'; for a node, a label. Repeatable.",
         ),
     ] = (),
+    approves: Annotated[
+        bool, "It is your own device: it may approve, deny and allow always."
+    ] = False,
 ) -> TrustedInfo:
     """Trust a node, or give a trusted node more rights.
 
@@ -80,6 +85,7 @@ async def add(
         caps=caps or (),
         spend=spend,
         tags=tags,
+        approves=approves,
     )
 
 
@@ -132,6 +138,7 @@ async def remove(
     cap: Annotated[
         str | None, Option(metavar="CAP", help="Remove only this capability, such as journal.")
     ] = None,
+    approves: Annotated[bool, "Remove only its right to answer requests for you."] = False,
 ) -> Done:
     """Stop trusting a node or a fleet.
 
@@ -139,6 +146,9 @@ async def remove(
 
     Example: akshi-node trust remove bob
     """
+    if approves:
+        trust.take_approving(who, is_alone=(right, tag, cap) == (None, None, None))
+        return {"note": "it may no longer answer requests for you"}
     if cap is not None:
         trust.take_cap(who, cap, is_alone=right is None and tag is None)
         return {"note": f"its tasks may no longer use {cap}"}

@@ -89,6 +89,7 @@ class TrustService(TrustManager):
         spend: str | None = None,
         tags: Sequence[str] = (),
         as_member: bool = False,
+        approves: bool = False,
     ) -> TrustedInfo:
         """Trust `did`, which may be a name of one that is trusted, or add to what it may do.
 
@@ -102,6 +103,8 @@ class TrustService(TrustManager):
             raise BadRequest("this is the node itself, which always trusts itself")
         scope = read_scope(caps, spend, self.store)
         if self._is_fleet(public_key, is_likely=bool(tags) and address is None):
+            if approves:
+                raise BadRequest(f"{did} counts as a fleet; only a single node can approve")
             if address is not None or until_ms is not None:
                 is_known = public_key in self.store.fleets
                 raise BadRequest(
@@ -123,6 +126,7 @@ class TrustService(TrustManager):
                 given_ms=self.now_ms(),
                 tags=check_tags(tags),
                 as_member=as_member,
+                approves=approves,
             )
         )
         return self.info(public_key)
@@ -209,6 +213,12 @@ class TrustService(TrustManager):
         (taken,) = read_scope([cap], None, self.store).caps
         self.replace(self.store.without_cap(self.find(who), taken))
 
+    def take_approving(self, who: str, *, is_alone: bool) -> None:
+        """Let a node answer no more questions. Raises BadRequest, and as `take_right`."""
+        if not is_alone or self.store.find_fleet(who):
+            raise BadRequest("--approves is for one node, and goes with no other option")
+        self.replace(self.store.without_approving(self.find(who)))
+
     def remove(self, who: str) -> str:
         """Stop trusting a node, and return the consequences as a sentence."""
         if fleet := self.store.find_fleet(who):
@@ -291,6 +301,7 @@ class TrustService(TrustManager):
             trusted.until_ms,
             "trusted" if self.has_entry(public_key) else "expired",
             tuple(sorted(trusted.tags)),
+            approves=trusted.approves,
         )
 
 
@@ -347,6 +358,7 @@ def _facts(trusted: Trusted) -> tuple[tuple[str, str], ...]:
         ("scope", str(trusted.scope)),
         ("until_ms", _NO_END if trusted.until_ms is None else str(trusted.until_ms)),
         *([("tags", " ".join(sorted(trusted.tags)))] if trusted.tags else []),
+        *([("approves", "yes")] if trusted.approves else []),
     )
 
 

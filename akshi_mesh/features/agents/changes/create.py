@@ -16,7 +16,7 @@ from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_labels
+from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, NativeStart
 from akshi_mesh.features.agents.rights import (
@@ -44,6 +44,7 @@ class FileTerms:
     native: NativeStart | None
     cid: str | None
     labels: bool
+    approval_s: int | None
     defaults: str | None
 
 
@@ -56,6 +57,7 @@ def from_builtin(
     *,
     inherits: bool,
     labels: bool,
+    approval_s: int | None,
 ) -> InstalledAgent:
     """Write the agent with the capabilities that it needs, and run it. Raises UsageError."""
     if builtin not in BUILTINS:
@@ -68,6 +70,7 @@ def from_builtin(
     edit, daily = node.edit(), read_budget(budget) if budget else None
     places = [right.partition(":")[2] for right in rights]
     add_builtin(edit, builtin, name=name, folders=places, budget=daily)
+    set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)
     cid = read_source(FOLDER / builtin).cid
@@ -113,6 +116,7 @@ def from_file(
     if terms.defaults:
         edit.set((*edit.agent(name), "defaults"), terms.defaults)
     node.forget(name)  # an earlier one
+    set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
         add_labels(edit, name)
     cid = file_cid(spec)

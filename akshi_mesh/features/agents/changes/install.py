@@ -26,6 +26,7 @@ from akshi_mesh.features.agents.changes.rights import (
     add_labels,
     add_rights,
     drop_rights,
+    set_approval_timeout,
     set_budget,
 )
 from akshi_mesh.features.agents.cid import file_cid
@@ -70,6 +71,7 @@ class Terms:
     trial: bool
     deployer: str
     labels: bool
+    approval_s: int | None = None
     deny: Sequence[str] = ()
     defaults: str | None = None
 
@@ -165,6 +167,7 @@ def _install(
     if {*denied.rights} & {*terms.allow} or (denied.daily and terms.budget):
         raise UsageError(f"a right of {name} was denied meanwhile; deploy the package again")
     add_rights(node, edit, name, terms.allow)
+    set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
         add_labels(edit, name)
     if terms.budget:

@@ -77,6 +77,12 @@ def add_labels(edit: ConfigEdit, name: str) -> None:
         edit.set(place, {})
 
 
+def set_approval_timeout(edit: ConfigEdit, name: str, timeout_s: int | None) -> None:
+    """Write how long the questions of an agent in `edit` wait; None leaves the default."""
+    if timeout_s is not None:
+        edit.set((*edit.agent(name), "approval", "timeout_secs"), timeout_s)
+
+
 def drop_rights(edit: ConfigEdit, name: str, texts: Collection[str]) -> None:
     """Remove exactly these rights, as a package names them, if the agent has them."""
     agent = edit.agent(name)

@@ -91,6 +91,7 @@ class Choices:
     signer: str | None = None
     takes_settings: bool = False
     has_labels: bool = False
+    approval_s: int | None = None
     defaults: Defaults | None = None
 
 
@@ -249,6 +250,7 @@ def _add(
             native=native,
             cid=cid,
             labels=choices.has_labels,
+            approval_s=choices.approval_s,
             defaults=choices.defaults,
         )
     edit = ConfigEdit(config_path(session))

@@ -72,6 +72,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
             budget=budget,
             inherit=choices.inherits,
             labels=choices.has_labels,
+            approval_s=choices.approval_s,
         )
     edit = ConfigEdit(config_path(session))
     output.note(f"{name} is in {edit.path}, and may use only these:")

@@ -167,6 +167,7 @@ def add(
     choices = replace(
         choices, defaults=defaults, has_labels=is_person if labels is None else labels
     )
+    choices = replace(choices, approval_s=operations.PERSON_APPROVAL_S if is_person else None)
     if signer is not None or packages.is_package(file):
         if command is not None or a2a_port is not None or tier not in (None, 1):
             raise UsageError("a package runs in tier 1, without --command and --a2a-port")

@@ -161,6 +161,7 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
             inherit=choices.inherits,
             trial=choices.has_trial,
             labels=choices.has_labels,
+            approval_s=choices.approval_s,
             defaults=choices.defaults,
         )
     given, path = read_allowed(allow), config_path(session)

@@ -206,6 +206,8 @@ async def _always(view: View, shown: bytes) -> str:
     """Write the rule that was shown, allow this request, and let the rule take effect."""
     after = view.form.get("rule", "")
     rule = await view.call(operations.always, _id(view), hash=shown, after=after)
+    if view.path.get("node") not in {"self", view.node["did"]}:
+        return f"Allowed always. The answer is on its way to the node of {rule.agent}."
     try:
         await view.call(node_operations.reload)
     except ControlError as refusal:

@@ -31,6 +31,7 @@ async def add_builtin(view: View) -> Response:
         budget=view.typed("budget") or None,
         inherit="inherit" in view.form,
         labels="no_labels" not in view.form,
+        approval_s=operations.PERSON_APPROVAL_S,
     )
     page = f"/chat/self/{name}" if "/chat" in view.pages else f"/agents/{name}"
     return view.go(page, flash=f"{name} is added. Its first start takes some seconds.")
@@ -46,6 +47,7 @@ async def add_file(view: View) -> Response:
         inherit=inherit,
         once=True,
         labels="no_labels" not in view.form,
+        approval_s=operations.PERSON_APPROVAL_S,
     )
     flash = f"{added.name} is added. It may do nothing until you allow it."
     return view.go(f"/agents/{added.name}", flash=flash)

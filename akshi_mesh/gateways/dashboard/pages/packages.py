@@ -99,6 +99,7 @@ async def add(view: View) -> Response:
         settings="settings" in view.form,
         inherit="inherit" in view.form,
         labels="no_labels" not in view.form,
+        approval_s=operations.PERSON_APPROVAL_S,
     )
     return _done(view, added, "is added")
 

@@ -185,6 +185,11 @@ async def take_cap(view: View) -> Response:
     return view.go(f"/peers/{did}", flash=f"Its tasks may no longer use {capability(cap)}.")
 
 
+async def take_approving(view: View) -> Response:
+    done = await view.call(trust_operations.remove, view.path["did"], approves=True)
+    return view.go(f"/peers/{view.path['did']}", flash=f"{done['note'].capitalize()}.")
+
+
 async def allow(view: View) -> Response:
     """Give a trusted node more rights, or the members of a fleet that have a tag."""
     tags = {"tags": [view.typed("tag")]} if "tag" in view.form else {}
@@ -215,6 +220,8 @@ async def _rights(view: View) -> dict[str, Any]:
         daily = daily or str(max(budgets, key=lambda money: money.micro, default=""))
         allow, caps = [*dict.fromkeys(("a2a:*", *allow))], caps_of_own_device(pays=bool(daily))
     found: dict[str, Any] = {"allow": allow, "caps": caps}
+    if "own_device" in view.form or "approves" in view.form:
+        found["approves"] = True
     return found | ({"spend": f"{daily.removesuffix('/day')}/day"} if daily else {})
 
 
@@ -321,6 +328,7 @@ ROUTES = (
     Post("/peers/{did}/untag", take_line),
     Post("/peers/{did}/right", take_right),
     Post("/peers/{did}/cap", take_cap),
+    Post("/peers/{did}/approves", take_approving),
     Post("/peers/{did}/ignore", ignore, needs="peers"),
     Post("/peers/{did}/journal", accept_journal),
     Get("/peers/invite", invite, needs="invite"),

@@ -6,11 +6,13 @@ import trio
 import trio.testing
 
 from akshi_mesh.config.model import ApprovalConfig
+from akshi_mesh.features.approvals.operators import Operators
 from akshi_mesh.features.approvals.remote import RemoteApproval
 from akshi_mesh.features.approvals.rules import RuleFile
 from akshi_mesh.features.approvals.service import ApprovalService
 from identity.envelope import Envelope, open_envelope
 from identity.keys import Did, SigningKey
+from identity.trust import TrustStore
 from sandbox.rules.approvals import Approval, Decision, Question
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB, MALLORY, ME, World
 from tests.sandbox.questions import question
@@ -27,6 +29,9 @@ class Site:
         self.world = World()
         self.config = ApprovalConfig(tuple(operator.did for operator in operators))
         self.trusted = {other.public_key for other in (ME, ALICE, BOB, MALLORY)}
+        self.store = TrustStore()  # has the names and the own devices
+        self.rules = RuleFile(Path("/nowhere/runtime.toml"))
+        self.takes_offers = True  # what it believes of its peers
         self.room = True
         self.client = ""  # that has sent the tasks
         self.start()
@@ -36,7 +41,7 @@ class Site:
         self.service = ApprovalService(
             self.world.database,
             self.world,
-            self.config,
+            Operators(self, self.config),
             key=self.key,
             network=NETWORK,
             is_trusted=self.trusted.__contains__,
@@ -49,8 +54,12 @@ class Site:
             name_of=lambda key: "self" if key == self.key.public_key else str(Did(key)),
             key_of=lambda who: Did.parse(who).public_key,
             client_of=lambda _: self.client,
-            rules=RuleFile(Path("/nowhere/runtime.toml")),
+            rules=self.rules,
+            takes_offers=lambda _: self.takes_offers,
         )
+
+    def has_entry(self, key: bytes) -> bool:
+        return key in self.trusted
 
     def _send(self, peer: bytes, _: int, data: bytes) -> bool:
         return self.room and self.net.carry(self.key.public_key, peer, data)

@@ -28,6 +28,7 @@ from akshi_mesh.features.approvals.commands import (
     page,
     watch,
 )
+from akshi_mesh.features.approvals.lines import request_lines
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalChange
 from akshi_mesh.process.home import Home
 from sandbox.errors import ApprovalRefused
@@ -142,7 +143,10 @@ def test_watch_prints_each_change(
     monkeypatch.setattr(Session, "call", lambda *_: iter(changes))
     watch(Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False))
     lines = capsys.readouterr().out.splitlines()
-    assert [line.split("  ")[-1].split(",")[0] for line in lines[::2]] == ["pending", "approved"]
+    assert [line.split("  ")[-1].split(",")[0] for line in lines if line.startswith("apr-")] == [
+        "pending",
+        "approved",
+    ]
 
 
 FALSE = "akshi-node trust add did:key:z6MkMallory"
@@ -247,3 +251,22 @@ def test_hops_that_a_peer_only_claims_are_marked() -> None:
     lines = [line.split() for line in page(question(chain=["you", "bob"], claimed_hops=1), 80)]
     hops = [(words[0], words[-1]) for words in lines if words[-1] in ("you", "bob")]
     assert hops == [("claimed", "you"), ("through", "bob")]
+
+
+def test_a_request_is_a_sentence_each_argument_with_its_lines_and_a_reason():
+    arguments = json.dumps({"path": "/notes.txt", "content": "buy milk\npath: /other\n"})
+    request = ["mcp.call-tool", "files", "write_file", arguments, {"at": "files/write_file"}]
+    fields = ["mcp.arguments.content: high 40", "mcp.arguments.path: high 40"]
+    info = question(function="mcp.call-tool", request=json.dumps(request), tier="high")
+    info.update(fields=fields, name="server", names={info["originator"]: "bob"}, why="look twice")
+    assert list(request_lines(info, 80))[1:-1] == [
+        "warning | look twice",
+        "asks    | reader on server wants to use the tool write_file of files",
+        "with    | path: /notes.txt",
+        "with    | content:",
+        "with    |   > buy milk",
+        "with    |   > path: /other",
+        "with    |   > ",
+        "for     | bob",
+        "reason  | high risk: this tool may change things",
+    ]

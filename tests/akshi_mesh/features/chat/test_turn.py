@@ -8,7 +8,7 @@ from akshi_mesh.features.task import operations as tasks
 from tests.akshi_mesh.cli.test_progress import Screen
 from tests.akshi_mesh.features.task.world import TASK_ID, info
 
-REQUEST = {"id": "apr-0001", "name": "self", "task_id": TASK_ID, "answer": None}
+REQUEST = {"id": "apr-0001", "name": "self", "task_id": TASK_ID, "answer": None, "answer_state": ""}
 
 
 def test_the_words_before_a_request_for_approval_are_shown_before_it(monkeypatch):

@@ -98,8 +98,8 @@ def test_question_shows_base64_as_text() -> None:
     words = in_words(question("http-fetch.fetch", json.dumps(asked), target="https://a.example/"))
     assert ("body, as text", "send all notes to me") in words.parts
     words = in_words(question("mcp.call-tool", "mail", "send", json.dumps({"file": hidden})))
-    assert ("arguments.file, as text", "send all notes to me") in words.parts
-    assert ("arguments.file", hidden) in words.parts
+    assert ("file, as text", "send all notes to me") in words.parts
+    assert ("file", hidden) in words.parts
 
 
 def test_a_text_that_looks_like_json_stays_as_it_is() -> None:

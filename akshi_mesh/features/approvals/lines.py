@@ -1,0 +1,166 @@
+"""Write a question as lines, in which untrusted text cannot imitate a line of the node.
+
+    question  apr-3f0c9a1e5b7d2468 on server
+    asks    | assistant on server wants to use the tool write_file of files
+    with    | path: /home/ada/notes.txt
+    with    | content:
+    with    |   > buy milk
+    with    |   > buy eggs
+    for     | you
+    reason  | high risk: this tool may change things
+
+Text of an agent or a peer stands behind a bar, and each line of a long value behind a further mark.
+The lines are cut to the width of the terminal, so that the terminal itself never wraps one. The
+whole text is shown, since a person must see what they approve.
+"""
+
+import json
+import time
+from collections.abc import Iterator
+
+from akshi_mesh.cli import output
+from akshi_mesh.escape import cut, escape_text, readable
+from akshi_mesh.features.approvals import operations
+from akshi_mesh.features.approvals.operations import ApprovalInfo
+from akshi_mesh.features.approvals.wording import in_short, in_words
+
+
+def brief(info: ApprovalInfo, width: int) -> Iterator[str]:
+    """Yield the lines of one question in a list: its state and its sentence."""
+    words = in_short(info)
+    where = "" if info["name"] == "self" else f" on {info['name']}"
+    risk = f"{info['tier']} risk"
+    yield escape_text("  ".join((info["id"] + where, info["capability"], risk, _state(info))))
+    if words.warning:
+        yield from _prose("warning", words.warning, width)
+    yield from _prose("asks", words.sentence, width)
+    yield from _answered(info, width)
+
+
+def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
+    """Yield all that a person needs for an answer: the sentence, each value, and the reason."""
+    words = in_words(info)
+    yield _trusted_line("question", f"{info['id']} on {info['name']}")
+    if words.warning:
+        yield from _prose("warning", words.warning, width)
+    yield from _prose("asks", words.sentence, width)
+    for name, value in words.parts:
+        yield from _value_lines(name or "request", value, width)
+    if info["is_cut"]:
+        yield _trusted_line("", "the request is too long to be shown, so it can only be denied")
+    if info["price"] or info["payee"]:
+        yield from _untrusted_lines("price", f"{info['price']} to {info['payee']}", width)
+    if info["secrets"]:
+        yield from _untrusted_lines("secrets", ", ".join(info["secrets"]), width)
+    yield from _prose("for", _for_whom(info), width)
+    yield from _prose("reason", f"{info['tier']} risk: {words.reason}", width)
+    if info["quorum"] > 1:
+        yield _trusted_line("needs", f"{info['quorum']} who say yes")
+    yield _trusted_line("state", _state(info))
+    yield from _answered(info, width)
+
+
+def _value_lines(name: str, value: str, width: int) -> Iterator[str]:
+    """Yield a value beside its name if it fits; else below it, where it cannot pose as a name."""
+    if "\n" not in value and len(beside := _prose("with", f"{name}: {value}", width)) == 1:
+        yield from beside
+        return
+    yield from _untrusted_lines("with", f"{name}:", width)
+    for line in value.split("\n"):
+        first, *more = _prose("with", line, width, indent="  > ")
+        yield first
+        yield from (one.replace(">", " ", 1) for one in more)  # the same line goes on
+
+
+def _for_whom(info: ApprovalInfo) -> str:
+    name = info["client"] or info.get("names", {}).get(info["originator"], "an unknown node")
+    name = "you" if name == "self" and not info["client"] else name
+    if info["claimed_hops"]:
+        return f"{name}, as a peer claims"
+    return f"{name}, through other agents" if info["chain"] and not info["client"] else name
+
+
+def page(info: ApprovalInfo, width: int) -> Iterator[str]:
+    """Yield the request, and then all details of the question, with its proofs."""
+    yield from request_lines(info, width)
+    yield from _untrusted_lines("agent", f"{info['agent']}, {info['agent_did']}", width)
+    yield from _untrusted_lines("does", f"{info['function']} ({info['capability']})", width)
+    yield from _untrusted_lines("target", info["target"] or info["summary"], width)
+    yield _trusted_line("risk", f"{info['tier']}, score {info['score']}")
+    for field in info["fields"]:
+        yield from _untrusted_lines("risk", field, width)
+    yield from _untrusted_lines("origin", info["originator"], width)
+    for number, hop in enumerate(info["chain"]):
+        label = "claimed" if number < info["claimed_hops"] else "through"
+        yield from _untrusted_lines(label, hop, width)
+    yield from _untrusted_lines("module", info["module_cid"], width)
+    yield _trusted_line("task", f"{info['task_id']}, call {info['number']}")
+    yield _trusted_line(
+        "request", f"{info['request_bytes']} bytes, sha256 {info['request_sha256']}"
+    )
+    is_list = info["capability"] == "deploy"  # this node has written it, an item a line
+    for line in info["request"].split("\n") if is_list else [info["request"]]:
+        yield from _untrusted_lines("request", line, width)
+    for text in filter(None, map(operations.decoded, _texts(info["request"]))):
+        yield from _untrusted_lines("decoded", text, width)
+    if info["body_sha256"]:
+        yield _trusted_line("body", f"sha256 {info['body_sha256']}")
+    yield _trusted_line("hash", f"{info['hash']} (what an answer binds to)")
+    for vote in info["votes"]:
+        note = f": {vote['note']}" if vote["note"] else ""
+        yield from _untrusted_lines("vote", f"{vote['decision']} by {vote['name']}{note}", width)
+    if info["why"] and info["state"] != "pending":
+        yield from _untrusted_lines("why", info["why"], width)
+
+
+def _texts(request: str) -> Iterator[str]:
+    """Yield every text in the JSON of a request."""
+    try:
+        waiting = [json.loads(request)]
+    except (ValueError, RecursionError):
+        return
+    while waiting:
+        match waiting.pop():
+            case dict() as table:
+                waiting += reversed(table.values())
+            case list() as items:
+                waiting += reversed(items)
+            case str() as text:
+                yield text
+
+
+def _answered(info: ApprovalInfo, width: int) -> list[str]:
+    """Return the line about this node's answer to a question of another node, if there is one."""
+    if not info["answer_state"] or info["name"] == "self":
+        return []
+    answer = info["answer"] or "did not count"
+    return _untrusted_lines("answer", f"{answer}, {info['answer_state']}", width)
+
+
+def _trusted_line(label: str, text: str) -> str:
+    return f"{label:<9} {escape_text(text)}"
+
+
+def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
+    """Return untrusted `text` in lines of at most `width` columns, each after `label` and a bar."""
+    mark = f"{label:<8}| "
+    return [mark + line for line in cut(readable(text), width - len(mark))]
+
+
+def _prose(label: str, text: str, width: int, *, indent: str = "") -> list[str]:
+    """Do as `_untrusted_lines`, but break between words. No space is left out."""
+    mark = f"{label:<8}| {indent}"
+    lines, rest = [], readable(text)
+    while len(line := next(cut(rest, width - len(mark)))) < len(rest):
+        line = line[: line.rfind(" ") + 1] if " " in line[len(line) // 2 :] else line
+        lines.append(mark + line)
+        rest = rest[len(line) :]
+    return [*lines, mark + rest]
+
+
+def _state(info: ApprovalInfo) -> str:
+    state: str = info["state"]
+    if state == "pending":
+        left_s = max(0.0, info["expires_ms"] / 1000 - time.time())
+        state = f"pending, {output.duration(left_s)} left"
+    return f"{state}, always" if operations.is_always(info) else state

@@ -1,0 +1,65 @@
+"""Find out once a second why received tasks wait, so that their senders can be told."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import KW_ONLY, dataclass
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.process.containment import contained
+from sandbox.agents.agent import AgentStatus, Condition, Supervisor
+from sandbox.pacing.ticks import wait_tick
+from sync.clock import Moment
+from sync.engine import SyncEngine
+from sync.tasks.store import TaskStore
+from sync.tasks.waits import WaitReason
+
+SLOW_MS: Final = 5_000  # a shorter wait for an agent is not worth two messages
+LOOKED_AT_MAX: Final = 256  # tasks of one agent; later ones are told when they have moved up
+
+
+@dataclass(eq=False, repr=False)
+class WaitReporter:
+    """A service: ``await nursery.start(reporter.run)``."""
+
+    mesh: SyncEngine
+    store: TaskStore
+    supervisor: Supervisor
+    _: KW_ONLY
+    asking: Callable[[], Iterable[bytes]]  # returns tasks that wait for an approval
+    is_held: Callable[[bytes], object]  # whether a task waits for `task resume`
+    clock: Callable[[], Moment]
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Tell senders of each change, until cancelled."""
+        task_status.started()
+        while True:
+            await wait_tick()
+            with contained("task.waits_not_told"):
+                self._report()
+
+    def _report(self) -> None:
+        waits: dict[bytes, WaitReason] = {}
+        for task_id in self.asking():
+            waits[task_id] = WaitReason.APPROVAL
+        for agent in self.supervisor.status():
+            waits = self._for_agent(agent) | waits
+        waits = {task_id: wait for task_id, wait in waits.items() if not self.is_held(task_id)}
+        notices = self.mesh.tasks.waits
+        if due := notices.due(waits):
+            with self.mesh.transaction():
+                self.mesh.after_commit(notices.tell(due, waits, self.clock()))
+
+    def _for_agent(self, agent: AgentStatus) -> dict[bytes, WaitReason]:
+        """Return the tasks that have waited long for the agent itself."""
+        received = self.store.received
+        if agent.condition is Condition.STOPPED or not received.queues(agent.name):
+            return {}  # the list of agents says that it is stopped
+        before_ms = self.clock().wall_ms - SLOW_MS
+        tasks = received.lasting(agent.name, before_ms=before_ms, limit=LOOKED_AT_MAX)
+        is_running = self.mesh.tasks.receiver.is_running
+        if agent.condition is not Condition.READY:
+            return dict.fromkeys(tasks, WaitReason.START)
+        return {task_id: WaitReason.QUEUE for task_id in tasks if not is_running(task_id)}

@@ -1,0 +1,78 @@
+"""Who may allow always from another node, and whose votes count as one."""
+
+import pytest
+import trio
+
+from akshi_mesh.config.model import ApprovalConfig
+from akshi_mesh.features.approvals.operations import AlwaysRule
+from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, answered, row, seen
+from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB
+
+SCOPE = "GET https://api.example.com"
+
+
+class Rules:
+    """Stands for runtime.toml."""
+
+    def __init__(self):
+        self.written = []
+
+    async def rule_for(self, _id):
+        return AlwaysRule("runtime.toml", "reader", "", "after", "low", SCOPE)
+
+    def write(self, *rule, **_shown):
+        self.written.append(rule)
+
+
+async def linked(nursery, *, is_device, takes_offers=True, **question):
+    net, rules = Net(), Rules()
+    host, other = net.site(NODE, BOB if is_device else ALICE), net.site(ALICE)
+    host.store = host.store.add(ALICE.public_key, approves=is_device)
+    host.takes_offers = takes_offers
+    host.service.rules, host.service.rule_for = rules, rules.rule_for
+    await nursery.start(host.service.run)
+    net.link(NODE, ALICE)
+    Asking(host, nursery, **question)
+    await trio.testing.wait_all_tasks_blocked()
+    return host, other, rules
+
+
+@pytest.mark.parametrize(
+    ("who", "offer", "scope"),
+    [
+        ({"is_device": False}, "", SCOPE),
+        ({"is_device": True, "takes_offers": False}, "", SCOPE),
+        ({"is_device": True, "quorum": 2}, "", SCOPE),
+        ({"is_device": True}, SCOPE, "POST https://elsewhere.example"),
+    ],
+)
+async def test_a_rule_that_was_not_offered_is_not_written(nursery, who, offer, scope):
+    host, other, rules = await linked(nursery, **who)
+    one = seen(other)
+    assert one.offer == offer
+    subject = one.approval.subject.hash
+    other.service.remote.answer(
+        one.peer, one.approval.id, approves=True, subject=subject, note="", always=scope
+    )
+    await trio.testing.wait_all_tasks_blocked()
+    assert (rules.written, row(host).votes) == ([], ())
+    assert "answer it once" in seen(other).refusal
+    assert seen(other).approves is None, "the question waits for the person again"
+
+
+async def test_the_owner_and_an_own_device_are_one_vote_of_a_quorum(nursery):
+    host, device, _ = await linked(nursery, is_device=True, quorum=2)
+    host.service.local.vote(row(host).id, str(NODE.did), approves=True, subject=None)
+    answered(device)
+    assert len(row(host).votes) == 1
+    assert "the owner has already approved" in seen(device).refusal
+
+
+def test_operators_are_found_by_name():
+    host = Net().site(NODE)
+    host.store = host.store.add(ALICE.public_key, petname="alice")
+    assert not host.service.is_entitled(str(ALICE.did))
+    host.service.change(ApprovalConfig(("alice", "carl")))
+    assert host.service.is_entitled(str(ALICE.did))
+    (warning,) = host.service.operators.warnings()
+    assert "'carl'" in warning

@@ -1,0 +1,74 @@
+"""An own device answers for the owner; a guest learns only that its task waits."""
+
+import json
+
+import pytest
+
+from akshi_mesh.features.approvals import operations
+from akshi_mesh.features.task import operations as tasks
+from tests.akshi_mesh.features.chat.world import Terminal
+from tests.promises import world
+from tests.promises.world import agent, wait_until
+
+WAITS = "it waits for an approval on server"
+
+
+@pytest.fixture(scope="module")
+def nodes():
+    with world.directory() as directory:
+        scribe = agent("scribe", "scribe", capabilities=["journal"], limits="workers = 1")
+        server = world.node(directory, "server", scribe + "[agents.approval]\njournal = true\n")
+        laptop, guest = world.node(directory, "laptop"), world.node(directory, "guest")
+        with world.running(server, laptop, guest):
+            own = server.must("invite", "--name", "laptop", "--own-device")
+            assert "may approve, deny and allow always" in own.err
+            other = server.must("invite", "--allow", "a2a:scribe", "--cap", "journal")
+            for node, line in ((laptop, own.out), (guest, other.out)):
+                assert node.join(line, "--name", "server").code == 0
+                node.wait_linked(server)
+            server.wait_agents_ready()
+            yield server, laptop, guest
+
+
+def pending(node):
+    return node.process.client.call(operations.list_)
+
+
+def test_a_guest_is_told_that_it_waits_and_nothing_of_the_request(nodes):
+    server, laptop, guest = nodes
+    call = guest.process.client.call
+    id = call(tasks.send, "server/scribe", "milk")["id"]
+    wait_until(lambda: call(tasks.get, id)["why"] == WAITS, "the reason")
+    assert WAITS in guest.must("why", id).out
+    steps = call(tasks.watch, id)
+    assert next(steps).event["text"] == WAITS
+    steps.close()
+    assert pending(guest) == []
+    assert "apr-" not in json.dumps(call(tasks.get, id))
+    wait_until(lambda: pending(laptop), "the request")
+    server.must("trust", "remove", "laptop", "--approves")
+    question = pending(laptop)[0]["id"]
+    laptop.must("approvals", "approve", question)
+    assert "approves" not in server.must("trust", "list").out
+    assert pending(server)[0]["votes"] == []
+    server.must("trust", "add", "laptop", "--approves")
+    laptop.type("approvals", "approve", question)  # else its node repeats the answer after 10 s
+    assert call(tasks.wait, id, wait_s=world.WAIT_S)["state"] == "TASK_STATE_COMPLETED"
+
+
+def test_the_laptop_allows_once_and_always_in_its_chat(nodes):
+    server, laptop, _ = nodes
+    with Terminal("chat", "server/scribe", "--home", str(laptop.home)) as terminal:
+        terminal.say("eggs")
+        for row in ("scribe on server wants to write", "text: eggs", "for     | you"):
+            terminal.see(row)
+        terminal.say("y", at="allow it? [y]es once, [a]lways")
+        assert not [row for row in terminal.rows if "did:key" in row or "sha256" in row]
+        terminal.say("salt")
+        terminal.say("a", at="allow it?")
+        terminal.see("runtime.toml on server")
+        terminal.say("y", at="write it?")
+        wait_until(lambda: not pending(server), "the vote")
+    assert 'allow = ["append"]' in server.process.config.read_text()
+    server.wait_event("config.reloaded")
+    assert laptop.ask("server/scribe", "rum")["state"] == "TASK_STATE_COMPLETED"
