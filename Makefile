@@ -14,6 +14,8 @@ TLC := .venv-agents/tlc/.installed
 VERIFY_JS := .venv-agents/verify/.installed
 PROMTOOL := .venv-agents/promtool
 NATS_SERVER := .venv-agents/nats-server
+CADDY := .venv-agents/caddy
+NTFY := .venv-agents/ntfy
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
@@ -21,7 +23,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server nftables model microvm test-microvm clean
+.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables model microvm test-microvm clean
 
 setup install: $(RUNTIME) ## install what a node needs into .venv
 
@@ -141,7 +143,7 @@ mutation: $(DEV) ## break that code, and require that a test fails
 
 # The tools without which some tests are skipped. One after the other: only one apt can run at a time.
 tools: ## install compilers, browser, broker and model for the tests
-	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server nftables java model
+	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables java model
 
 agents: $(AGENTS) rust ## rebuild the example agents, and compare their bytes
 	.venv-agents/bin/python -m examples.build --check
@@ -243,6 +245,30 @@ $(NATS_SERVER):
 	apt-get update -qq && cd $@.package && apt-get download -qq nats-server
 	dpkg-deb --extract $@.package/*.deb $@.package
 	cp $@.package/usr/sbin/nats-server $@
+	rm -r $@.package
+
+# Without these two, the story of the phone is skipped. Only the programs, as above.
+caddy: $(CADDY)
+ntfy: $(NTFY)
+
+$(CADDY):
+	mkdir -p $@.package
+	apt-get update -qq && cd $@.package && apt-get download -qq caddy
+	dpkg-deb --extract $@.package/*.deb $@.package
+	cp $@.package/usr/bin/caddy $@
+	rm -r $@.package
+
+# Debian 12 has no package of it.
+$(NTFY):
+	rm -rf $@.package && mkdir -p $@.package
+	@if (apt-get update -qq && cd $@.package && apt-get download -qq ntfy) 2>/dev/null; then \
+		dpkg-deb --extract $@.package/*.deb $@.package && cp $@.package/usr/bin/ntfy $@; \
+	elif conda=$$(command -v micromamba || command -v conda); then \
+		"$$conda" create -q -y -p "$(CURDIR)/$@.package/conda" --override-channels -c conda-forge ntfy && \
+		cp $@.package/conda/bin/ntfy $@; \
+	else \
+		echo "the story of the phone needs ntfy: install micromamba, or copy the program to $@"; \
+	fi
 	rm -r $@.package
 
 # Without it, the test with routers in network namespaces is skipped.

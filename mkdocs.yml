@@ -30,6 +30,7 @@ nav:
       - docs/howto/documents.md
       - docs/howto/local-model.md
       - docs/howto/dashboard.md
+      - docs/howto/phone.md
   - What agents can do:
       - docs/howto/inference.md
       - docs/howto/journal.md

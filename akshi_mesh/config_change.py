@@ -14,7 +14,7 @@ servers before `changing`: the next change waits for the block.
 import fcntl
 import os
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -88,6 +88,29 @@ def reloading(failure: type[OperatorError] = BadNews) -> Iterator[None]:
     except OperatorError as refusal:
         why = f"runtime.toml is written, but the node has not taken it: {refusal}"
         raise failure(why, hint=refusal.hint or "akshi-node reload") from refusal
+
+
+async def set_in_node(
+    path: Path, reload: Callable[[], Awaitable[object]], section: str, values: Mapping[str, object]
+) -> None:
+    """Set keys of a section, or remove those that are None, and let the running node take them.
+
+    Raises:
+        OperatorError: the result is not valid, or the node refuses it. The file is as it was.
+    """
+    import trio
+
+    def write() -> "ConfigEdit":
+        with changing(path) as edit:
+            for key, value in values.items():
+                if value is not None:
+                    edit.set((section, key), value)
+                elif edit.get((section, key)) is not None:
+                    edit.remove((section, key))
+        return edit
+
+    with undone_on_failure(await trio.to_thread.run_sync(write)):
+        await reload()
 
 
 def write_brokers(

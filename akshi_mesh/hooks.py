@@ -172,6 +172,8 @@ class NodeHooks:
         self.fetch_journal: Hook[[str], Awaitable[object]] = Hook()
         # The way to store a secret that the node has obtained itself.
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
+        # The address of the dashboard that notifications may name; empty if it has none that lasts.
+        self.dashboard_url: Hook[[], str] = Hook(str)
         # Yields what waits for a person, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
 

@@ -59,6 +59,7 @@ class Waiting:
     sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
     reason: str = ""  # such as "this tool may change things"
     parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
+    node: str = "self"  # or the DID of the node that asks
 
 
 class NodeContext(ABC):

@@ -5,6 +5,7 @@ a page looks at some rows, and the caller gives others a turn before the next pa
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
@@ -41,6 +42,7 @@ _UPDATED: Final = "coalesce(ended_ms, max(created_ms, progress_ms))"  # as in th
 CLIENT_ROWS: Final = 64  # to look at in one turn; with answers of 46 KB it takes 5 ms
 # The rows to look at in one turn, which takes 1 ms.
 WINDOW_ROWS: Final = 250
+OPEN_ROWS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,27 @@ class TaskLists:
         rows = _SENT_BRIEF if wanted.is_brief else SENT
         sql = f"SELECT number, {rows.columns} FROM tasks_sent WHERE {_SENT_WANTED}"
         return _page(self._database, "tasks_sent", sql, rows, wanted, limit=limit, below=below)
+
+    def open_of_owner(self, devices: Collection[bytes], limit: int) -> list[bytes]:
+        """Return the ids of the newest open tasks that a person has sent: here, or on `devices`.
+
+        Cost: it reads the indexes of open tasks, and the OPEN_ROWS latest of those sent.
+        """
+        rows = self._database.rows(
+            "SELECT id FROM tasks_sent WHERE number IN (SELECT number FROM tasks_sent"
+            " INDEXED BY tasks_sent_open WHERE ended_ms IS NULL ORDER BY number DESC LIMIT ?)"
+            " AND origin_task IS NULL AND client IS NULL ORDER BY number DESC LIMIT ?",
+            (OPEN_ROWS, limit),
+        )
+        found = [row[0] for row in rows]
+        for peer in devices:
+            rows = self._database.rows(
+                "SELECT id FROM tasks_received INDEXED BY tasks_received_open"
+                " WHERE finished_ms IS NULL AND peer = ? ORDER BY number DESC LIMIT ?",
+                (peer, limit - len(found)),
+            )
+            found += [row[0] for row in rows]
+        return found
 
     def made_by(self, origin_task: bytes, limit: int) -> list[SentTask]:
         """Return the tasks that a task of this node has sent, oldest first, without answers."""

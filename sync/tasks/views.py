@@ -1,6 +1,6 @@
 """Read-only queries about tasks: their state, and the reasons for it."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Literal, NamedTuple
 
@@ -217,6 +217,10 @@ class TaskViews:
             return Page([_view_sent(task) for task in sent.tasks], sent.below)
         received = self._lists.received(wanted, limit, below, besides=besides)
         return Page([self._view_received(task) for task in received.tasks], received.below)
+
+    def open_of_owner(self, devices: Collection[bytes], *, limit: int) -> Sequence[bytes]:
+        """Return the ids of the newest open tasks that a person has sent: here, or on `devices`."""
+        return self._lists.open_of_owner(devices, limit)
 
     def of_client(self, wanted: OfClient, before: Place) -> ClientTasks:
         """Return some of the tasks that a client has sent, the last updated first."""

@@ -4,14 +4,18 @@ import queue
 import shutil
 import threading
 import time
+from contextlib import closing
+from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.audit.reader import AuditReader
+from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.deploy import operations as deploy
 from akshi_mesh.features.grant import operations as grants
 from akshi_mesh.features.journal import operations as journals
@@ -26,7 +30,7 @@ from testnet.processes import NodeProcess, agent, mesh_journal
 from tests import forks
 from tests.faults.disk import Disk, OnDisk, node_on_a_disk
 from tests.forks import ForkedNode
-from tests.testnet.pair import conserved, is_linked, wait_until
+from tests.testnet.pair import conserved, is_linked, reserved_port, wait_until
 
 SCRIBE = mesh_journal("scribe") + mesh_journal("notes") + agent("scribe", capabilities=["journal"])
 WALKER = """import time, urllib.request
@@ -315,3 +319,26 @@ def test_an_answer_waits_for_room_and_stop_holds_its_task_on_a_full_disk(tmp_pat
         finally:
             answer.set()
             server.shutdown()
+
+
+def test_a_paired_browser_is_removed_on_a_full_disk_whether_the_node_runs_or_not() -> None:
+    with (
+        reserved_port() as free,
+        node_on_a_disk(
+            f'[dashboard]\npublic_url = "n.example"\nport = {free.getsockname()[1]}\n', kib=DISK_KIB
+        ) as (node, disk),
+    ):
+        node.launch()
+        node.wait_ready()
+        for name in ("phone", "tablet"):
+            link = node.client.call(dashboard.pair, name)
+            with closing(HTTPConnection("127.0.0.1", link.port, timeout=LIMIT_S)) as browser:
+                browser.request("GET", urlsplit(link.url).path, headers={"host": "n.example"})
+                assert browser.getresponse().status == 200
+        wait_until((disk.outside / "reserve").exists, LIMIT_S, "reserve")
+        _write_until_full(node, disk)
+        node.client.call(dashboard.remove, "phone")
+        node.kill()
+        disk.fill()
+        _typed(node, "dashboard", "remove", "tablet")
+        assert _typed(node, "dashboard", "list") == ""

@@ -566,6 +566,7 @@ def build(node: NodeContext) -> ApprovalService:
                     sentence=words.sentence,
                     reason=words.warning or words.reason,
                     parts=words.parts,
+                    node="self" if asked["name"] == "self" else asked["node"],
                 )
 
     service = ApprovalService(

@@ -1,9 +1,10 @@
-"""`dashboard` and `dashboard close`, as people type and read them."""
+"""`dashboard` and `dashboard pair|list|remove|close`, as people type and read them."""
 
 import getpass
 import os
 import sys
 import webbrowser
+from collections.abc import Sequence
 from html import escape
 from typing import Annotated
 
@@ -11,16 +12,20 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
-from akshi_mesh.cli.parameters import Option
+from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.features.dashboard import operations
-from akshi_mesh.features.dashboard.operations import DashboardLink
+from akshi_mesh.features.dashboard.operations import DashboardLink, PairedBrowser
 
 DISPLAYS = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 
 
 def register(app: click.Group) -> None:
     command(app, None)(dashboard)
+    command(app, "pair")(pair)
+    empty = "no browser is paired; pair one: akshi-node dashboard pair"
+    operation_command(app, operations.list_, output.table_of(_row, empty=empty))
+    operation_command(app, operations.remove, lambda done: output.print_lines(done["note"]))
     operation_command(app, operations.close, lambda done: output.print_lines(done["note"]))
 
 
@@ -47,9 +52,49 @@ def dashboard(
     if not only_print and not connection and _has_browser() and _open(session, link.url):
         output.note("opened in your browser; if it does not show the dashboard, open this link:")
     output.print_lines(link.url)
+    if not link.is_local and sys.stdout.isatty():
+        output.print_qr_code(link.url)
     if connection and link.is_local:
         output.note("this node runs on another machine; before you open the link, type there:")
         output.hint(_forwarding(link, connection))
+
+
+def pair(
+    session: Session,
+    name: Annotated[
+        str | None, Argument("NAME", help="Name for the browser; by default phone.")
+    ] = None,
+    *,
+    limited: Annotated[bool, Option(help="Let it use only chat and approvals.")] = False,
+    url: Annotated[
+        str | None,
+        Option(metavar="URL", help="Address of your proxy; kept as public_url in runtime.toml."),
+    ] = None,
+) -> None:
+    """Show a QR code that pairs your phone.
+
+    The browser that opens it stays logged in until you remove it. The code works once, for a
+    minute.
+
+    Example: akshi-node dashboard pair --url https://node.example.net --limited
+    """
+    link = session.call(operations.pair, name, is_limited=limited, public_url=url)
+    session.answer(link, text=link.url)
+    if session.as_json:
+        return
+    if sys.stdout.isatty():
+        output.print_qr_code(link.url)
+    rights = "chat and answer approvals" if limited else "do all that you can do on the dashboard"
+    output.note(f"open this on your phone within {link.seconds} s; that browser may then {rights}")
+
+
+def _row(browser: PairedBrowser) -> Sequence[str]:
+    return (
+        browser.name,
+        "chat and approvals" if browser.is_limited else "all pages",
+        browser.url,
+        f"used {output.when(browser.used_ms)}",
+    )
 
 
 def _has_browser() -> bool:

@@ -1,7 +1,7 @@
-"""Open the dashboard of a running node, and close it."""
+"""Open the dashboard of a running node, close it, and pair browsers with it."""
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Annotated
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.shapes import Done
@@ -24,6 +24,20 @@ class DashboardLink:
     is_local: bool
 
 
+@dataclass(frozen=True, slots=True)
+class PairedBrowser:
+    """A browser that stays logged in at `url`. If it `is_limited`, it has only chat and approvals.
+
+    `used_ms` is exact to ten minutes.
+    """
+
+    name: str
+    is_limited: bool
+    url: str
+    paired_ms: int
+    used_ms: int
+
+
 operations = Operations("dashboard")
 
 
@@ -33,9 +47,47 @@ async def open_(dashboard: "DashboardService") -> DashboardLink:
     return await dashboard.open()
 
 
+@operations.changes()
+async def pair(
+    dashboard: "DashboardService",
+    name: str | None = None,
+    *,
+    is_limited: bool = False,
+    public_url: str | None = None,
+) -> DashboardLink:
+    """Return a link that pairs the browser that opens it.
+
+    `public_url` is the address of a proxy; it is written into runtime.toml first.
+    """
+    return await dashboard.pair(name, is_limited=is_limited, public_url=public_url)
+
+
+@operations.reads(offline=True)
+async def list_(dashboard: "DashboardService") -> list[PairedBrowser]:
+    """List the paired browsers.
+
+    Example: akshi-node dashboard list
+    """
+    return dashboard.pairings.listed()
+
+
+@operations.changes(offline=True, urgent=True)
+async def remove(
+    dashboard: "DashboardService", name: Annotated[str, "Name of the browser."]
+) -> Done:
+    """Remove a paired browser; it is logged out at once.
+
+    Example: akshi-node dashboard remove phone
+    """
+    dashboard.pairings.remove(name)
+    return {"note": f"removed: {name} is logged out"}
+
+
 @operations.changes(urgent=True)
 async def close(dashboard: "DashboardService") -> Done:
     """Log all browsers out, and stop serving the dashboard.
+
+    Paired browsers are removed.
 
     Example: akshi-node dashboard close
     """

@@ -1,19 +1,26 @@
-"""Start and stop the dashboard of a running node."""
+"""Start and stop the dashboard of a running node, and pair browsers with it."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from importlib import import_module
 from typing import Any, NoReturn, Protocol
 
 import structlog
 import trio
 
-from akshi_mesh.api.errors import Unavailable
+from akshi_mesh.api.errors import BadRequest, Denied, Unavailable
 from akshi_mesh.api.server import Api
-from akshi_mesh.features.dashboard.config import DashboardConfig
+from akshi_mesh.config.model import Config
+from akshi_mesh.config_change import config_file, set_in_node
+from akshi_mesh.features.dashboard.config import PUBLIC_URL, DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.operations import DashboardLink
+from akshi_mesh.features.dashboard.pairings import BROWSERS, Pairings
+from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.stopped_node import StoppedNode
+from sandbox.pacing.signal import Signal
 
-TABLES = ()
+TABLES = (BROWSERS,)
 GATEWAY = "akshi_mesh.gateways.dashboard.server"
 log = structlog.get_logger()
 
@@ -21,8 +28,14 @@ log = structlog.get_logger()
 class Served(Protocol):
     """The dashboard while it is served."""
 
+    port: int
+
     def link(self) -> DashboardLink:
         """Return a new login link."""
+        ...
+
+    def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
+        """Return a new link that pairs a browser."""
         ...
 
 
@@ -34,15 +47,30 @@ class DashboardService:
         starts: True if the dashboard starts with the node.
         serve: serves it until cancelled, and reports a `Served`. It loads the pages, so it is
             called only if somebody wants them.
+        pairings: the browsers that stay logged in.
+        keep: writes keys of [dashboard], and lets the node take them.
     """
 
-    def __init__(self, config: DashboardConfig, *, starts: bool, serve: Callable[..., Any]) -> None:
-        self._config = config
+    def __init__(
+        self,
+        config: DashboardConfig,
+        *,
+        starts: bool,
+        serve: Callable[..., Any],
+        pairings: Pairings,
+        keep: Callable[[Mapping[str, object]], Awaitable[None]] | None = None,
+    ) -> None:
+        self.pairings = pairings
+        self._config = self._served_config = config
         self._starts = starts
         self._serve = serve
+        self._keep = keep
         self._lock = trio.Lock()
         self._served: Served | None = None
         self._scope = trio.CancelScope()
+        self._has_ended = trio.Event()
+        self._is_changed = Signal()
+        self._trouble = ""
 
     async def run(
         self, api: Api, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -50,51 +78,143 @@ class DashboardService:
         """Serve the pages of `api` whenever they are wanted, until cancelled."""
         self._api = api
         async with trio.open_nursery() as self._nursery:
-            if self._starts:
-                try:
-                    await self._start()
-                except Unavailable as failure:  # the node has more to do than to show itself
-                    log.warning("dashboard.failed", why=str(failure))
+            await self._follow()
             task_status.started()
-            await trio.sleep_forever()
+            while True:
+                await self._is_changed.wait()
+                self._is_changed.clear()
+                await self._follow()
         raise AssertionError("unreachable: it runs until it is cancelled")
+
+    def change(self, config: DashboardConfig, *, starts: bool) -> None:
+        """Follow another configuration. Only paired browsers stay logged in."""
+        if (config, starts) != (self._config, self._starts):
+            self._config, self._starts = config, starts
+            self._is_changed.notify()
+
+    def url(self) -> str:
+        """Return the address at which paired browsers find the pages, or an empty text."""
+        url = self._config.lasting_url(self._served.port if self._served else self._config.port)
+        return "" if url is None else url.origin
+
+    def warnings(self) -> list[str]:
+        """Return the reason why the pages are not served although they should be."""
+        return [f"the dashboard is not served: {self._trouble}"] if self._trouble else []
 
     async def open(self) -> DashboardLink:
         """Return a login link, and serve the dashboard if it is not served yet."""
         async with self._lock:
             return (await self._start()).link()
 
-    async def close(self) -> str:
-        """Stop serving the dashboard; this logs all browsers out."""
+    async def pair(
+        self, name: str | None, *, is_limited: bool, public_url: str | None
+    ) -> DashboardLink:
+        """Return a link that pairs a browser; with `public_url`, keep that address first.
+
+        Raises:
+            BadRequest: the name or the address is malformed.
+            Denied: the name is taken, or no browser would find the pages after a restart.
+        """
+        self.pairings.free_name(name)
+        if not self._config.enabled:
+            why = "the dashboard does not start with the node, so a browser would not find it"
+            raise Denied(why, hint="remove `enabled` from [dashboard]")
+        if public_url is not None:
+            try:
+                url = parse_public_url(public_url.strip())
+            except ValueError as malformed:
+                raise BadRequest(f"want {PUBLIC_URL}: {malformed}") from malformed
+            assert self._keep is not None, "the node runs"
+            await self._keep({"public_url": url.origin, "host": None})
+        if not self.url():
+            why = "only this machine reaches the dashboard; name the address of a proxy before it"
+            raise Denied(why, hint="akshi-node dashboard pair --url https://NAME")
         async with self._lock:
-            if self._served is None:
-                return "the dashboard was not open"
-            self._scope.cancel()
-            self._served = None
-            return "the dashboard is closed, and all browsers are logged out"
+            return (await self._start()).pairing_link(name, is_limited=is_limited)
+
+    async def close(self) -> str:
+        """Stop serving the dashboard, and log all browsers out, also the paired ones."""
+        async with self._lock:
+            was_served = self._served is not None
+            await self._stop()
+            names = [one.name for one in self.pairings.listed()]
+            self.pairings.remove(*names)
+        if not was_served and not names:
+            return "the dashboard was not open"
+        removed = f"; no longer paired: {', '.join(names)}" if names else ""
+        return f"the dashboard is closed, and all browsers are logged out{removed}"
+
+    async def _follow(self) -> None:
+        async with self._lock:
+            self._trouble = ""
+            if not self._starts:
+                await self._stop()
+                return
+            try:
+                await self._start()
+            except Unavailable as failure:  # the node has more to do than to show itself
+                self._trouble = str(failure)
+                log.warning("dashboard.failed", why=self._trouble)
 
     async def _start(self) -> Served:
+        if self._served_config != self._config:
+            await self._stop()
         if self._served is None:
+            self._served_config = self._config
             self._served = await self._nursery.start(self._run)
+            self._trouble = ""
         return self._served
 
+    async def _stop(self) -> None:
+        if self._served is not None:
+            self._served = None
+            self._scope.cancel()
+            with trio.CancelScope(shield=True):
+                await self._has_ended.wait()  # then its port is free
+
     async def _run(self, *, task_status: trio.TaskStatus[Served]) -> None:
-        with trio.CancelScope() as self._scope:
-            await self._serve(self._config, self._api, task_status=task_status)
+        has_ended = self._has_ended = trio.Event()
+        try:
+            with trio.CancelScope() as self._scope:
+                await self._serve(self._served_config, self._api, task_status=task_status)
+        finally:
+            has_ended.set()
 
 
 def build(node: NodeContext) -> DashboardService:
     """Construct the service of a running node."""
+    pairings = Pairings(node.database, node.audit, urgent=node.reserve.urgent)
 
     async def serve(
         config: DashboardConfig, api: Api, *, task_status: trio.TaskStatus[Served]
     ) -> None:
         # Import the pages only when somebody opens them: it takes 60 ms.
         server = await trio.to_thread.run_sync(import_module, GATEWAY)
-        await server.serve_dashboard(config, api, cleaned=node.cleaned, task_status=task_status)
+        await server.serve_dashboard(
+            config, api, cleaned=node.cleaned, pairings=pairings, task_status=task_status
+        )
 
-    config = node.config.section(DashboardConfig)
-    starts = DashboardConfig in node.config.sections and config.enabled
-    service = DashboardService(config, starts=starts, serve=serve)
+    def starts(config: Config) -> bool:
+        return DashboardConfig in config.sections and config.section(DashboardConfig).enabled
+
+    reload = partial(node.call, node_operations.reload)
+    service = DashboardService(
+        node.config.section(DashboardConfig),
+        starts=starts(node.config),
+        serve=serve,
+        pairings=pairings,
+        keep=partial(set_in_node, config_file(node.config, node.home), reload, "dashboard"),
+    )
+    node.follow(lambda new: service.change(new.section(DashboardConfig), starts=starts(new)))
+    node.hooks.dashboard_url.fill(service.url)
+    node.warnings.append(service.warnings)
     node.gateways.append(service.run)
     return service
+
+
+def build_offline(node: StoppedNode) -> DashboardService:
+    """Construct the service of a stopped node, which only lists and removes browsers."""
+    pairings = Pairings(node.database, node.audit)
+    return DashboardService(
+        DashboardConfig(), starts=False, serve=trio.sleep_forever, pairings=pairings
+    )

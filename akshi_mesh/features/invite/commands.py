@@ -88,9 +88,7 @@ def invite(
 def _print_ways(made: operations.NewInvitation) -> None:
     """Show the line as a QR code, and how the other node reaches this one."""
     if sys.stdout.isatty():
-        import segno
-
-        segno.make(made.line, error="l").terminal(compact=True, border=2)
+        output.print_qr_code(made.line)
     if made.is_local and made.through:
         output.note(
             "only this machine reaches the broker; for others, write its address in [mesh] brokers"

@@ -42,6 +42,8 @@ CHANGES_LIVE: Final = frozenset(
         "[proxy]",
         "[risk]",
         "[deploy]",
+        "[dashboard]",
+        "[notify]",
     }
 )
 
@@ -162,6 +164,8 @@ def _changed(
             if was != is_now and old[key] == new[key]:
                 lost, gained = ((), new[key]) if is_now == (written,) else (old[key], ())
                 yield ConfigChange(subject, "changed", key, lost, gained)
+        elif was != is_now and (subject, setting) == ("[notify]", "webhook"):
+            yield ConfigChange(subject, "changed", setting, (), ())  # its path is often a secret
         elif was != is_now:
             lost = tuple(text for text in was if text not in is_now)
             gained = tuple(text for text in is_now if text not in was)

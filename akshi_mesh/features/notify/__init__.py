@@ -1,1 +1,6 @@
-"""Tell a person that something waits for their answer."""
+"""Tell your phone when an agent waits for you.
+
+service.py    gathers what is new, and sends it
+message.py    the words of a message
+tasks.py      finds the tasks that ask back, and the long ones that end
+"""

@@ -1,7 +1,8 @@
 """The dashboard: pages about this node, for its owner.
 
 server.py      listens, checks each request, logs browsers in
-session.py     login links and sessions
+session.py     login links and sessions, also those of paired browsers
+proxied.py     the socket for a proxy
 view.py        what a page function gets
 refusals.py    the rule that would allow a refused call
 keys.py        stand-ins for the keys in a form that is shown again

@@ -11,6 +11,9 @@ rebinding.
 
 Browsers resolve the name to ::1 and to 127.0.0.1, and try ::1 first. So the dashboard listens at
 both, or another user could receive the login link at the other one.
+
+Behind a proxy, or with a certificate, the address lasts, and browsers can be paired. The cookie
+then travels only over TLS. The address comes from the configuration: no header of a proxy is read.
 """
 
 import pkgutil
@@ -18,7 +21,7 @@ import re
 import secrets
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, nullcontext
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -28,6 +31,7 @@ from urllib.parse import parse_qsl
 import structlog
 import trio
 from jinja2 import Environment
+from markupsafe import escape
 from starlette.datastructures import ImmutableMultiDict
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
@@ -37,13 +41,20 @@ from starlette.types import Receive, Scope, Send
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.errors import Refused
+from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.feature import has
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.dashboard.operations import DashboardLink
+from akshi_mesh.features.dashboard.pairings import Pairings
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.gateways.dashboard import pages
-from akshi_mesh.gateways.dashboard.session import LINK_S, BrowserSession, BrowserSessions
+from akshi_mesh.gateways.dashboard.proxied import listening_at
+from akshi_mesh.gateways.dashboard.session import (
+    LINK_S,
+    BrowserSession,
+    BrowserSessions,
+    NewPairing,
+)
 from akshi_mesh.gateways.dashboard.view import (
     Fields,
     Get,
@@ -55,6 +66,7 @@ from akshi_mesh.gateways.dashboard.view import (
 )
 from akshi_mesh.gateways.listen import PORTS_TRIED, listening, tls_of
 from akshi_mesh.http.server import answer_requests, answer_stranger
+from identity.errors import AkshiError
 from sandbox.pacing.rate import LoopShare, TokenBucket
 
 if has("peers", "operations"):
@@ -67,6 +79,15 @@ FIELDS_MAX: Final = 1_000
 CONNECTIONS_MAX: Final = 64
 NAME_BYTES: Final = 8  # other users of this machine must not guess it
 COOKIE: Final = "akshi"
+PUBLIC_COOKIE: Final = "__Host-akshi"  # which no other host of the same domain can set
+PAIRED_S: Final = 400 * 86_400  # the longest that browsers keep a cookie; each page renews it
+LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/logout")  # the routes of a limited pairing
+# The links of notifications. Each has an id, so that another site cannot open a page unasked.
+OPENED: Final = re.compile(
+    r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}"
+    r"|/chat/[\w@][\w:@.-]*/\w[\w.-]*\?c=[\w%.~-]+)",
+    re.ASCII,
+)
 CALLER: Final = Caller("dashboard", frozenset({EVERYTHING}))
 STATIC: Final = {
     "akshi.css": "text/css",
@@ -74,11 +95,14 @@ STATIC: Final = {
     "chat.js": "text/javascript",
     "upload.js": "text/javascript",
     "akshi.svg": "image/svg+xml",
+    "akshi.png": "image/png",
+    "akshi.webmanifest": "application/manifest+json",
 }
 HEADERS: Final = {
     "content-security-policy": (
         "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self';"
-        " connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+        " connect-src 'self'; manifest-src 'self'; form-action 'self';"
+        " base-uri 'none'; frame-ancestors 'none'"
     ),
     "x-frame-options": "DENY",
     "x-content-type-options": "nosniff",
@@ -96,6 +120,7 @@ async def serve_dashboard(
     api: Api,
     *,
     cleaned: Callable[[str], str],
+    pairings: Pairings | None = None,
     task_status: trio.TaskStatus["Dashboard"] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the dashboard until cancelled.
@@ -104,6 +129,7 @@ async def serve_dashboard(
         config: the address, the certificate and the limits.
         api: performs the operations that the pages call.
         cleaned: removes secrets from a text.
+        pairings: the browsers that stay logged in.
         task_status: gets the dashboard once it answers.
 
     Raises:
@@ -111,9 +137,15 @@ async def serve_dashboard(
     """
     tls = tls_of(config, "dashboard")
     found = await trio.to_thread.run_sync(templates, cleaned)
-    with listening(config, "dashboard", ports=PORTS_TRIED) as listeners:
-        dashboard = Dashboard(config, api, port=listeners[0].getsockname()[1], templates=found)
-        log.info("dashboard.open", address=f"{config.bind}:{dashboard.port}")
+    ports = PORTS_TRIED if config.public_url is None else 1  # a proxy knows only one
+    with (
+        listening_at(config.socket)
+        if config.socket
+        else listening(config, "dashboard", ports=ports)
+    ) as listeners:
+        port = config.port if config.socket else listeners[0].getsockname()[1]
+        dashboard = Dashboard(config, api, port=port, templates=found, pairings=pairings)
+        log.info("dashboard.open", address=config.socket or f"{config.bind}:{port}")
         task_status.started(dashboard)
         answer = partial(
             answer_requests,
@@ -137,6 +169,7 @@ class Dashboard:
         *,
         port: int,
         templates: Environment,
+        pairings: Pairings | None = None,
     ) -> None:
         self.port = port
         self._config = config
@@ -144,20 +177,31 @@ class Dashboard:
         self._scheme = "http" if config.tls_cert is None else "https"
         name = f"akshi-{secrets.token_hex(NAME_BYTES)}.localhost"
         self.host = config.host or (name if config.is_local else socket.gethostname().lower())
+        self._url, self._cookie = f"{self._scheme}://{self.host}:{port}", COOKIE
+        if (public := config.public_url) is not None:
+            self._scheme, self.host = public.scheme, public.netloc_host
+            self._url, self._cookie = public.origin, PUBLIC_COOKIE
         self._templates = templates
-        self._sessions = BrowserSessions(secrets.token_urlsafe, self._bucket)
+        self._pairings = pairings if config.lasting_url(port) else None
+        self._sessions = BrowserSessions(
+            secrets.token_urlsafe, self._bucket, self._pairings, self._url
+        )
         self._strangers = self._bucket(trio.current_time())
         self._pages = frozenset(route.path for route, _ in ROUTES if "GET" in (route.methods or ()))
 
-    def link(self) -> DashboardLink:
+    def pairing_link(self, name: str | None, *, is_limited: bool) -> DashboardLink:
+        """Return a new link that pairs a browser."""
+        return self.link(NewPairing(name, is_limited))
+
+    def link(self, pairing: NewPairing | None = None) -> DashboardLink:
         """Return a new login link."""
-        secret = self._sessions.make_link(trio.current_time())
+        secret = self._sessions.make_link(trio.current_time(), pairing)
         return DashboardLink(
-            url=f"{self._scheme}://{self.host}:{self.port}/login/{secret}",
+            url=f"{self._url}/login/{secret}",
             seconds=round(LINK_S),
             port=self.port,
             wanted_port=self._config.port,
-            is_local=self._config.is_local,
+            is_local=self._config.is_local and self._config.public_url is None,
         )
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -165,30 +209,34 @@ class Dashboard:
         with trio.move_on_after(REQUEST_S) as scope["akshi.limit"]:
             request = Request(scope, receive)
             is_live = "x-akshi-live" in request.headers
-            session = self._sessions.find(
-                _cookie_of(request), trio.current_time(), is_use=not is_live
-            )
-            response = await self._answer(request, session, is_live=is_live)
-            for header, value in HEADERS.items():
-                response.headers.setdefault(header, value)
-            if session is None:
-                await answer_stranger(response, request, send)
-            else:
-                await response(scope, receive, send)
+            cookie = _cookie_of(request, self._cookie)
+            session = self._sessions.find(cookie, trio.current_time(), is_use=not is_live)
+            with (
+                self._pairings.serving(session.paired.name, scope["akshi.limit"])
+                if self._pairings and session and session.paired
+                else nullcontext()
+            ):
+                response = await self._answer(request, session, cookie, is_live=is_live)
+                for header, value in HEADERS.items():
+                    response.headers.setdefault(header, value)
+                if session is None:
+                    await answer_stranger(response, request, send)
+                else:
+                    await response(scope, receive, send)
 
     def _bucket(self, now_s: float) -> TokenBucket:
         config = self._config
         return TokenBucket(burst=config.rate_limit_burst, per_s=config.rate_limit / 60, now_s=now_s)
 
     async def _answer(
-        self, request: Request, session: BrowserSession | None, *, is_live: bool
+        self, request: Request, session: BrowserSession | None, cookie: str, *, is_live: bool
     ) -> Response:
         if request.method not in {"GET", "POST"}:
             return Response(status_code=405)
         now_s, path = trio.current_time(), request.scope["path"]
         limit = self._strangers if session is None else session.requests
-        # Login links are exempt, so that other users cannot keep the owner out.
-        if not path.startswith("/login/") and not limit.take(now_s):
+        # Links come without the cookie. They are exempt, so that others cannot keep the owner out.
+        if not path.startswith(("/login/", "/open/")) and not limit.take(now_s):
             wait_s = str(round(limit.wait_s(now_s)) + 1)
             return PlainTextResponse("too many requests\n", 429, {"retry-after": wait_s})
         if _host_of(request) != self.host:
@@ -201,19 +249,27 @@ class Dashboard:
         if path.startswith("/login/"):
             if "sec-purpose" in request.headers:  # a prefetch of the browser
                 return Response(status_code=503)
-            return self._log_in(path.removeprefix("/login/"), _cookie_of(request), now_s)
+            return self._log_in(path.removeprefix("/login/"), cookie, now_s)
+        query = request.scope["query_string"].decode("ascii", "replace")
+        if opened := OPENED.fullmatch(f"{path}?{query}" if query else path):
+            return self._lead_to(opened[1])
         if session is None:
             return self._closed(403)
-        return await self._page(request, session, is_live=is_live)
+        response = await self._page(request, session, is_live=is_live)
+        if session.paired is not None and not is_live:
+            self._set_cookie(response, cookie, session)
+        return response
 
     def _is_ours(self, request: Request) -> bool:
         """Return True if a page of this dashboard sent the request."""
         origin = f"{self._scheme}://{request.headers.get('host', '')}"
-        return request.headers.get("origin") == origin
+        return request.headers.get("origin") == (self._url if self._config.public_url else origin)
 
     def _closed(self, status: int, why: str = "") -> Response:
         """Return what everybody may see; it says nothing about the node."""
-        html = self._templates.get_template("closed.j2").render(why=why, to="")
+        html = self._templates.get_template("closed.j2").render(
+            why=why, to="", can_pair=self._pairings is not None
+        )
         return html_response(html, status=status)
 
     def _log_in(self, secret: str, cookie: str, now_s: float) -> Response:
@@ -222,12 +278,30 @@ class Dashboard:
         except Refused as refused:
             log.warning("dashboard.refused", why=str(refused))
             return self._closed(403, str(refused))
-        # Not a redirect: after a click in another program, browsers would not send the cookie.
-        response = html_response(self._templates.get_template("closed.j2").render(why="", to="/"))
-        response.set_cookie(
-            COOKIE, cookie, httponly=True, samesite="strict", secure=self._scheme == "https"
-        )
+        except (OperatorError, AkshiError) as failure:
+            log.warning("dashboard.refused", why=str(failure))
+            return self._closed(503, "The node could not store this. Its log says why.")
+        response = self._lead_to("/")
+        self._set_cookie(response, cookie, self._sessions.find(cookie, now_s, is_use=False))
         return response
+
+    def _lead_to(self, path: str) -> Response:
+        """Return a page that goes on to `path`, and gives no right.
+
+        Not a redirect: after a click in another program, browsers would not send the cookie.
+        """
+        to = escape(path)  # a text would be searched for secrets, which would confirm a guess
+        return html_response(self._templates.get_template("closed.j2").render(why="", to=to))
+
+    def _set_cookie(self, response: Response, cookie: str, session: BrowserSession | None) -> None:
+        response.set_cookie(
+            self._cookie,
+            cookie,
+            max_age=PAIRED_S if session and session.paired else None,
+            httponly=True,
+            samesite="strict",
+            secure=self._scheme == "https",
+        )
 
     async def _page(self, request: Request, session: BrowserSession, *, is_live: bool) -> Response:
         """Return the page for a browser that is logged in, or the reason of a refusal as a page."""
@@ -237,7 +311,12 @@ class Dashboard:
         except BadRequest as malformed:
             return PlainTextResponse(f"{malformed}\n", 400)
         here, route, path = _find(ROUTES, request.scope)
-        has_peers = has("peers", "operations")
+        shown = self._pages
+        if session.is_limited:
+            shown = frozenset(filter(LIMITED.fullmatch, shown))
+            if not LIMITED.fullmatch(here):
+                route = Get(here, _start_of_limited if here == "/" else _not_for_limited)
+        has_peers = has("peers", "operations") and not session.is_limited
         known = await self._api.call(CALLER, peers_operations.pending) if has_peers else []
         view = View(
             path,
@@ -248,7 +327,7 @@ class Dashboard:
             body=request.stream,
             here=here,
             is_live=is_live,
-            pages=self._pages,
+            pages=shown,
             api=self._api,
             caller=CALLER,
             session=session,
@@ -312,6 +391,16 @@ async def _nothing_here(view: View) -> Response:  # noqa: ARG001 - as every page
     raise NotKnown("there is no such page")
 
 
+async def _start_of_limited(view: View) -> Response:
+    has_chat = "/chat" in view.pages and not view.waiting["/approvals"]
+    return view.go("/chat" if has_chat else "/approvals", flash=view.session.flash)
+
+
+async def _not_for_limited(view: View) -> Response:  # noqa: ARG001 - as every page
+    why = "this browser is paired only for chat and approvals"
+    raise Denied(why, hint="akshi-node dashboard pair")
+
+
 def _static(name: str) -> Response:
     if name not in STATIC:
         return Response(status_code=404)
@@ -320,14 +409,14 @@ def _static(name: str) -> Response:
     return Response(static_file(name), headers=headers, media_type=STATIC[name])
 
 
-def _cookie_of(request: Request) -> str:
+def _cookie_of(request: Request, name: str) -> str:
     """Return the value of our cookie, or an empty text.
 
     `request.cookies` takes seconds for a long value in quotes before Python 3.11.10 and 3.12.6
     (CVE-2024-7592). Ours has no quotes.
     """
     cookies = f"; {request.headers.get('cookie', '')}"
-    _, found, rest = cookies.rpartition(f"; {COOKIE}=")
+    _, found, rest = cookies.rpartition(f"; {name}=")
     return rest.partition(";")[0] if found else ""
 
 

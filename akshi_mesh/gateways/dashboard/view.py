@@ -128,12 +128,13 @@ class View:
     def waiting(self) -> dict[str, int]:
         """Count what waits for the owner, by the path of the page that shows it."""
         offers = sum(len(peer["offers"]) for peer in self.node["peers"])
-        return {
+        counts = {
             "/approvals": self.node["approvals_waiting"],
             "/agents": sum(bool(agent["hint"]) for agent in self.node["agents"]),
             "/tasks": self.node["tasks_held"],
             "/peers": len(self.knocks) + offers,
         }
+        return {path: count if path in self.pages else 0 for path, count in counts.items()}
 
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
@@ -156,6 +157,7 @@ class View:
             here=self.here,
             pages=self.pages,
             csrf_token=self.session.csrf,
+            paired=self.session.paired,
             flash=flash,
             is_answer=bool(self.form),
             **{"typed": self.form, "problem": self.problem, **data},

@@ -137,6 +137,8 @@ def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
     code, facts = line["code"].replace("-", " "), line["facts"]
     subject = facts.get("subject", "")
     match line["event"]:
+        case "trust" if code.startswith("browser "):
+            return f"{code.removeprefix('browser ')} the browser {subject}"
         case "trust":
             rights = ", ".join(map(right, facts.get("rights", "").split()))
             who = names.get(subject, "…" + subject[-8:])

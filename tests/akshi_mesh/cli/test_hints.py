@@ -193,6 +193,7 @@ RUNNING = {  # in this order
     "client list": "client list",
     "config check": "config check",
     "dashboard": "dashboard --print",
+    "dashboard list": "dashboard list",
     "doctor": "doctor",
     "fsck": "fsck",
     "trust add DID": f"trust add {STRANGER}",
@@ -225,6 +226,9 @@ RUNNING = {  # in this order
     "secrets set X --endpoint https://HOST/PATH": "secrets set token --endpoint https://host/path",
     "secrets set NAME": "secrets set token",
     "secrets set X": "secrets set token",
+    "secrets set notify --endpoint X --agent X": (
+        "secrets set notify --endpoint https://host --agent notify"
+    ),
     "secrets list": "secrets list",
     "reload": "reload",
     "schedule list": "schedule list",
@@ -363,6 +367,10 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "run --listen HOST:PORT --keep": "tests/akshi_mesh/cli/test_keep.py",
     "run --detach": "tests/akshi_mesh/process/test_background.py",
     "run -c X --detach": "tests/akshi_mesh/features/node/test_restart.py",
+    "dashboard pair": "tests/stories/test_phone.py",
+    "dashboard pair --url https://NAME": "tests/stories/test_phone.py",
+    "dashboard remove X": "tests/stories/test_phone.py",
+    "notify set --ntfy URL": "tests/stories/test_phone.py",
     "secrets set proxy": "tests/akshi_mesh/features/proxy/test_service.py",
     "service install": "tests/akshi_mesh/features/service/test_commands.py",
     "service remove": "tests/akshi_mesh/features/service/test_commands.py",

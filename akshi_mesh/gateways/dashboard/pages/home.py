@@ -18,7 +18,7 @@ from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
-from akshi_mesh.gateways.dashboard.view import Get, Post, View
+from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import happening
 
 if has("spend", "operations"):
@@ -128,9 +128,4 @@ def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> It
         yield Health("fine", "/audit", "Audit log", " verified")
 
 
-async def log_out(view: View) -> Response:
-    view.session.has_ended = True
-    return view.go("/")
-
-
-ROUTES = (Get("/", home), Post("/logout", log_out))
+ROUTES = (Get("/", home),)

@@ -109,9 +109,13 @@ const refresh = async () => {
   } catch {
     return show("offline", true);
   }
-  show("offline", answer.status === 421); // another node has taken its port
-  show("locked", answer.status === 403 && !answer.headers.has("X-Akshi-Page"));
-  if (!answer.headers.has("X-Akshi-Page")) {
+  const isOurs = answer.headers.has("X-Akshi-Page");
+  // Another node has taken its port, or a proxy answers in its place.
+  show("offline", answer.status === 421 || (answer.status >= 502 && !isOurs));
+  const isLocked = answer.status === 403 && !isOurs;
+  if (isLocked && document.body.dataset.paired !== undefined) return location.reload(); // it was removed
+  show("locked", isLocked);
+  if (!isOurs) {
     pause = answer.status === 304 ? Math.min(PAUSE_MAX_MS, pause + 500) : PAUSE_MAX_MS;
     return;
   }

@@ -133,7 +133,7 @@ async def test_change_is_checked_then_recorded_then_applied() -> None:
         (CLERK, "note", ["check"]),
         (CLERK + '[mesh]\nlisten = "off"\n', "", []),
         (CLERK + '[sandbox]\nminimum = "process"\n', "", []),
-        (CLERK + "[dashboard]\n", "", []),
+        (CLERK + "[clients]\n", "", []),
     ],
 )
 async def test_nothing_is_applied_if_a_part_cannot_be(

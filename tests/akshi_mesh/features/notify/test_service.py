@@ -13,9 +13,9 @@ import pytest
 import trio
 
 from akshi_mesh.errors import Unreachable
-from akshi_mesh.features.notify import service
 from akshi_mesh.features.notify.config import NotifyConfig
-from akshi_mesh.features.notify.service import ANSWER_S, Notice, NotifyService
+from akshi_mesh.features.notify.message import TEXT_CHARS_MAX, News, Notice, notice_of
+from akshi_mesh.features.notify.service import ANSWER_S, NotifyService
 from akshi_mesh.node_context import Waiting
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.rules.endpoint import Url
@@ -24,8 +24,8 @@ from tests.promises import world
 Sent = list[Notice]
 
 
-def question(number: int, what: str = "journal.append", *, is_open: bool = True) -> Waiting:
-    return Waiting(f"apr-{number}", "clerk", "self", what, is_open)
+def question(number: int, what: str = "write", *, is_open: bool = True) -> Waiting:
+    return Waiting(f"apr-{number}", "clerk", "self", "", is_open, f"clerk wants to {what}")
 
 
 async def run_with(
@@ -46,7 +46,7 @@ async def run_with(
             sent(message)
 
     notify = Scripted(
-        NotifyConfig(desktop=True),
+        NotifyConfig(desktop=True, name="server"),
         scripted,
         secrets=cast(Any, None),
         cleaned=lambda text: text.replace("hunter2", "[secret]"),
@@ -63,7 +63,7 @@ async def test_questions_that_come_together_are_one_message(
     await run_with([question(1), question(2), 60.0, question(3)], sent.append, for_s=300)
     assert [message.title for message in sent] == ["2 questions", "clerk asks"]
     assert sent[0].ids == ("apr-1", "apr-2")
-    assert sent[1].text == "clerk on self: journal.append"
+    assert sent[1].text == "server: clerk wants to write"
 
 
 async def test_answered_question_is_not_sent_and_an_open_one_only_once(
@@ -104,8 +104,8 @@ async def test_message_holds_no_secret_and_no_control_character(
     sent: Sent = []
     await run_with([question(1, "a\x1b[2J\nhunter2" + 5_000 * "x")], sent.append, for_s=60)
     (message,) = sent
-    assert message.text.startswith("clerk on self: a [2J [secret]xx")
-    assert len(message.text) < service.TEXT_CHARS_MAX + 30
+    assert message.text.startswith("server: clerk wants to a [2J [secret]xx")
+    assert len(message.text) < TEXT_CHARS_MAX + 30
 
 
 async def test_name_that_a_peer_gives_its_agent_is_one_printable_line(
@@ -115,7 +115,7 @@ async def test_name_that_a_peer_gives_its_agent_is_one_printable_line(
     sent: Sent = []
     await run_with([Waiting("apr-1", "a\0\r\nb", "bob", "x", is_open=True)], sent.append, for_s=60)
     assert [(message.title, message.text) for message in sent] == [
-        ("a   b asks", "a   b on bob: x")
+        ("a   b asks", "server: a   b on bob: x")
     ]
 
 
@@ -228,3 +228,22 @@ def test_running_node_tells_a_webhook_that_its_agent_asks(receiver: Receiver) ->
     told = json.loads(body)
     assert told["title"] == "scribe asks"
     assert told["ids"] == [waiting["id"]]
+    assert "scribe wants to" in told["text"]
+    assert told["url"] == "", "the name of a local dashboard is for the owner's browser alone"
+    assert "\n" not in told["text"], "the values are sent only with `details`"
+
+
+def test_the_link_leads_to_a_request_and_the_text_stays_below_the_limit_of_ntfy():
+    ends = [News("end", f"{n}", "a", "𝔞" * 500, f"/tasks/{n}") for n in range(20)]
+    news = [*ends, News("approval", "apr-1", "a", "a wants to", "/approvals/self/apr-1")]
+    notice = notice_of(news, node="server", dashboard="https://n.example", cleaned=str)
+    assert notice.link == "https://n.example/open/approvals/self/apr-1"
+    assert notice.text.endswith(f"…\n{notice.link}")
+    assert len(notice.text.encode()) < 4_096
+    assert (notice.title, notice.ids) == ("21 things for you", ("apr-1",))
+
+
+def test_a_value_keeps_its_lines_and_none_looks_like_a_line_of_the_node():
+    news = News("approval", "apr-1", "a", "a wants to", "/", (("text", "milk\nserver: \x1bok"),))
+    notice = notice_of([news], node="server", dashboard="", cleaned=str)
+    assert notice.text == "server: a wants to\n  text: milk\n    server:  ok"

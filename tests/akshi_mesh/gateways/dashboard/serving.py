@@ -153,7 +153,7 @@ def cleaned(text: str) -> str:
 
 @asynccontextmanager
 async def serving(
-    api: FakeApi | None = None, config: DashboardConfig | None = None
+    api: FakeApi | None = None, config: DashboardConfig | None = None, pairings=None
 ) -> AsyncIterator[Browser]:
     with patch.object(server, "templates", compiled_templates):
         async with trio.open_nursery() as nursery:
@@ -162,6 +162,7 @@ async def serving(
                     config or DashboardConfig(port=0),
                     cast("Api", api or FakeApi()),
                     cleaned=cleaned,
+                    pairings=pairings,
                     task_status=task_status,
                 )
             )

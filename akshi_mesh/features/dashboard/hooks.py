@@ -1,0 +1,20 @@
+"""Remove the paired browsers when a backup is restored."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from akshi_mesh.hooks import HomeHooks
+    from sync.storage.database import Database
+
+
+def fill(hooks: HomeHooks) -> None:
+    """Offer the function below."""
+    hooks.on_restore.append(_remove_browsers)
+
+
+def _remove_browsers(database: Database) -> None:
+    from akshi_mesh.features.dashboard.pairings import remove_all
+
+    remove_all(database)

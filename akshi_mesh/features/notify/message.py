@@ -1,0 +1,82 @@
+"""Write one message about everything that is new. No I/O in here."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from akshi_mesh.features.notify.config import Event
+
+TEXT_CHARS_MAX: Final = 400  # of a sentence, or of a value
+NAMED_MAX: Final = 10  # events in one text; the others are counted
+TEXT_BYTES_MAX: Final = 3_000  # with the link, below the 4,096 from which ntfy makes a file of it
+_TITLES: Final = {"approval": "asks", "question": "asks back", "end": "is done"}
+
+
+@dataclass(frozen=True, slots=True)
+class News:
+    """Something that a person should know.
+
+    Attributes:
+        id: of the request or of the task.
+        who: the name of the agent.
+        sentence: such as "clerk wants to write into its journal".
+        path: of the page of the dashboard that shows it.
+        parts: the named values of a request.
+    """
+
+    kind: Event
+    id: str
+    who: str
+    sentence: str
+    path: str
+    parts: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Notice:
+    """One message to a person. `ids` are of requests; `link` may be empty."""
+
+    title: str
+    text: str
+    ids: tuple[str, ...]
+    task_ids: tuple[str, ...] = ()
+    link: str = ""
+
+
+def notice_of(
+    news: Sequence[News], *, node: str, dashboard: str, cleaned: Callable[[str], str]
+) -> Notice:
+    """Return the message about `news`, without secrets and control characters.
+
+    Args:
+        news: not empty. The link leads to the first request, or else to the first of the rest.
+        node: the name of this node.
+        dashboard: its address, or empty.
+        cleaned: removes secrets from a text.
+    """
+
+    def short(text: str) -> str:
+        return _printable(cleaned(text))
+
+    news = sorted(news, key=lambda one: one.kind != "approval")
+    ids = tuple(one.id for one in news if one.kind == "approval")
+    title = f"{len(news)} {'questions' if len(ids) == len(news) else 'things for you'}"
+    lines = [f"{node}: {short(one.sentence)}" for one in news[:NAMED_MAX]]
+    if len(news) == 1:
+        title = f"{short(news[0].who)} {_TITLES[news[0].kind]}"  # a peer writes that name, too
+        for name, value in news[0].parts:  # indented, so that no value looks like our own line
+            shown = "\n    ".join(map(_printable, cleaned(value).split("\n")))
+            lines.append(f"  {short(name) or 'request'}: {shown}")
+    if len(news) > NAMED_MAX:
+        lines.append(f"and {len(news) - NAMED_MAX} more")
+    text = "\n".join(lines)
+    if len(text.encode()) > TEXT_BYTES_MAX:
+        text = text.encode()[:TEXT_BYTES_MAX].decode(errors="ignore") + "…"
+    link = f"{dashboard}/open{news[0].path}" if dashboard else ""
+    task_ids = tuple(one.id for one in news if one.kind != "approval")
+    return Notice(title, f"{text}\n{link}" if link else text, ids, task_ids, link)
+
+
+def _printable(text: str) -> str:
+    shown = "".join(letter if letter.isprintable() else " " for letter in text[:TEXT_CHARS_MAX])
+    return shown + "…" * (len(text) > TEXT_CHARS_MAX)

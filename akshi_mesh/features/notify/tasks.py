@@ -1,0 +1,91 @@
+"""Find the owner's tasks that ask back, and those that end after a long time.
+
+They are the tasks that the owner has sent here, and those that came from a device of the owner: the
+laptop may be closed by then. Tasks that agents and programs send are left out.
+"""
+
+import json
+from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Final
+from urllib.parse import quote
+
+from akshi_mesh.features.notify.config import Event
+from akshi_mesh.features.notify.message import News
+from identity.keys import Did
+from sync.errors import UnknownTask
+from sync.tasks.conversations import sent_conversation
+from sync.tasks.states import TaskState
+from sync.tasks.views import TaskView, TaskViews
+
+WATCHED_MAX: Final = 64  # of the newest open tasks; one look at them takes some milliseconds
+CONTEXT_CHARS_MAX: Final = 200  # of a conversation's name in a link
+
+
+@dataclass(eq=False)
+class TaskNews:
+    """Compares the open tasks with those of the last look.
+
+    Attributes:
+        views: the tasks of this node.
+        me: its key.
+        devices: returns the keys of the owner's other nodes.
+        name_of: returns the name of a node.
+    """
+
+    views: TaskViews
+    _: KW_ONLY
+    me: bytes
+    devices: Callable[[], Collection[bytes]]
+    name_of: Callable[[bytes], str]
+    _asked: dict[bytes, str] = field(default_factory=dict)  # open tasks, with their question's id
+
+    def look(self, *, long_s: float) -> Iterator[tuple[News, bool]]:
+        """Yield what has changed, each with True; or with False if a question is over."""
+        before, self._asked = self._asked, {}
+        open_ids = self.views.open_of_owner(self.devices(), limit=WATCHED_MAX)
+        for task_id in dict.fromkeys((*before, *open_ids)):
+            with suppress(UnknownTask):  # it was deleted
+                view = self.views.get(task_id)
+                question = self.views.question(view)
+                asked = question.id if question else ""
+                if task_id in open_ids:
+                    self._asked[task_id] = asked
+                if asked != before.get(task_id, ""):
+                    if before.get(task_id):
+                        yield self._news("question", view, ""), False
+                    if question:
+                        said = f"asks you: {_text_of(question.message)}"
+                        yield self._news("question", view, said), True
+                if _is_long(view, long_s):
+                    how = (
+                        "has finished" if view.state is TaskState.COMPLETED else "could not finish"
+                    )
+                    yield self._news("end", view, f"{how} “{view.title}”"), True
+
+    def _news(self, kind: Event, view: TaskView, said: str) -> News:
+        is_here = view.role == "received" or view.peer == self.me
+        who = view.agent if is_here else f"{view.agent} on {self.name_of(view.peer)}"
+        return News(kind, view.id.hex(), view.agent, f"{who} {said}", self._path(view))
+
+    def _path(self, view: TaskView) -> str:
+        """Return the page of the task's conversation, where one can reply; else its own page."""
+        target, name = view.pool or view.peer, view.context_id
+        key = sent_conversation(target, view.agent, name, None).key
+        is_kept = view.role == "sent" and self.views.conversations.get(key) is not None
+        if not is_kept or len(name) > CONTEXT_CHARS_MAX:
+            return f"/tasks/{view.id.hex()}"
+        node = self.name_of(target) if view.pool or target == self.me else Did(target)
+        return f"/chat/{node}/{view.agent}?c={quote(name, '')}"
+
+
+def _is_long(view: TaskView, long_s: float) -> bool:
+    """Return True if the task has ended after `long_s`, and nobody has cancelled it."""
+    if view.ended_ms is None or view.state is TaskState.CANCELED:
+        return False
+    return view.ended_ms - view.created_ms >= long_s * 1_000
+
+
+def _text_of(message: str) -> str:
+    return " ".join(part["text"] for part in json.loads(message)["parts"] if "text" in part)
