@@ -11,6 +11,7 @@ from typing import ClassVar, Final, Literal, get_args
 
 from identity.cid import is_wasm_cid
 from identity.trust import Capability, matches
+from sandbox.builtin import ASSISTANT, PYTHON
 from sandbox.errors import MalformedInput
 from sandbox.formats.a2a.profile import SKILLS_MAX, Profile, Skill
 from sandbox.pacing.rate import Rate
@@ -235,6 +236,7 @@ NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3
 WORKERS_MAX = 8
 QUEUE_MAX = 4_096
 # Measured: 3.8 to 4.9 million units a millisecond, so about 2.5 s of one core.
+INSTRUCTIONS_CHARS_MAX: Final = 16_000  # each prompt has them
 FUEL_DEFAULT = 10_000_000_000
 FUEL_MAX = 2**63 - 1  # the largest number in a signed 64-bit field of a frame
 WALL_CLOCK_S_MAX = 24 * 3600.0
@@ -305,6 +307,8 @@ class AgentSpec:
     a2a_port: int = 0  # if the program is an A2A server, the port on its own loopback
     url: str = ""  # of the A2A server that does the work; then the `source` is A2A_SERVER
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
+    instructions: str = field(default="", metadata=HASHED_IF_SET)  # of the built-in assistant
+    model: str = field(default="", metadata=HASHED_IF_SET)  # likewise: the name of a route
     description: str = field(default="", metadata=HASHED_IF_SET)
     skills: tuple[str | Skill, ...] = field(default=(), metadata=HASHED_IF_SET)  # a text is a name
     labels: LabelRules | None = field(default=None, metadata=HASHED_IF_SET)
@@ -346,6 +350,7 @@ class AgentSpec:
         self._check_filesystem()
         self._check_peers()
         self._check_skills()
+        self._check_builtin()
 
     @property
     def profile(self) -> Profile:
@@ -445,6 +450,15 @@ class AgentSpec:
             raise self._malformed("skills", f"more than {SKILLS_MAX} skills")
         if any(isinstance(skill, str) and not skill.strip() for skill in self.skills):
             raise self._malformed("skills", "a skill wants a name")
+
+    def _check_builtin(self) -> None:
+        for key, value in (("instructions", self.instructions), ("model", self.model)):
+            if value and self.builtin != ASSISTANT:
+                raise self._malformed(key, f'only an agent with builtin = "{ASSISTANT}" has this')
+        if len(self.instructions) > INSTRUCTIONS_CHARS_MAX:
+            raise self._malformed("instructions", f"more than {INSTRUCTIONS_CHARS_MAX} characters")
+        if self.builtin == PYTHON and (self.capabilities or self.mcp_servers):
+            raise self._malformed("builtin", "it runs the code of a model, so it can have no right")
 
     def _check_peers(self) -> None:
         if len(self.peers_allowed) > ALLOWED_MAX:

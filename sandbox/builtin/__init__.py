@@ -13,6 +13,9 @@ from typing import Final
 from identity.trust import Capability
 
 FOLDER: Final = Path(__file__).parent
+ASSISTANT: Final = "assistant"
+PYTHON: Final = "python"
+PYTHON_ADDRESS: Final = f"self/{PYTHON}"  # an assistant that may ask it has the tool `run_python`
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +35,7 @@ class Builtin:
 
 
 BUILTINS: Final[Mapping[str, Builtin]] = {
-    "assistant": Builtin(
+    ASSISTANT: Builtin(
         "Talks with you, and uses the tools that you give it.",
         {Capability.INFERENCE: "ask your model", Capability.MCP: "use the tools that you add"},
     ),
@@ -46,5 +49,11 @@ BUILTINS: Final[Mapping[str, Builtin]] = {
         libraries=("pypdf",),
         # It reads for up to ten minutes, and reports its progress only between two pages.
         limits=(("fuel", 10**13), ("wall_clock_s", 300.0), ("database_mb", 2_048)),
+    ),
+    PYTHON: Builtin(
+        "Runs the Python that you send, without any right, and returns what it prints.",
+        {},
+        # Its code is a model's, so a loop that makes host calls must end, too.
+        limits=(("renews_fuel", False), ("renews_clock", False)),
     ),
 }

@@ -206,6 +206,15 @@ class PackagePreview:
 
 
 @dataclass(frozen=True, slots=True)
+class AssistantSettings:
+    """The settings of a built-in assistant; an empty text is the default."""
+
+    instructions: str
+    model: str
+    python: bool
+
+
+@dataclass(frozen=True, slots=True)
 class InstalledAgent:
     """An agent after `add`, `update` or `rollback`; it `lacks` what only its package wants."""
 
@@ -505,10 +514,18 @@ async def add_builtin(
     inherit: bool = False,
     labels: bool = False,
     approval_s: int | None = None,
+    instructions: str | None = None,
+    model: str | None = None,
+    python: bool = False,
 ) -> InstalledAgent:
-    """Add an agent that comes with the node, such as `documents`, with the rights that it needs."""
+    """Add an agent that comes with the node, such as `documents`, with the rights that it needs.
+
+    The last three arguments are for `assistant`, as in `configure`.
+    """
+    from akshi_mesh.features.agents.changes.assistant import AssistantChange
     from akshi_mesh.features.agents.changes.create import from_builtin
 
+    change = AssistantChange(instructions, model, python or None)
     return await agents.local.run(
         from_builtin,
         builtin,
@@ -518,7 +535,37 @@ async def add_builtin(
         inherits=inherit,
         labels=labels,
         approval_s=approval_s,
+        change=change,
     )
+
+
+@operations.reads()
+async def settings(agents: "AgentService", name: str) -> AssistantSettings | None:
+    """Return the settings of a built-in assistant; nothing for another agent."""
+    from akshi_mesh.features.agents.changes.assistant import settings_of
+    from sandbox.builtin import ASSISTANT
+
+    spec = agents.specs.get(name)
+    return settings_of(spec) if spec and spec.builtin == ASSISTANT else None
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def configure(
+    agents: "StoppedAgents",
+    name: str,
+    *,
+    instructions: str | None = None,
+    model: str | None = None,
+    python: bool | None = None,
+) -> AssistantSettings:
+    """Change the instructions or the model of a built-in assistant; an empty text is the default.
+
+    With `python`, its model can run Python in the agent `python`, which is added if it is missing.
+    """
+    from akshi_mesh.features.agents.changes import assistant
+
+    change = assistant.AssistantChange(instructions, model, python)
+    return await agents.local.run(assistant.configure, name, change)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)

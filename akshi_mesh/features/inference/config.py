@@ -291,6 +291,9 @@ def check(root: Section, config: Config) -> None:
             root.note("router", "routes", number, "model", why=why)
     profiles = config.of_agents(RouteProfile)
     for number, spec in enumerate(config.agents):
+        if spec.model and spec.model not in names:
+            why = f"'model': there is no route {spec.model[:64]!r}, so each prompt fails"
+            root.note("agents", number, "model", why=why)
         profile = profiles.get(spec.name)
         for key in ("prefer", "fallback") if profile else ():
             name = getattr(profile, key)

@@ -2,7 +2,23 @@
 
 import akshi
 
-INSTRUCTIONS = "You are a helpful assistant. Answer briefly, in the language of the user."
+from sandbox.builtin.assistant import settings
+
+PYTHON_MS = 300_000  # for one run, with its wait for a place and for the first start
+
+
+def run_python(code: str) -> str:
+    """Run a Python program, and return what it prints. Use it to calculate and to work on data.
+
+    It has only the standard library, no files and no network, and keeps nothing between calls.
+    """
+    # The code runs in another agent: here it would have the rights of the assistant.
+    sent = akshi.a2a.send(settings.PYTHON, code)
+    ended = akshi.a2a.wait([sent], PYTHON_MS)
+    if ended is None or ended.question is not None:
+        akshi.a2a.cancel(sent)
+        return "The program did not end. Nobody can give it input."
+    return str(ended.text) if ended.completed else f"The program was stopped: {ended.why}"
 
 
 def answer(task: akshi.Task) -> str:
@@ -10,7 +26,7 @@ def answer(task: akshi.Task) -> str:
         servers = [one["name"] for one in akshi.mcp.list_tools("*")[0]]
     except akshi.Fault:  # the sender may not use tools here
         servers = []
-    tools, notes = [], ""
+    tools, notes = [run_python] if settings.PYTHON else [], ""
     for name in servers:
         try:
             tools += akshi.mcp.tools(name).tools()
@@ -19,7 +35,13 @@ def answer(task: akshi.Task) -> str:
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"
     # A job may take hundreds of steps; a model that only repeats itself is stopped early.
-    assistant = akshi.Assistant(INSTRUCTIONS, tools=tools, max_turns=250, max_stalled_turns=10)
+    assistant = akshi.Assistant(
+        settings.INSTRUCTIONS,
+        tools=tools,
+        model=settings.MODEL,
+        max_turns=250,
+        max_stalled_turns=10,
+    )
     text = str(assistant.run(task))
     if notes:
         akshi.task.write(notes)

@@ -61,13 +61,32 @@ def agent_source(agent: AgentSpec) -> Source:
     Raises:
         InvalidAgent, OSError: as `read_source`.
     """
-    return read_source(Path(agent.source), url=agent.url, has_old_defaults=agent.has_old_defaults)
+    return read_source(
+        Path(agent.source),
+        url=agent.url,
+        has_old_defaults=agent.has_old_defaults,
+        settings=_settings(agent) if agent.builtin == builtin.ASSISTANT else "",
+    )
 
 
-def read_source(path: Path, *, url: str = "", has_old_defaults: bool = False) -> Source:
+def _settings(assistant: AgentSpec) -> str:
+    """Return the lines that the built-in assistant gets at the end of its `settings.py`."""
+    has_python = builtin.PYTHON_ADDRESS in assistant.peers_allowed
+    values = {
+        "INSTRUCTIONS": assistant.instructions,
+        "MODEL": assistant.model,
+        "PYTHON": builtin.PYTHON_ADDRESS if has_python else "",
+    }
+    return "".join(f"{name} = {value!a}\n" for name, value in values.items() if value)
+
+
+def read_source(
+    path: Path, *, url: str = "", has_old_defaults: bool = False, settings: str = ""
+) -> Source:
     """Read a file, or all modules of a folder, and its libraries; this takes milliseconds.
 
     `url` is the A2A server that this source asks. `has_old_defaults` does not change the CID.
+    `settings` are lines for the module of this name in a built-in agent.
 
     Raises:
         InvalidAgent: too large or deep, not UTF-8, or nothing in it can answer tasks.
@@ -76,6 +95,9 @@ def read_source(path: Path, *, url: str = "", has_old_defaults: bool = False) ->
     main: str | None
     if path.parent == builtin.FOLDER and path.name in builtin.BUILTINS:
         own, main = dict(_builtin(path.name)), f"{builtin.__name__}.{path.name}.agent"
+        if settings:
+            _, file, text = own[module := f"{builtin.__name__}.{path.name}.settings"]
+            own[module] = False, file, text + settings
     elif path.is_dir():
         own = _modules_in(path)
         main = next((name for name in MAIN_NAMES if (path / name).is_file()), None)

@@ -1,8 +1,15 @@
 """The plain assistant in a plain Python, with a scripted model."""
 
 import json
+from dataclasses import replace
 
+import pytest
+
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
 from sandbox.builtin import FOLDER
+from sandbox.errors import MalformedInput
+from sandbox.runtimes.python.source import agent_source
 from tests.sandbox.test_sdk_python import guest as guest  # noqa: PLC0414 - a fixture
 
 AGENT = str(FOLDER / "assistant" / "agent.py")
@@ -37,3 +44,45 @@ def test_a_server_that_is_down_costs_only_its_tools(guest):
     answer = testing.ask(AGENT, "Who am I?")
     assert answer == host.written == "Ada.\n\nWithout the tools of mail: it does not start"
     assert [tool["name"] for tool in prompts[0]["tools"]] == ["sums_add"]
+
+
+def test_it_gets_its_settings_as_text_whatever_they_hold():
+    told = 'Say "ø".\n\'); import os  # \\'
+    spec = AgentSpec("a", "", source=str(FOLDER / "assistant"), builtin="assistant")
+    own = replace(spec, instructions=told, model="small", peers_allowed=("self/python",))
+    names = {}
+    modules = json.loads(agent_source(own).order)["modules"]
+    exec(modules["sandbox.builtin.assistant.settings"][2], names)
+    found = names["INSTRUCTIONS"], names["MODEL"], names["PYTHON"]
+    assert found == (told, "small", "self/python")
+    assert agent_source(own).cid != agent_source(spec).cid
+
+
+@pytest.mark.parametrize(
+    ("fields", "why"),
+    [
+        ({"builtin": "documents", "instructions": "x"}, "only an agent with builtin"),
+        ({"model": "m"}, "only an agent with builtin"),
+        ({"builtin": "assistant", "instructions": "x" * 16_001}, "more than 16000"),
+        ({"builtin": "python", "capabilities": frozenset({Capability.JOURNAL})}, "no right"),
+    ],
+)
+def test_a_setting_that_cannot_work_is_refused(fields, why):
+    with pytest.raises(MalformedInput, match=why):
+        AgentSpec("a", "", source="/a", **fields)
+
+
+@pytest.mark.parametrize(
+    ("code", "answer"),
+    [
+        ("print('a')\n2 ** 10", "a\n1024"),
+        ("x = 1", "(no output)"),
+        ("print(1)\n1 / 0", "1\nLine 2: ZeroDivisionError: division by zero"),
+        ("raise SystemExit(3)", "It exits with 3"),
+        ("print('x' * 9_000)", "x" * 8_000 + "\n(the rest of the output is cut)"),
+    ],
+    ids=["value", "silent", "error", "exit", "long"],
+)
+def test_the_python_agent_answers_as_a_notebook(guest, code, answer):
+    guest[1].host({})
+    assert guest[1].ask(str(FOLDER / "python" / "agent.py"), code) == answer

@@ -14,6 +14,7 @@ import trio
 from akshi_mesh.config.builtin import add_builtin
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.changes.assistant import AssistantChange, write_change
 from akshi_mesh.features.agents.changes.install import run_new
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels, set_approval_timeout
@@ -31,7 +32,6 @@ from akshi_mesh.features.agents.rights import (
 )
 from identity.trust import Capability
 from sandbox.builtin import BUILTINS, FOLDER
-from sandbox.runtimes.python.source import read_source
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,6 +58,7 @@ def from_builtin(
     inherits: bool,
     labels: bool,
     approval_s: int | None,
+    change: AssistantChange,
 ) -> InstalledAgent:
     """Write the agent with the capabilities that it needs, and run it. Raises UsageError."""
     if builtin not in BUILTINS:
@@ -73,8 +74,12 @@ def from_builtin(
     set_approval_timeout(edit, name, approval_s)
     if labels:
         add_labels(edit, name)
-    cid = read_source(FOLDER / builtin).cid
+    if change != AssistantChange():
+        write_change(node, edit, name, change)
+    cid = file_cid(next(spec for spec in edit.check().agents if spec.name == name))
     run_new(node, edit, name, cid)
+    if change.python:
+        node.reload()  # starts the agent that runs it
     return InstalledAgent(name, "", "", cid, str(FOLDER / builtin), AgentWishes(), "")
 
 

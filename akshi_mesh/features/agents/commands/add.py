@@ -92,6 +92,9 @@ class Choices:
     takes_settings: bool = False
     has_labels: bool = False
     approval_s: int | None = None
+    instructions: str | None = None
+    model: str | None = None
+    has_python: bool = False
     defaults: Defaults | None = None
 
 

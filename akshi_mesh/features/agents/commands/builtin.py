@@ -1,11 +1,13 @@
 """`agents add` for the agents that come with the node."""
 
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
@@ -22,7 +24,7 @@ from akshi_mesh.features.agents.commands.allow import (
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import from_here, read_allowed
 from identity.trust import Capability
-from sandbox.builtin import BUILTINS
+from sandbox.builtin import ASSISTANT, BUILTINS, PYTHON, PYTHON_ADDRESS
 from sandbox.rules.defaults import OLD_DEFAULTS
 from sandbox.runtimes.python.source import MAIN_NAMES
 
@@ -41,6 +43,17 @@ def is_builtin(word: str, choices: Choices) -> bool:
     folders = read_allowed(choices.allow).get(Capability.FILESYSTEM, ())
     is_read = any(path.resolve() == Path(one).expanduser().resolve() for one in folders)
     return is_read or not needs_process(path)
+
+
+def for_assistant(
+    word: str, choices: Choices, instructions: str | None, model: str | None, has_python: bool
+) -> Choices:
+    """Return `choices` with the options of the assistant. Raises UsageError for another agent."""
+    if word != ASSISTANT or not is_builtin(word, choices):
+        why = "--instructions, --model and --python are only for the built-in assistant"
+        raise UsageError(why, hint="akshi-node agents add assistant --instructions TEXT")
+    text = None if instructions is None else given_text(instructions)
+    return replace(choices, instructions=text, model=model, has_python=has_python)
 
 
 def write_builtin(session: Session, builtin: str, choices: Choices) -> InstalledAgent:
@@ -62,7 +75,7 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     if all(spec.name.lower() != name.lower() for spec in session.last_config().agents):
         if Capability.FILESYSTEM in needs and not folders:
             folders = (_asked_folder(session, builtin),)
-        budget = budget or asked_budget(session)
+        budget = budget or (asked_budget(session) if needs else None)
     with noting_compilation():
         done = session.call(
             operations.add_builtin,
@@ -73,12 +86,22 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
             inherit=choices.inherits,
             labels=choices.has_labels,
             approval_s=choices.approval_s,
+            instructions=choices.instructions,
+            model=choices.model,
+            python=choices.has_python,
         )
     edit = ConfigEdit(config_path(session))
+    if builtin == PYTHON:
+        output.note(f"{name} is in {edit.path}, and may use nothing")
+        if name == PYTHON:
+            output.hint(f"as a tool: akshi-node agents allow {ASSISTANT} a2a:{PYTHON_ADDRESS}")
+        return done
     output.note(f"{name} is in {edit.path}, and may use only these:")
     for capability, why in needs.items():
         where = f" in {', '.join(folders)}" if capability is Capability.FILESYSTEM else ""
         output.note(escape_text(f"  {capability}, to {why}{where}"))
+    if choices.has_python:
+        output.note(f"  a2a, to run Python in the agent {PYTHON}, which may use nothing")
     note_missing_model(edit, name)
     output.hint(f"to ask it: akshi-node chat self/{name}")
     return done

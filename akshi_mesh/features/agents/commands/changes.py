@@ -36,6 +36,15 @@ BudgetOption = Annotated[
 SignerOption = Annotated[
     str | None, Option(metavar="DID", help="Take the package only if this node has signed it.")
 ]
+InstructionsOption = Annotated[
+    str | None, Option(metavar="TEXT", help="For assistant: what its model is told; - reads it.")
+]
+ModelOption = Annotated[
+    str | None, Option(metavar="NAME", help="For assistant: its model, if not the default one.")
+]
+PythonOption = Annotated[
+    bool, Option("--python", help="For assistant: its model may run Python, without any right.")
+]
 YesOption = Annotated[bool, Option("--yes", "-y", help="Do not ask.")]
 ToOption = Annotated[
     list[str] | None, Option("--to", metavar="NODE", help="Another node, or @TAG; repeatable.")
@@ -139,6 +148,9 @@ def add(
     signer: SignerOption = None,
     settings: SettingsOption = False,
     labels: LabelsOption = None,
+    instructions: InstructionsOption = None,
+    model: ModelOption = None,
+    python: PythonOption = False,
     defaults: Annotated[
         Defaults | None,
         Option(metavar="RELEASE", help="0.1 for a program that relies on the defaults of 0.1."),
@@ -168,6 +180,11 @@ def add(
         choices, defaults=defaults, has_labels=is_person if labels is None else labels
     )
     choices = replace(choices, approval_s=operations.PERSON_APPROVAL_S if is_person else None)
+    if instructions is not None or model is not None or python:
+        from akshi_mesh.features.agents.commands.builtin import for_assistant
+
+        is_other = signer is not None or command is not None
+        choices = for_assistant("" if is_other else file, choices, instructions, model, python)
     if signer is not None or packages.is_package(file):
         if command is not None or a2a_port is not None or tier not in (None, 1):
             raise UsageError("a package runs in tier 1, without --command and --a2a-port")

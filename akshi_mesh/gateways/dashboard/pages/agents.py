@@ -12,6 +12,7 @@ from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, ShownCall, host_calls
+from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.refusals import BLANKS, offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
@@ -114,6 +115,8 @@ async def agent(view: View) -> Response:
         offers=[one for one in await offers_of(view, reversed(records)) if not one.is_held],
         capabilities={key: name for key, name in CAPABILITY_NAMES.items() if key != "mcp"},
         build=await view.call(operations.build, name),
+        settings=await view.call(operations.settings, name),
+        models=[one.name for one in await routes_of(view)],
     )
 
 
@@ -194,6 +197,18 @@ async def approve(view: View) -> Response:
     return view.go(f"/agents/{name}", flash="Approved. New tasks run with the new build.")
 
 
+async def configure(view: View) -> Response:
+    name = view.path["name"]
+    await view.call(
+        operations.configure,
+        name,
+        instructions=view.typed("instructions"),
+        model=view.typed("model"),
+        python="python" in view.form,
+    )
+    return view.go(f"/agents/{name}", flash="Saved. It counts from the next message on.")
+
+
 async def allow(view: View) -> Response:
     """Give an agent one right, or a budget."""
     name, wanted, target = view.path["name"], view.typed("capability"), view.typed("target")
@@ -218,6 +233,7 @@ ROUTES = (
     Get("/agents", agents),
     Get("/agents/{name}", agent),
     Post("/agents/{name}/approve", approve, is_slow=True),
+    Post("/agents/{name}/settings", configure, again=agent, is_slow=True),
     Post("/agents/{name}/allow", allow, again=agent, is_slow=True),
     Post("/agents/{name}/deny", deny, again=agent, is_slow=True),
     Post("/agents/{name}/{to}", change),

@@ -5,7 +5,7 @@ from starlette.responses import Response
 from akshi_mesh.features.agents import operations
 from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
-from sandbox.builtin import BUILTINS
+from sandbox.builtin import BUILTINS, PYTHON
 from sandbox.rules.budget import Money
 
 
@@ -15,7 +15,8 @@ async def new(view: View) -> Response:
     currency = next((price.currency for price in prices if price.micro), "")
     return view.page(
         "agent_new.j2",
-        builtins=dict(sorted(BUILTINS.items())),
+        builtins={key: one for key, one in sorted(BUILTINS.items()) if key != PYTHON},
+        models=[one.name for one in routes],
         has_model=bool(routes),
         budget=currency and f"2.00{currency}",
     )
@@ -32,6 +33,9 @@ async def add_builtin(view: View) -> Response:
         inherit="inherit" in view.form,
         labels="no_labels" not in view.form,
         approval_s=operations.PERSON_APPROVAL_S,
+        instructions=view.typed("instructions") or None,
+        model=view.typed("model") or None,
+        python="python" in view.form,
     )
     page = f"/chat/self/{name}" if "/chat" in view.pages else f"/agents/{name}"
     return view.go(page, flash=f"{name} is added. Its first start takes some seconds.")

@@ -1,0 +1,75 @@
+"""The built-in assistant gets instructions, a model and a tool for Python, on a real node."""
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+
+from akshi_mesh.features.agents import operations as agents
+from tests.promises import world
+
+pytestmark = pytest.mark.slow
+ROUTE = '[[router.routes]]\nname = "{0}"\nprovider = "openai"\nmodel = "{0}"\nbase_url = "{1}"\n'
+
+
+class Model(BaseHTTPRequestHandler):
+    """Runs the user's text as Python if it can; else it says its name and its instructions."""
+
+    def do_POST(self):
+        asked = json.loads(self.rfile.read(int(self.headers["content-length"])))
+        first, last = asked["messages"][0], asked["messages"][-1]
+        message = {"content": f"{asked['model']}: {first['content'].splitlines()[0]}"}
+        if last["role"] == "tool":
+            message = {"content": last["content"]}
+        elif asked.get("tools"):
+            call = {"name": "run_python", "arguments": json.dumps({"code": last["content"]})}
+            message = {"tool_calls": [{"id": "1", "type": "function", "function": call}]}
+        choice = {"message": {"role": "assistant", **message}, "finish_reason": "stop"}
+        body = json.dumps({"choices": [choice]}).encode()
+        self.send_response(200)
+        self.send_header("content-type", "application/json")
+        self.send_header("content-length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
+@pytest.fixture(scope="module")
+def node():
+    with ThreadingHTTPServer(("127.0.0.1", 0), Model) as server, world.directory() as directory:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/v1"
+        routes = "".join(ROUTE.format(name, url) for name in ("large", "small"))
+        ann = world.node(directory, "ann", f'[router]\ndefault_route = "large"\n{routes}')
+        with world.running(ann):
+            yield ann
+        server.shutdown()
+
+
+def ask(node, agent, text):
+    sent = node.must("task", "send", f"self/{agent}", text, "--json", "--timeout", "2m")
+    return sent.objects[-1]["text"]
+
+
+def test_it_follows_its_settings_from_the_next_message_on(node):
+    add = ("agents", "add", "assistant", "--instructions", "Be a pirate.", "--model")
+    with pytest.raises(AssertionError, match="no model 'tiny'; it has large, small"):
+        node.must(*add, "tiny")
+    node.must(*add, "small")
+    assert ask(node, "assistant", "hello") == "small: Be a pirate."
+    node.process.client.call(agents.configure, "assistant", instructions="Rhyme.", model="")
+    assert ask(node, "assistant", "hello") == "large: Rhyme."
+
+
+def test_its_python_runs_without_its_rights(node):
+    node.must("agents", "add", "assistant", "--name", "sums", "--python")
+    assert "5050" in ask(node, "sums", "sum(range(101))")
+    assert "python has no capability" in ask(node, "sums", "import akshi; akshi.inference.prompt('hi')")
+    assert "was stopped" in ask(node, "sums", "while True: pass")
+    with pytest.raises(AssertionError, match="can have no right"):
+        node.must("agents", "allow", "python", "journal")
+    node.process.client.call(agents.configure, "sums", python=False)
+    assert ask(node, "sums", "1 + 1").startswith("large: You are")
