@@ -114,6 +114,8 @@ class NodeContext(ABC):
         self.observers: list[LinkObserver] = []  # services that send messages when links change
         self.agent_stopped: list[Callable[[str], None]] = []  # called with its name
         self.client_removed: list[Callable[[str], None]] = []  # called with its name
+        # Called with the other node and the id of a task whose texts are deleted.
+        self.task_erased: list[Callable[[bytes, bytes], Awaitable[None]]] = []
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
         self.followers: list[UseConfig] = []
         self.late_followers: list[UseConfig] = []

@@ -40,6 +40,7 @@ class Feature(Enum):
     PIECES = ("pieces", "show an answer while it is written")
     POOLS = ("pools", "take the tasks of a pool")
     MAIL = ("mail", "exchange tasks by mail")
+    FORGET = ("forget", "delete a conversation")
     DEPLOY = ("deploy", "take the deployment of an agent")
     ALWAYS = ("always", "allow a request of another node always")
 

@@ -290,6 +290,27 @@ class ConversationTable:
             sql = "SELECT key FROM conversations WHERE account = ? ORDER BY updated_ms LIMIT 1"
             self._delete(self._db.value(sql, (account,)))
 
+    def task_ids(self, key: bytes) -> list[bytes]:
+        sql = "SELECT DISTINCT task_id FROM conversation_messages WHERE key = ?"
+        return [row[0] for row in self._db.rows(sql, (key,))]
+
+    def of_single_tasks(self, peer: bytes, task_ids: Sequence[bytes]) -> list[bytes]:
+        """Return the keys of the conversations that tasks without a context id have begun."""
+        rows = self._db.rows(
+            "SELECT key FROM conversations WHERE peer = ?"
+            " AND context_id IN (SELECT value FROM json_each(?))",
+            (peer, json.dumps([task_id.hex() for task_id in task_ids])),
+        )
+        return [row[0] for row in rows]
+
+    def rename(self, key: bytes, title: str) -> None:
+        self._db.execute("UPDATE conversations SET title = ? WHERE key = ?", (title, key))
+
+    def delete(self, key: bytes) -> None:
+        """Delete a conversation with its messages, if there is one."""
+        if self.get(key) is not None:
+            self._delete(key)
+
     def close(self, account: str) -> None:
         """Hide the conversations of a removed program, and keep their ids from the next one."""
         self._db.execute("UPDATE conversations SET is_closed = 1 WHERE account = ?", (account,))

@@ -173,6 +173,9 @@ class RunningTasks:
         if self._db.changes() == DELETED_AT_ONCE:
             self._to_free.add(task_id)
 
+    def drop_recording(self, task_id: bytes) -> None:
+        self._db.execute("DELETE FROM task_traces WHERE task_id = ?", (task_id,))
+
     def free(self) -> bool:
         """Delete some answers of tasks that have ended, and return True if there may be more."""
         while self._to_free:

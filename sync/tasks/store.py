@@ -35,6 +35,8 @@ _OUTGOING = RecordRows(Outgoing)
 _TOTALS = RecordRows(PeerTotals)
 _NO_ACCOUNT = PeerTotals()._asdict()
 _NOT_PARKED = "NOT EXISTS (SELECT 1 FROM tasks_parked WHERE task_id = id)"
+_WITHOUT_TEXTS = "json_remove(result, '$.artifacts', '$.status.message', '$.history')"
+ERASED = "its conversation was deleted"
 ACCOUNTS_MAX = 256  # in memory; beyond this, all are read again
 AGENTS_MAX = 256  # whose queues are in memory; likewise
 SEARCHED_ROWS = 128  # for answers to drop, at each acknowledgement
@@ -363,6 +365,29 @@ class SentTable:
         )
         self._on_end(task_id)
 
+    def of_conversation(self, target: bytes, agent: str, context_id: str) -> list[bytes]:
+        """Return the owner's tasks with this context id for a node or a pool. This reads all."""
+        rows = self._db.rows(
+            "SELECT id FROM tasks_sent WHERE context_id = ? AND agent = ?"
+            " AND coalesce(pool, peer) = ? AND client IS NULL AND origin_task IS NULL",
+            (context_id, agent, target),
+        )
+        return [row[0] for row in rows]
+
+    def ended_of(self, origin_task: bytes) -> list[tuple[bytes, bytes]]:
+        """Return the peer and the id of the ended tasks that a task of this node has sent."""
+        sql = "SELECT peer, id FROM tasks_sent WHERE origin_task = ? AND ended_ms IS NOT NULL"
+        return self._db.rows(sql, (origin_task,))
+
+    def erase(self, task_id: bytes) -> None:
+        """Delete the texts of a task, but keep what tells a repeat of it."""
+        self._new.drop(task_id)
+        self._db.execute(
+            "UPDATE tasks_sent SET title = '', reason = iif(result IS NULL, reason, ?),"
+            f" result = {_WITHOUT_TEXTS} WHERE id = ?",
+            (ERASED, task_id),
+        )
+
     def purge(self, before_ms: int, keep: int, limit: int) -> int:
         """Delete ended tasks that are older than `before_ms` or not among the `keep` latest.
 
@@ -586,6 +611,14 @@ class ReceivedTable:
         sql = "SELECT octet_length(result) FROM tasks_received WHERE id = ?"
         size: int = self._db.value(sql, (task_id,))
         return size - self._drop_answer("id = ?", task_id)
+
+    def erase(self, task_id: bytes) -> int:
+        """Delete all texts of a finished task, but keep its state; return the freed bytes."""
+        sql = "SELECT octet_length(result) FROM tasks_received WHERE id = ?"
+        size: int = self._db.value(sql, (task_id,)) or 0
+        columns = f"title = '', reason = iif(result IS NULL, reason, ?), result = {_WITHOUT_TEXTS}"
+        self._update(task_id, columns, ERASED)
+        return size - (self._db.value(sql, (task_id,)) or 0)
 
     def _drop_answer(self, where: str, value: int | bytes) -> int:
         left: int = self._db.value(

@@ -67,7 +67,9 @@ def test_it_follows_its_settings_from_the_next_message_on(node):
 def test_its_python_runs_without_its_rights(node):
     node.must("agents", "add", "assistant", "--name", "sums", "--python")
     assert "5050" in ask(node, "sums", "sum(range(101))")
-    assert "python has no capability" in ask(node, "sums", "import akshi; akshi.inference.prompt('hi')")
+    assert "python has no capability" in ask(
+        node, "sums", "import akshi; akshi.inference.prompt('hi')"
+    )
     assert "was stopped" in ask(node, "sums", "while True: pass")
     with pytest.raises(AssertionError, match="can have no right"):
         node.must("agents", "allow", "python", "journal")

@@ -245,6 +245,14 @@ class ApprovalStore:
             (agent, now_ms - CLOSED_MS_MAX, CLOSED_PER_AGENT_MAX),
         )
 
+    def erase(self, task_id: bytes, *, now_ms: int) -> None:
+        """Delete the closed questions of a task, except those that WITHDRAWN_MAX still counts."""
+        self._database.execute(
+            "DELETE FROM approvals WHERE task_id = ? AND NOT is_open"
+            " AND NOT (standing = ? AND changed_ms > ?)",
+            (task_id, ApprovalState.WITHDRAWN.value, now_ms - 60_000),
+        )
+
     def check(self) -> list[str]:
         """Return one line for every row that cannot be decoded or contradicts its columns."""
         wrong: list[str] = []

@@ -288,6 +288,12 @@ class RemoteApprovals:
         """Return all stored questions, the next to expire first."""
         return [found for peer, id in self._keys() if (found := self.find(peer, id))]
 
+    def erase(self, peer: bytes, task_id: bytes) -> None:
+        """Delete the closed questions that `peer` has asked about a task."""
+        sql = "SELECT id FROM approvals_seen WHERE peer = ? AND NOT is_open AND instr(record, ?)"
+        for (id,) in self.database.rows(sql, (peer, task_id)):
+            self._change("DELETE FROM approvals_seen WHERE peer = ? AND id = ?", (peer, id))
+
     def _keys(self) -> list[tuple[bytes, str]]:
         rows = self.database.rows("SELECT expires_ms, peer, id FROM approvals_seen")
         return [(peer, id) for _, peer, id in sorted(rows)]

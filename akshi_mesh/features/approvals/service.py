@@ -591,6 +591,13 @@ def build(node: NodeContext) -> ApprovalService:
         reload=partial(node.call, node_operations.reload),
         rules=RuleFile(config_file(node.config, node.home)),
     )
+
+    async def erase(peer: bytes, task_id: bytes) -> None:
+        with node.database.transaction():
+            service.local.table.erase(task_id, now_ms=now().wall_ms)
+            service.remote.erase(peer, task_id)
+
+    node.task_erased.append(erase)
     node.hooks.waiting.fill(waiting)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
     node.observers.append(service)

@@ -135,7 +135,7 @@ class ReceiptStore(TaskObserver):
             self.wall_ms(),
             OPEN,
         )
-        if not self._put(held, over="result = x''"):
+        if not self._put(held, over="answer = x''"):
             known = one(self.database, task.peer, task.id, asked=True)
             assert known is not None, "it was in the way"
             if known.answer != answer:
@@ -174,7 +174,7 @@ class ReceiptStore(TaskObserver):
             LATE,
         )
         self._leaf(AuditEvent.UNCOUNTERSIGNED, missed, "no result came")
-        self._put(missed, over="result = x''")
+        self._put(missed, over="answer = x''")
 
     # --- upkeep ---------------------------------------------------------------------------------
 
@@ -211,6 +211,18 @@ class ReceiptStore(TaskObserver):
         self._delete(
             f"number IN ({agreed} ORDER BY number LIMIT ?) AND at_ms < ?", count, before_ms
         )
+
+    async def erase(self, peer: bytes, task_id: bytes) -> None:
+        """Delete the result with its text, but keep its hashes. Proof of a contradiction stays."""
+        with self.database.transaction():
+            self.database.execute(
+                "UPDATE audit_receipts SET result = x''"
+                " WHERE peer = ? AND task_id = ? AND other = x''",
+                (peer, task_id),
+            )
+
+    def has_served(self, peer: bytes, task_id: bytes) -> bool:
+        return one(self.database, peer, task_id, asked=False) is not None
 
     def contradicted(self, held: HeldReceipts, other: bytes, why: str) -> None:
         """Record, once per task, that the peer has signed the contradicting envelope `other`."""

@@ -217,7 +217,7 @@ def _difference(ours: HeldReceipts, theirs: ReceiptRow) -> str:
 
 
 def _lacks(ours: HeldReceipts) -> str:
-    if not ours.result:
+    if not ours.answer:
         return "no result came"
     return "no receipt was sent" if ours.asked else "no receipt came"
 

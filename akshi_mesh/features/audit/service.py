@@ -431,6 +431,8 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
         cleaned=node.cleaned,
     )
     store = ReceiptStore(database, service, me=node.me, wall_ms=wall_ms)
+    node.task_erased.append(store.erase)
+    node.hooks.has_served.fill(store.has_served)
     reconciler: Reconciler = Reconciler(
         node.key,
         database,

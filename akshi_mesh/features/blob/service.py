@@ -179,5 +179,6 @@ def build(node: NodeContext) -> BlobService:
     node.router.on_message[BLOB] = exchange.take
     node.observers.append(exchange)
     node.client_removed.append(service.forget)
+    node.task_erased.append(store.erase)
     node.runs += service.run, exchange.run
     return service

@@ -165,6 +165,21 @@ class BlobStore:
         with self._db.joined():
             self._db.execute("DELETE FROM blob_holders WHERE holder = ?", (holder,))
 
+    async def erase(self, _peer: bytes, task_id: bytes) -> None:
+        """Take all blobs from a task, and remove those that no other task holds."""
+        held = self._db.rows("SELECT blob FROM blob_holders WHERE holder = ?", (task_id,))
+        if not held:
+            return
+        self.forget(task_id)
+        for (number,) in held:
+            if self._db.value(_NEEDS, (number,)) is None:
+                await self._remove(number)
+        # A file that its agent has sent back has lost its holder to the second copy.
+        sql = "SELECT number FROM blobs WHERE number NOT IN (SELECT blob FROM blob_holders)"
+        for (number,) in self._db.rows(sql):
+            if not self.is_fresh(number):
+                await self._remove(number)
+
     def is_fresh(self, number: int) -> bool:
         """Return whether the blob is kept even if no task holds it."""
         return number in self._fresh and self._fresh[number] > trio.current_time()

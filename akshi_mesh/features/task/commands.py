@@ -1,6 +1,7 @@
 """The commands of `task`, and `why`: work for agents, talk with them, and see where a task is."""
 
 import shlex
+import sys
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Annotated, Any
@@ -13,7 +14,7 @@ from akshi_mesh.cli.arguments import given_text, span_s
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import BadNews, Unreachable, UsageError
+from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_LOOK_S, follow, print_result
@@ -69,6 +70,7 @@ def register(app: click.Group) -> None:
     command(app, "watch")(watch)
     command(app, "conversations")(conversations)
     command(app, "turns")(turns)
+    command(app, "forget")(forget)
     operation_command(app, operations.cancel, _print_cancelled)
     command(app, "resume")(resume)
     derived_command(app, operations.replay, _show_replayed)
@@ -199,6 +201,33 @@ def turns(
     for turn in found:
         output.print_lines(f"{output.when(turn['at_ms'])}  {turn['kind']}")
         output.print_quoted(turn["text"])
+
+
+def forget(
+    session: Session,
+    target: Target,
+    *,
+    conversation: Annotated[str, Option(metavar="NAME", help="Name of the conversation.")],
+    yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
+) -> None:
+    """Delete one of your conversations, on both nodes.
+
+    Its texts and files go for good, and its open tasks are cancelled. A node that is away deletes
+    its copy when it is back.
+
+    Example: akshi-node task forget self/reader --conversation trip --yes
+    """
+    if not yes:
+        session.call(operations.conversation, target, conversation)  # raises if there is none
+        question = f"delete the conversation {conversation!r} with {target} for good?"
+        if not (sys.stdin.isatty() and click.confirm(question, err=True)):
+            words = shlex.join([target, "--conversation", conversation])
+            raise Refused("nothing was deleted", hint=f"akshi-node task forget {words} --yes")
+    done = session.call(operations.forget, target, conversation)
+    where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
+    session.answer(done, text=f"{conversation}: deleted {where}, with its texts and files")
+    for line in filter(None, () if session.as_json else (done.why, done.kept)):
+        output.note(line)
 
 
 def _incomplete(session: Session, target: str) -> UsageError:

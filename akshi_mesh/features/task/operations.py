@@ -151,6 +151,22 @@ class ConversationInfo(TypedDict):
     updated_ms: int
 
 
+@dataclass(frozen=True, slots=True)
+class Forgotten:
+    """A conversation that is deleted on this node.
+
+    Attributes:
+        is_done: the agent's node has deleted it, too; else `why` says what that waits for.
+        kept: what stays on both nodes.
+    """
+
+    context_id: str
+    tasks: int
+    is_done: bool
+    why: str
+    kept: str
+
+
 class Turn(TypedDict):
     """One message of a conversation; `message` is the A2A Message, `text` its text parts joined.
 
@@ -293,6 +309,35 @@ async def turns(
     With the whole `task_id`, return only those of this task among them.
     """
     return await tasks.turns(caller, target, context_id, limit=limit, task_id=task_id)
+
+
+@operations.reads()
+async def conversation(tasks: "TaskService", target: str, context_id: str) -> ConversationInfo:
+    """Return one of the owner's conversations."""
+    return tasks.kept.one(target, context_id)
+
+
+@operations.reads()
+async def search(tasks: "TaskService", text: str, *, limit: int = 50) -> list[ConversationInfo]:
+    """List the owner's conversations that have all words of `text`, the latest first."""
+    return await tasks.kept.search(text, limit=limit)
+
+
+@operations.changes()
+async def rename(
+    tasks: "TaskService", target: str, context_id: str, title: str
+) -> ConversationInfo:
+    """Give one of the owner's conversations another title, on this node."""
+    return tasks.kept.rename(target, context_id, title)
+
+
+@operations.changes(timeout_s=PATIENT_S)
+async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotten:
+    """Delete one of the owner's conversations with its texts and files, on both nodes.
+
+    Its open tasks are cancelled. A node that is away deletes its copy when it is back.
+    """
+    return await tasks.kept.forget(target, context_id)
 
 
 @operations.reads(for_clients=True)

@@ -24,6 +24,10 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.features.task.conversations import OwnConversations, info_of
+from akshi_mesh.features.task.erasing import TaskEraser
+from akshi_mesh.features.task.forgetting import FORGET, ForgetService
+from akshi_mesh.features.task.forgetting import SCHEMA as FORGET_SCHEMA
 from akshi_mesh.features.task.listing import PAGE_MAX, TaskListing
 from akshi_mesh.features.task.operations import (
     ConversationInfo,
@@ -75,7 +79,7 @@ from sync.tasks.views import TaskView
 
 LONG_WAIT_S = 1.0  # after such a wait in vain, a peer is asked whether its agent runs
 RESUMED_AT_ONCE = 32  # tasks in one turn of the loop; each signs a note to its sender
-TABLES: Final = ()  # tasks are in those of the engine
+TABLES: Final = FORGET_SCHEMA  # tasks are in those of the engine
 PREFIX_DIGITS_MIN = 8
 TRACED_MAX: Final = 1_024  # tasks whose trace also shows who waits for them
 REPORTED_MAX: Final = 1_024  # questions of which it is known that a caller has got them
@@ -110,6 +114,7 @@ class TaskService:
     hooks: NodeHooks = field(default_factory=NodeHooks)  # to find the members of a fleet
     blobs: BlobPort | None = None
     tracer: Tracer = OFF
+    kept: OwnConversations = field(init=False)  # `build` sets it
 
     def __post_init__(self) -> None:
         self._me = self.did.public_key
@@ -159,6 +164,8 @@ class TaskService:
             self._refuse_changed_agent(agent)
         else:
             self._refuse_stranger(peer)
+        if context_id is not None and caller.client is None:
+            await self.kept.require_usable(peer, agent, context_id)
         now = self.clock()
         with self.tracer.span(f"send {agent}", SpanKind.PRODUCER, peer=node_of(peer)) as span:
             order = NewTask(
@@ -246,15 +253,7 @@ class TaskService:
             before_ms=MS_MAX if before_ms is None else before_ms,
             limit=max(1, min(limit, PAGE_MAX)),
         )
-        return [
-            {
-                "context_id": one.context_id,
-                "target": f"{node_of(one.peer)}/{one.agent}",
-                "title": one.title,
-                "updated_ms": one.updated_ms,
-            }
-            for one in found
-        ]
+        return list(map(info_of, found))
 
     async def turns(
         self,
@@ -642,8 +641,20 @@ def build(
         clock=now,
         tracer=node.ports.tracer,
     )
+    service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
     node.ports.conversations = ConversationAdapter(
         node.mesh, node.secrets.redactor, now, node.hooks.label_bits
     )
     node.client_removed.insert(0, service.release)
+    return service
+
+
+def _forgetting(node: NodeContext) -> ForgetService:
+    eraser = TaskEraser(node.database, node.tasks, node.me, node.task_erased, node.hooks.has_served)
+    service = ForgetService(
+        eraser, node.mesh, send=lambda peer, body: node.links.send(peer, FORGET, body), clock=now
+    )
+    node.router.on_message[FORGET] = service.take
+    node.observers.append(service)
+    node.runs.append(service.run)
     return service

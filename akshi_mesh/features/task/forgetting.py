@@ -1,0 +1,241 @@
+"""Delete a conversation on both of its nodes. Spec: docs/spec/tasks.md.
+
+forget ──▶ stored ── its tasks have ended ──▶ settled ── the peer says "done" ──▶ no row
+└─ asked again after a pause, and on each link
+"""
+
+import math
+import secrets
+from collections.abc import Callable
+from dataclasses import KW_ONLY, dataclass, replace
+from typing import Annotated, ClassVar, Final, NamedTuple, NoReturn
+
+import trio
+
+from akshi_mesh.features.task.erasing import TaskEraser
+from akshi_mesh.process.containment import contained
+from identity.cbor import Length, Packed, Record
+from identity.envelope import ID_BYTES
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
+from sync.clock import Moment
+from sync.engine import SyncEngine
+from sync.support import Feature
+from sync.tasks.conversations import KEPT_MS, Conversation
+from sync.tasks.messages import NAME_CHARACTERS_MAX
+from sync.tasks.pools import tag_of
+
+FORGET: Final = 0x3E  # the type of the message
+SCHEMA: Final = (
+    """
+    CREATE TABLE IF NOT EXISTS forget_requests (
+        id BLOB PRIMARY KEY,
+        key BLOB NOT NULL,  -- of the conversation at this node
+        peer BLOB NOT NULL,
+        asked_ms INTEGER NOT NULL,
+        is_settled INTEGER NOT NULL,
+        body BLOB NOT NULL
+    ) STRICT
+    """,
+    "CREATE INDEX IF NOT EXISTS forget_requests_of ON forget_requests (key)",
+)
+TASKS_MAX: Final = 64  # of one request
+REQUEST_ID_BYTES: Final = 16
+PAUSE_S: Final = 0.05  # between two rounds, so that no peer keeps the node busy
+AGAIN: Final = Backoff(0.1, 300.0)
+
+
+@dataclass(frozen=True, slots=True)
+class ForgetMessage(Record):
+    """A request, or with `is_done` its answer."""
+
+    BYTES_MAX: ClassVar = 4_096
+    FORMAT: ClassVar = "forget"
+
+    id: Annotated[bytes, 1, Length(REQUEST_ID_BYTES)]
+    agent: Annotated[str, 2, Length(1, NAME_CHARACTERS_MAX)]
+    context_id: Annotated[str, 3, Length(1, NAME_CHARACTERS_MAX)]
+    task_ids: Annotated[tuple[bytes, ...], 4, Packed(ID_BYTES), Length(0, TASKS_MAX)]
+    is_done: Annotated[bool | None, 5] = None
+
+
+class _Request(NamedTuple):
+    peer: bytes
+    is_settled: bool
+    message: ForgetMessage
+
+
+@dataclass(eq=False, repr=False)
+class ForgetService:
+    """Both ends of the exchange; a `LinkObserver`.
+
+    Attributes:
+        send: queues the body of a message to a peer, or dials it.
+    """
+
+    eraser: TaskEraser
+    mesh: SyncEngine
+    _: KW_ONLY
+    send: Callable[[bytes, bytes], object]
+    clock: Callable[[], Moment]
+
+    def __post_init__(self) -> None:
+        self._db, self._store = self.eraser.database, self.eraser.store
+        self._asked: dict[bytes, ForgetMessage] = {}  # the latest request of each peer with a link
+        self._done: dict[bytes, bytes] = {}  # by peer, the id of our request that it has done
+        self._work, self._changed = Signal(), Signal()
+        self._rounds = 0  # since there was last a reason to hope
+        self._next_s = 0.0  # when our own requests are due
+        self._may_wait = True  # False saves a statement for each task
+
+    # --- for the owner ----------------------------------------------------------------------------
+
+    async def forget(self, conversation: Conversation) -> int | None:
+        """Delete it here, and store the requests. Return the number of tasks, or None for none."""
+        key, target, store = conversation.key, conversation.peer, self._store
+        sent = store.sent.of_conversation(target, conversation.agent, conversation.context_id)
+        # Its tasks outlast a conversation that was deleted, and those have no title.
+        is_known = any((task := store.sent.get(one)) and task.title for one in sent)
+        if store.conversations.get(key) is None and not is_known:
+            return None
+        home, by_peer = store.orders.home_of(key) or target, dict[bytes, list[bytes]]()
+        for task_id in dict.fromkeys((*store.conversations.task_ids(key), *sent)):
+            task = store.sent.get(task_id)
+            by_peer.setdefault(home if task is None else task.peer, []).append(task_id)
+        with self.eraser.overwriting(), self.mesh.transaction(fsync=True):
+            for peer, task_ids in by_peer.items():
+                self._store_requests(conversation, peer, task_ids)
+                for task_id in filter(store.sent.get, task_ids):
+                    self.mesh.after_commit(self.mesh.tasks.cancel(task_id, self.clock()))
+            store.conversations.delete(key)
+        self._hurry()
+        for peer, task_ids in by_peer.items():
+            await self.eraser.erase_sent(peer, task_ids)
+        return sum(map(len, by_peer.values()))
+
+    def waits_for(self, key: bytes) -> list[bytes]:
+        """Return the nodes that have yet to delete a conversation."""
+        sql = "SELECT DISTINCT peer FROM forget_requests WHERE key = ?"
+        return [row[0] for row in self._db.rows(sql, (key,))] if self._may_wait else []
+
+    async def wait(self, key: bytes, wait_s: float) -> list[bytes]:
+        """Return `waits_for` once it has only nodes that cannot do it, or after `wait_s`."""
+        if peers := self.waits_for(key):
+            self._hurry()
+        with trio.move_on_after(wait_s):
+            while not all(self.mesh.support.lacks(peer, Feature.FORGET) for peer in peers):
+                await self._changed.watch().wait()
+                peers = self.waits_for(key)
+        return peers
+
+    # --- on links ---------------------------------------------------------------------------------
+
+    def take(self, peer: bytes, body: bytes) -> None:
+        """Handle a message of `peer`. Raises Malformed."""
+        message = ForgetMessage.decode(body)
+        if message.is_done is None:
+            self._asked[peer] = message
+        elif message.is_done:
+            self._done[peer] = message.id
+        self._work.notify()
+
+    def link_up(self, _peer: bytes) -> None:
+        if self._may_wait:
+            self._hurry()
+
+    def link_room(self, _peer: bytes) -> None:
+        """Do nothing: a request is repeated after a pause."""
+
+    def link_down(self, peer: bytes) -> None:
+        self._asked.pop(peer, None)
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Answer the requests of peers, and repeat our own, until cancelled."""
+        task_status.started()
+        while True:
+            with contained("conversation.kept"):
+                await self._round()
+            await trio.sleep(PAUSE_S)
+            with trio.move_on_at(self._next_s):
+                await self._work.wait()
+
+    # --- inside -----------------------------------------------------------------------------------
+
+    def _hurry(self) -> None:
+        self._rounds, self._next_s, self._may_wait = 0, 0.0, True
+        self._work.notify()
+
+    def _store_requests(self, conversation: Conversation, peer: bytes, ids: list[bytes]) -> None:
+        for at in range(0, len(ids), TASKS_MAX):
+            id_, some = secrets.token_bytes(REQUEST_ID_BYTES), tuple(ids[at : at + TASKS_MAX])
+            body = ForgetMessage(id_, conversation.agent, conversation.context_id, some).encode()
+            row = id_, conversation.key, peer, self.clock().wall_ms, body
+            self._db.execute("INSERT INTO forget_requests VALUES (?, ?, ?, ?, 0, ?)", row)
+
+    async def _round(self) -> None:
+        is_due = self._next_s <= trio.current_time()
+        if is_due:
+            self._rounds += 1
+            self._next_s = trio.current_time() + AGAIN.pause_s(self._rounds)
+        for peer, id_ in list(self._done.items()):
+            del self._done[peer]
+            for request in self._requests("peer = ? AND id = ? AND is_settled", peer, id_):
+                await self._finish(request)
+        if is_due:
+            await self._ask()
+        for peer in list(self._asked):
+            if message := self._asked.pop(peer, None):
+                is_done = await self._erase(peer, message)
+                self.send(peer, replace(message, is_done=is_done).encode())
+
+    async def _ask(self) -> None:
+        """Send each peer the first of its requests whose tasks have ended."""
+        if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
+            self._next_s, self._may_wait = math.inf, False
+            return
+        with self._db.transaction():  # by then, the peer has dropped the conversation by itself
+            sql = "DELETE FROM forget_requests WHERE asked_ms < ?"
+            self._db.execute(sql, (self.clock().wall_ms - KEPT_MS,))
+        asked: set[bytes] = set()
+        for request in self._requests("true"):
+            await trio.lowlevel.checkpoint()
+            peer = request.peer
+            if not await self._settle(request) or peer in asked:
+                continue
+            if peer == self.eraser.me or tag_of(peer):  # no member of a pool has had these
+                if tag_of(peer) or await self._erase(peer, request.message):
+                    await self._finish(request)
+            elif self.mesh.support.supports(peer, Feature.FORGET):
+                asked.add(peer)
+                self.send(peer, request.message.encode())
+
+    def _requests(self, condition: str, *params: bytes) -> list[_Request]:
+        sql = f"SELECT peer, is_settled, body FROM forget_requests WHERE {condition}"  # noqa: S608
+        rows = self._db.rows(sql, params)
+        return [_Request(peer, bool(flag), ForgetMessage.decode(body)) for peer, flag, body in rows]
+
+    async def _settle(self, request: _Request) -> bool:
+        """Return whether nothing of its tasks is on the way to the peer; then erase them here."""
+        if request.is_settled:
+            return True
+        task_ids = request.message.task_ids
+        tasks = filter(None, map(self._store.sent.get, task_ids))
+        if any(task.ended_ms is None or task.cancel_outbox is not None for task in tasks):
+            return False
+        await self.eraser.erase_sent(request.peer, task_ids)
+        with self._db.transaction():
+            sql = "UPDATE forget_requests SET is_settled = 1 WHERE id = ?"
+            self._db.execute(sql, (request.message.id,))
+        return True
+
+    async def _erase(self, peer: bytes, asked: ForgetMessage) -> bool:
+        return await self.eraser.erase_received(peer, asked.agent, asked.context_id, asked.task_ids)
+
+    async def _finish(self, request: _Request) -> None:
+        await self.eraser.erase_sent(request.peer, request.message.task_ids)  # a late result
+        with self._db.transaction():
+            self._db.execute("DELETE FROM forget_requests WHERE id = ?", (request.message.id,))
+        self._changed.notify()
+        self._hurry()

@@ -1,0 +1,96 @@
+"""Deleting a conversation: between two engines, without a node."""
+
+import random
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.features.task.conversations import OwnConversations
+from akshi_mesh.features.task.erasing import TaskEraser
+from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
+from identity.errors import Malformed
+from sync import support
+from sync.messages import Hello
+from tests.sync.task_nodes import Node, linked, pair, pass_time, ready
+
+
+def eraser_of(node):
+    return TaskEraser(node.db, node.store, node.me, [], lambda _peer, _task_id: False)
+
+
+def done(ann, bob, text="a secret"):
+    """Return the id and the envelope of a task that bob has answered."""
+    task_id = ann.submit(bob, text, context_id="trip")
+    data = ann.wire[-1].data
+    pass_time(1, ann, bob)
+    bob.finish(task_id, text)
+    pass_time(1, ann, bob)
+    return task_id, data
+
+
+def count(node, table):
+    return node.db.value(f"SELECT count(*) FROM {table}")
+
+
+async def test_a_forgotten_task_does_not_run_again():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id, data = done(ann, bob)
+    assert await eraser_of(bob).erase_received(ann.me, "echo", "trip", [task_id])
+    assert "secret" not in repr(bob.store.received.get(task_id))
+    assert bob.store.peer(ann.me).kept_bytes == len(bob.store.received.get(task_id).result)
+    bob.restart()
+    ready(bob)
+    bob.receive(ann, data)
+    assert (bob.begun, count(bob, "conversation_messages")) == ([task_id], 0)
+
+
+async def test_a_peer_forgets_only_its_own():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id, _ = done(ann, bob)
+    other = Node("cat", ann.clock).me
+    for peer, context_id in ((other, "trip"), (ann.me, "work")):
+        assert await eraser_of(bob).erase_received(peer, "echo", context_id, [task_id])
+    assert "secret" in bob.store.received.get(task_id).result
+    assert count(bob, "conversation_messages") == 2
+
+
+async def test_a_task_under_way_is_not_erased():
+    ann, bob = pair()
+    linked(ann, bob)
+    task_id = ann.submit(bob, context_id="trip")
+    pass_time(1, ann, bob)
+    assert not await eraser_of(bob).erase_received(ann.me, "echo", "trip", [task_id])
+    bob.finish(task_id)  # its result is not acknowledged
+    assert not await eraser_of(bob).erase_received(ann.me, "echo", "trip", [task_id])
+
+
+async def test_it_says_that_an_older_node_keeps_its_copy():
+    ann, bob = pair()
+    linked(ann, bob)
+    done(ann, bob)
+    ann.db.create((*SCHEMA, support.SCHEMA))
+    known = support.PeerSupport(ann.db, me=ann.me)
+    known.remember(bob.me, Hello(bytes(16), reads_mutual=True, release="0.2.0"))
+    mesh = SimpleNamespace(
+        support=known, tasks=ann.tasks, transaction=ann.db.transaction, after_commit=ann.perform
+    )
+    service = ForgetService(eraser_of(ann), mesh, send=pytest.fail, clock=lambda: ann.clock.now)
+    own = OwnConversations(service, find=lambda _: f"{bob.key.did}/echo", name_of=lambda _: "bob")
+    forgotten = await own.forget("bob/echo", "trip")
+    assert not forgotten.is_done
+    assert forgotten.why.startswith("bob runs release 0.2.0, which cannot delete it")
+    assert (count(ann, "conversation_messages"), count(ann, "forget_requests")) == (0, 1)
+
+
+def test_any_bytes_are_a_message_or_malformed():
+    chance = random.Random(1)
+    message = ForgetMessage(bytes(16), "echo", "trip", (bytes(32),), is_done=True)
+    assert ForgetMessage.decode(message.encode()) == message
+    for _ in range(2_000):
+        data = bytearray(message.encode())
+        data[chance.randrange(len(data))] = chance.randrange(256)
+        with suppress(Malformed):
+            assert ForgetMessage.decode(bytes(data)).encode() == data
