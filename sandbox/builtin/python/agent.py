@@ -25,7 +25,7 @@ class Output(io.TextIOBase):
 def answer(task: akshi.Task) -> str:
     output, failure = Output(), ""
     try:
-        with redirect_stdout(output), redirect_stderr(output):  # type: ignore[type-var]
+        with redirect_stdout(output), redirect_stderr(output):
             _run(task.text)
     except SystemExit as end:
         failure = f"It exits with {end.code}" if end.code else ""

@@ -36,6 +36,16 @@ BudgetOption = Annotated[
 SignerOption = Annotated[
     str | None, Option(metavar="DID", help="Take the package only if this node has signed it.")
 ]
+CommandOption = Annotated[
+    str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
+]
+PortOption = Annotated[
+    int | None, Option("--a2a-port", metavar="PORT", help="Where the program is an A2A server.")
+]
+DefaultsOption = Annotated[
+    Defaults | None,
+    Option(metavar="RELEASE", help="0.1 for a program that relies on the defaults of 0.1."),
+]
 InstructionsOption = Annotated[
     str | None, Option(metavar="TEXT", help="For assistant: what its model is told; - reads it.")
 ]
@@ -137,13 +147,8 @@ def add(
     budget: BudgetOption = None,
     inherit: InheritOption = False,
     tier: TierOption = None,
-    command: Annotated[
-        str | None, Option("--command", metavar="TEXT", help="How a native program is started.")
-    ] = None,
-    a2a_port: Annotated[
-        int | None,
-        Option("--a2a-port", metavar="PORT", help="Where the program is an A2A server."),
-    ] = None,
+    command: CommandOption = None,
+    a2a_port: PortOption = None,
     trial: TrialOption = True,
     signer: SignerOption = None,
     settings: SettingsOption = False,
@@ -151,10 +156,7 @@ def add(
     instructions: InstructionsOption = None,
     model: ModelOption = None,
     python: PythonOption = False,
-    defaults: Annotated[
-        Defaults | None,
-        Option(metavar="RELEASE", help="0.1 for a program that relies on the defaults of 0.1."),
-    ] = None,
+    defaults: DefaultsOption = None,
 ) -> None:
     """Add an agent to runtime.toml, and start it if the node runs.
 

@@ -40,6 +40,7 @@ class LabelAdapter:
 
     def __post_init__(self) -> None:
         self._store = LabelStore(self.node.database)
+        self.node.task_erased.append(self._store.erase)
         self._journals = JournalView(self.node.database)
 
     # --- tasks ------------------------------------------------------------------------------------

@@ -83,6 +83,11 @@ class LabelStore:
                 (task_id, _written(old.label | state.label), way, conversation),
             )
 
+    async def erase(self, _peer: bytes, task_id: bytes) -> None:
+        """Delete the label of a task whose conversation is deleted; it names what the task read."""
+        with self._db.joined():
+            self._db.execute("DELETE FROM task_labels WHERE task_id = ?", (task_id,))
+
     def of_conversation(self, key: bytes, *, otherwise: Label) -> Label:
         """Return the label of a conversation; a task that ended without one has `otherwise`."""
         rows = self._db.rows(
