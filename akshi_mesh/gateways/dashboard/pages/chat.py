@@ -24,10 +24,11 @@ from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
+from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.dashboard.pages.approvals import in_full
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
 from akshi_mesh.gateways.dashboard.refusals import Offer, offers_of_task
+from akshi_mesh.gateways.dashboard.tool_calls import tools_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
 from akshi_mesh.http.server import Stream
@@ -64,8 +65,12 @@ def _number(view: View, name: str) -> int:
 
 
 async def _conversations(view: View, target: str | None, **page: int) -> list[dict[str, Any]]:
+    return _rows(view, await view.call(operations.conversations, target, limit=PAGE, **page))
+
+
+def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]:
     names, rows = view.names | {view.node["did"]: "self"}, []
-    for one in await view.call(operations.conversations, target, limit=PAGE, **page):
+    for one in found:
         did, _, agent = one["target"].partition("/")
         node = names.get(did, did)
         path = path_of(f"{node}/{agent}", one["context_id"])
@@ -75,13 +80,17 @@ async def _conversations(view: View, target: str | None, **page: int) -> list[di
 
 async def chats(view: View) -> Response:
     page = {"before_ms": _number(view, "before")} if "before" in view.query else {}
-    found = await _conversations(view, None, **page)
+    if text := view.query.get("q", "").strip():
+        found = _rows(view, await view.call(operations.search, text, limit=PAGE))
+    else:
+        found = await _conversations(view, None, **page)
     return view.page(
         "chats.j2",
         listings=await view.call(directory_operations.agents),
         path_of=path_of,
         conversations=found,
-        older=found[-1]["updated_ms"] if len(found) == PAGE else None,
+        text=text,
+        is_full=len(found) == PAGE,
     )
 
 
@@ -131,6 +140,8 @@ async def conversation(view: View) -> Response:
         back=path_of(target, name),
         name=name,
         conversations=earlier,
+        title=(await view.call(operations.conversation, target, name))["title"] if turns else "",
+        tools=await tools_of(view, turns) if view.path["node"] == "self" else {},
         task=task,
         approvals=[await in_full(view, info) for info in task.approvals] if task else [],
         offers=await _offers(view, turns[-1]) if turns and not task else [],
@@ -168,6 +179,7 @@ def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, A
             {
                 **turn,
                 "key": key,
+                "is_last": turn is last[turn["task_id"]],
                 "is_own": turn["kind"] in {"task", "reply"},
                 "data": [_as_json(part["data"]) for part in parts if "data" in part],
                 "files": [
@@ -258,6 +270,44 @@ async def send(view: View) -> Response:
     return view.go(path_of(target, name))
 
 
+async def again(view: View) -> Response:
+    """Send the last task of a conversation once more, with its files."""
+    target, name = _target(view), view.form.get("c", "")
+    turns = await view.call(operations.turns, target, name)
+    asked = next((one for one in reversed(turns) if one["kind"] == "task"), None)
+    if asked is None:
+        raise NotKnown("this conversation has no message to send again")
+    if asked["task_id"] == view.form.get("task"):  # else the button was pressed twice
+        parts = asked["message"]["parts"]
+        await view.call(operations.send, target, parts=parts, context_id=name, is_lasting=True)
+    return view.go(path_of(target, name))
+
+
+async def edit(view: View) -> Response:
+    """Show the forms that rename and delete a conversation."""
+    target, name = _target(view), view.query.get("c", "")
+    return view.page(
+        "chat_edit.j2",
+        title=(await view.call(operations.conversation, target, name))["title"],
+        where="" if view.path["node"] == "self" else view.path["node"],
+        path=path_of(target),
+        back=path_of(target, name),
+        name=name,
+    )
+
+
+async def rename(view: View) -> Response:
+    target, name = _target(view), view.query.get("c", "")
+    await view.call(operations.rename, target, name, view.typed("title"))
+    return view.go(path_of(target, name))
+
+
+async def forget(view: View) -> Response:
+    done = await view.call(operations.forget, _target(view), view.query.get("c", ""))
+    flash = "The conversation is deleted." if done.is_done else f"It is deleted here; {done.why}."
+    return view.go("/chat", flash=flash)
+
+
 async def cancel(view: View) -> Response:
     await view.call(operations.cancel, view.form.get("task", ""))
     return view.go(path_of(_target(view), view.form.get("c", "")))
@@ -330,6 +380,10 @@ ROUTES = (
     Get("/chat/{node}/{agent}", conversation, needs="directory"),
     Post("/chat/{node}/{agent}", send),
     Post("/chat/{node}/{agent}/cancel", cancel),
+    Post("/chat/{node}/{agent}/again", again),
+    Get("/chat/{node}/{agent}/edit", edit, needs="directory"),
+    Post("/chat/{node}/{agent}/rename", rename, needs="directory", again=edit),
+    Post("/chat/{node}/{agent}/forget", forget, needs="directory", is_slow=True),
     Get("/chat/{node}/{agent}/live", live),
     Get("/chat/{node}/{agent}/file", download, needs="blob"),
 )

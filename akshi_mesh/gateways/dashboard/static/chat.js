@@ -1,5 +1,5 @@
 // The page of a conversation: sends without leaving it, shows text while it is written, uploads files.
-// The node makes all HTML. `refresh` is that of akshi.js. Without this script, only files are missing.
+// The node makes all HTML. `refresh` is that of akshi.js. Without this script, only files and copying are missing.
 "use strict";
 
 const SLICE_BYTES = 32 * 48 * 1024; // one request; a slow line manages that in the 30 s that it has
@@ -150,6 +150,19 @@ const submit = async (event) => {
     listFiles();
   }
 };
+
+// ---- copying
+
+thread.addEventListener("click", async ({ target }) => {
+  if (target.dataset.copyText === undefined) return;
+  try {
+    await navigator.clipboard.writeText(target.dataset.copyText);
+    target.textContent = "Copied";
+    setTimeout(() => (target.textContent = "Copy"), 2000);
+  } catch {
+    complain("This browser does not let the page copy. Select the text instead.");
+  }
+});
 
 // ---- files
 

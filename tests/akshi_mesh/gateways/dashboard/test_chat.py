@@ -100,6 +100,38 @@ def test_a_turn_is_denied_stopped_or_fails_on_a_phone(page, node):
     expect(last_answer(page)).to_have_text("40005 characters")
 
 
+def test_a_conversation_is_repeated_renamed_found_and_deleted(page, node):
+    page.set_viewport_size(PHONE)
+    page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+    page.goto(f"{home_of(page)}/chat/self/clerk")
+    say(page, "note tea")
+    press(page, "Allow once")
+    expect(last_answer(page)).to_have_text("saved")
+    page.locator(".ran summary").click()
+    expect(page.locator(".ran p")).to_contain_text("done, allowed by a person")
+    press(page, "Copy")
+    assert page.evaluate("navigator.clipboard.readText()") == "saved"
+    say(page, "count")
+    expect(last_answer(page)).to_have_text("2 before")
+    press(page, "Ask again")
+    expect(last_answer(page)).to_have_text("4 before")
+    assert list(find_problems(page)) == []
+
+    page.get_by_role("link", name="Rename or delete").click()
+    page.get_by_role("textbox", name="Title").fill("<Süßes> & more")
+    assert list(find_problems(page)) == []
+    press(page, "Rename")
+    page.goto(f"{home_of(page)}/chat")
+    page.get_by_label("Words in a title").fill("SÜSSES tea")
+    press(page, "Search")
+    assert list(find_problems(page)) == []
+    page.get_by_role("link", name="<Süßes> & more").click()
+    page.get_by_role("link", name="Rename or delete").click()
+    press(page, "Delete the conversation")
+    expect(page.locator("#flash")).to_contain_text("is deleted")
+    expect(page.get_by_role("link", name="Süßes")).to_have_count(0)
+
+
 def test_it_works_without_script(chromium, node):
     page = log_in(chromium, node, java_script_enabled=False)
     page.goto(f"{home_of(page)}/chat/bob/clerk")

@@ -1,0 +1,53 @@
+"""Find the tools that ran for the tasks of a conversation.
+
+They come from this node's audit log. So an agent on another node shows none: what it has done
+there is for the owner of that node.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.task.operations import TaskState, Turn
+from akshi_mesh.gateways.dashboard.host_calls import ShownCall, host_calls
+from akshi_mesh.gateways.dashboard.view import View
+from akshi_mesh.process.machine_clock import wall_ms
+
+TASKS_MAX: Final = 20  # the latest of a conversation; each is one search in the log
+RECORDS_MAX: Final = 1_000  # of one task
+KEPT_MAX: Final = 128  # tasks in `_ended`
+SETTLED_MS: Final = 5_000  # after an answer, all records of its task are in the log
+_NO_TOOLS: Final = ("inference.", "mcp.list-", "a2a.wait", "a2a.cancel")
+_ended: dict[str, list[ShownCall]] = {}  # by task; an open page asks every few seconds
+
+
+async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCall]]:
+    """Return the calls of the latest tasks, by task."""
+    began = {turn["task_id"]: turn["at_ms"] for turn in reversed(turns)}
+    last = list({turn["task_id"]: turn for turn in turns}.values())
+    found: dict[str, list[ShownCall]] = {}
+    for turn in last[-TASKS_MAX:]:
+        task_id = turn["task_id"]
+        if task_id in _ended:
+            found[task_id] = _ended[task_id]
+            continue
+        until_ms = turn["at_ms"] + SETTLED_MS if turn["kind"] == "answer" else None
+        lines = await view.call(
+            audit_operations.of_tasks,
+            [task_id],
+            since_ms=began[task_id],
+            until_ms=until_ms,
+            limit=RECORDS_MAX,
+        )
+        found[task_id] = list(filter(_is_tool, host_calls(lines)))
+        has_ended = not turn["state"] or TaskState(turn["state"]).is_final
+        if has_ended and wall_ms() > turn["at_ms"] + SETTLED_MS:
+            _ended[task_id] = found[task_id]
+            if len(_ended) > KEPT_MAX:
+                del _ended[next(iter(_ended))]
+    return found
+
+
+def _is_tool(call: ShownCall) -> bool:
+    """Return False also for a call that waits for its approval, which the page shows in full."""
+    return bool(call.capability) and call.kind != "you" and not call.function.startswith(_NO_TOOLS)
