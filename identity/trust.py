@@ -116,6 +116,10 @@ class TrustStore:
         """Return the keys of the entries with this label, also of those that have expired."""
         return [key for key, trusted in self._trusted.items() if tag in trusted.tags]
 
+    def own_devices(self) -> list[bytes]:
+        """Return the keys of the entries that approve, also of those that have expired."""
+        return [key for key, trusted in self._trusted.items() if trusted.approves]
+
     def lookup(self, public_key: bytes, now_ms: int) -> Trusted | None:
         """Return the entry for this key if the node is trusted now, else None.
 

@@ -235,8 +235,8 @@ NATIVE_MEMORY_MB_MAX = 65_536
 NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3 to 5 s
 WORKERS_MAX = 8
 QUEUE_MAX = 4_096
-# Measured: 3.8 to 4.9 million units a millisecond, so about 2.5 s of one core.
 INSTRUCTIONS_CHARS_MAX: Final = 16_000  # each prompt has them
+# Measured: 3.8 to 4.9 million units a millisecond, so about 2.5 s of one core.
 FUEL_DEFAULT = 10_000_000_000
 FUEL_MAX = 2**63 - 1  # the largest number in a signed 64-bit field of a frame
 WALL_CLOCK_S_MAX = 24 * 3600.0

@@ -37,9 +37,8 @@ class WaitNotices:
     def __init__(self, store: TaskStore, outbox: Outbox) -> None:
         self._store = store
         self._outbox = outbox
-        self._told: dict[
-            bytes, tuple[bytes, WaitReason | None]
-        ] = {}  # None if it may have been lost
+        # By task: its sender, and the reason; None if that may have been lost.
+        self._told: dict[bytes, tuple[bytes, WaitReason | None]] = {}
 
     def due(self, waits: Mapping[bytes, WaitReason]) -> list[bytes]:
         """Return some tasks whose senders know something other than `waits`, and have a link."""

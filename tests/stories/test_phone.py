@@ -166,7 +166,7 @@ def test_a_request_is_allowed_on_the_phone(ports, new_phone, tmp_path):
 
         stranger.goto(node.must("dashboard", "pair", "tablet").out.strip())
         stranger.get_by_role("button", name="Menu").tap()
-        stranger.get_by_role("link", name="Paired browsers").tap()
+        stranger.get_by_role("link", name="Browsers").tap()
         sees(stranger, "Chat and approvals")
         stranger.get_by_role("button", name="Remove phone").tap()
         sees(stranger, "phone is removed")

@@ -43,5 +43,5 @@ class Operators:
     def _devices(self) -> list[bytes]:
         store = self._trust.store
         if self._devices_of[0] is not store:  # a store can have thousands of entries
-            self._devices_of = store, [one.public_key for one in store if one.approves]
+            self._devices_of = store, store.own_devices()
         return self._devices_of[1]

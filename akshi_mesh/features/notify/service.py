@@ -272,7 +272,7 @@ def build(node: NodeContext) -> NotifyService:
     tasks = TaskNews(
         node.mesh.tasks.views,
         me=node.me,
-        devices=lambda: [did.public_key for did in node.config.approval.operators],
+        devices=lambda: node.trust.store.own_devices(),  # noqa: PLW0108 - the store is replaced
         name_of=node.name_of,
     )
     reload = partial(node.call, node_operations.reload)

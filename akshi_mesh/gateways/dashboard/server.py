@@ -81,7 +81,8 @@ NAME_BYTES: Final = 8  # other users of this machine must not guess it
 COOKIE: Final = "akshi"
 PUBLIC_COOKIE: Final = "__Host-akshi"  # which no other host of the same domain can set
 PAIRED_S: Final = 400 * 86_400  # the longest that browsers keep a cookie; each page renews it
-LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/logout")  # the routes of a limited pairing
+# The routes of a limited pairing. Chats, requests and notifications link to the page of a task.
+LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/tasks/\{id\}(/cancel)?|/logout")
 # The links of notifications. Each has an id, so that another site cannot open a page unasked.
 OPENED: Final = re.compile(
     r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}"

@@ -231,7 +231,13 @@ async def test_a_limited_browser_gets_no_other_route(pairings):
         csrf, refused = await phone.csrf("/approvals"), 0
         api.calls.clear()
         for _, route in ROUTES:
-            if route.path.split("/")[1] not in {"", "chat", "approvals", "logout"}:
+            is_of_a_task = route.path in {"/tasks/{id}", "/tasks/{id}/cancel"}
+            if not is_of_a_task and route.path.split("/")[1] not in {
+                "",
+                "chat",
+                "approvals",
+                "logout",
+            }:
                 form = {"csrf": csrf} if isinstance(route, Post) else None
                 reply = await phone.ask(re.sub(r"\{.*?\}", "phone", route.path), form=form)
                 assert (reply.status, "only for chat" in reply.text) == (403, True), route.path
