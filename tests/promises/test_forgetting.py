@@ -59,6 +59,8 @@ def test_its_texts_and_files_leave_both_nodes(nodes, tmp_path):
     assert send(ann, "count", "work")["text"] == "2 before"
     assert send(ann, "a rotator", "trip", "--id", "first")["text"] == ""  # and has not run again
     ann.must("audit", "reconcile", "--with", "bob")
+    for node in nodes:
+        node.must("audit", "verify")
 
 
 def test_a_conversation_with_an_own_agent(nodes):

@@ -75,3 +75,5 @@ def test_its_python_runs_without_its_rights(node):
         node.must("agents", "allow", "python", "journal")
     node.process.client.call(agents.configure, "sums", python=False)
     assert ask(node, "sums", "1 + 1").startswith("large: You are")
+    node.must("agents", "allow", "sums", "a2a:self/python")
+    assert "42" in ask(node, "sums", "6 * 7")

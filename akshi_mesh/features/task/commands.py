@@ -221,8 +221,9 @@ def forget(
         session.call(operations.conversation, target, conversation)  # raises if there is none
         question = f"delete the conversation {conversation!r} with {target} for good?"
         if not (sys.stdin.isatty() and click.confirm(question, err=True)):
-            words = shlex.join([target, "--conversation", conversation])
-            raise Refused("nothing was deleted", hint=f"akshi-node task forget {words} --yes")
+            agent, name = shlex.quote(target), shlex.quote(conversation)
+            hint = f"akshi-node task forget {agent} --conversation {name} --yes"
+            raise Refused("nothing was deleted", hint=hint)
     done = session.call(operations.forget, target, conversation)
     where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
     session.answer(done, text=f"{conversation}: deleted {where}, with its texts and files")

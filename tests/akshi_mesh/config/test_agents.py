@@ -63,7 +63,7 @@ def test_invalid_approval_rule_is_an_error(text: str, part: str) -> None:
 @pytest.mark.parametrize(
     ("text", "part"),
     [
-        ("operators = ['alice']", "'operators' wants did:key"),
+        ("operators = ['did:web:alice']", "'operators' wants a name or did:key"),
         (f"operators = ['{DID}', '{DID}']", "is there twice"),
         ("spend = true", "write it under [agents.approval]"),
         ("operator = []", "did you mean 'operators'"),

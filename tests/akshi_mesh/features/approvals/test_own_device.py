@@ -16,8 +16,12 @@ WAITS = "it waits for an approval on server"
 @pytest.fixture(scope="module")
 def nodes():
     with world.directory() as directory:
-        scribe = agent("scribe", "scribe", capabilities=["journal"], limits="workers = 1")
-        server = world.node(directory, "server", scribe + "[agents.approval]\njournal = true\n")
+        config = "".join(
+            agent(name, "scribe", capabilities=["journal"], limits="workers = 1")
+            + "[agents.approval]\njournal = true\n"
+            for name in ("scribe", "clerk")
+        )
+        server = world.node(directory, "server", config)
         laptop, guest = world.node(directory, "laptop"), world.node(directory, "guest")
         with world.running(server, laptop, guest):
             own = server.must("invite", "--name", "laptop", "--own-device")
@@ -58,9 +62,9 @@ def test_a_guest_is_told_that_it_waits_and_nothing_of_the_request(nodes):
 
 def test_the_laptop_allows_once_and_always_in_its_chat(nodes):
     server, laptop, _ = nodes
-    with Terminal("chat", "server/scribe", "--home", str(laptop.home)) as terminal:
+    with Terminal("chat", "server/clerk", "--home", str(laptop.home)) as terminal:
         terminal.say("eggs")
-        for row in ("scribe on server wants to write", "text: eggs", "for     | you"):
+        for row in ("clerk on server wants to write", "text: eggs", "for     | you"):
             terminal.see(row)
         terminal.say("y", at="allow it? [y]es once, [a]lways")
         assert not [row for row in terminal.rows if "did:key" in row or "sha256" in row]
@@ -71,4 +75,4 @@ def test_the_laptop_allows_once_and_always_in_its_chat(nodes):
         wait_until(lambda: not pending(server), "the vote")
     assert 'allow = ["append"]' in server.process.config.read_text()
     server.wait_event("config.reloaded")
-    assert laptop.ask("server/scribe", "rum")["state"] == "TASK_STATE_COMPLETED"
+    assert laptop.ask("server/clerk", "rum")["state"] == "TASK_STATE_COMPLETED"
