@@ -7,7 +7,8 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.process.containment import contained
-from sandbox.agents.agent import AgentStatus, Condition, Supervisor
+from sandbox.agents.agent import AgentStatus, Condition
+from sandbox.agents.supervisor import Supervisor
 from sandbox.pacing.ticks import wait_tick
 from sync.clock import Moment
 from sync.engine import SyncEngine
