@@ -176,6 +176,8 @@ class NodeHooks:
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
         # The address of the dashboard that notifications may name; empty if it has none that lasts.
         self.dashboard_url: Hook[[], str] = Hook(str)
+        # True if the node with this DID may answer requests: an own device, or an operator.
+        self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
         # Yields what waits for a person, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
 

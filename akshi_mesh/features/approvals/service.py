@@ -599,6 +599,7 @@ def build(node: NodeContext) -> ApprovalService:
 
     node.task_erased.append(erase)
     node.hooks.waiting.fill(waiting)
+    node.hooks.is_operator.fill(service.is_entitled)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
     node.observers.append(service)
     node.runs.append(service.run)

@@ -117,8 +117,7 @@ class LabelAdapter:
         if is_here:
             client = self.node.tasks.sent.client_of(task.id)
             return client and f"client:self/{client}"
-        is_operator = did in map(str, self.node.config.approval.operators)
-        return "" if is_operator else f"peer:{self.name_of(did)}"
+        return "" if self.node.hooks.is_operator(did) else f"peer:{self.name_of(did)}"
 
     @refuse_without_storage()
     def of_message(self, task: TaskRun, rules: LabelRules, *, reply: int | None = None) -> Label:

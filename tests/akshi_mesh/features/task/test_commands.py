@@ -81,6 +81,7 @@ def test_get_marks_every_line_of_an_answer(monkeypatch: pytest.MonkeyPatch, text
     screen = Screen()
     monkeypatch.setattr("sys.stdout", screen)
     monkeypatch.setattr(commands, "_names", lambda _: str)
+    monkeypatch.setattr(commands, "_label", lambda *_: None)
     commands.get(session_over(Answered(), monkeypatch), "64f24a2f")
     lines = screen.getvalue().splitlines()
     theirs = lines[lines.index(next(line for line in lines if line.startswith("expires"))) + 1 :]

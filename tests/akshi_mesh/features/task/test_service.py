@@ -26,9 +26,9 @@ TASKS = 100
 UNUSED: Any = SimpleNamespace()
 _OPTIONS = ("context_id", "message_id", "expires_s", "scope")
 SERVICES: dict[str, Any] = dict.fromkeys(
-    ("trust", "agents", "explainer", "wait_changed", "commit", "name_of", "clock"),
+    ("trust", "agents", "wait_changed", "commit", "name_of", "clock"),
     UNUSED,
-)
+) | {"explainer": SimpleNamespace(placed=lambda _view, text: text)}
 
 
 class Views:

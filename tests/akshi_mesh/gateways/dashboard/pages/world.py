@@ -118,6 +118,7 @@ def hostile_node() -> FakeApi:
             invite.make: NewInvitation("ab12", LINE, (), 9_000_000, is_local=True),
             invite.undo: {"note": "withdrawn"},
             agents.caps: rights,
+            agents.settings: agents.AssistantSettings(EVIL, EVIL, python=True),
             agents.build: AgentBuild("clerk", "bafk1", "bafk2", EVIL, can_approve=True),
             agents.logs: [LogLine(1, 1_000, TASK, "info", EVIL, EVIL)],
             agents.start: AGENT,
