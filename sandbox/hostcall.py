@@ -17,10 +17,10 @@ to.
 """
 
 import struct
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, StrEnum
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from sandbox.errors import Fault, FaultCode, ProtocolBroken
 from sandbox.formats import json_cbor
@@ -172,6 +172,14 @@ class Run:
 Argument = str | int | bytes
 
 
+class BodySink(Protocol):
+    """Takes an answer of the web while it arrives. Both methods may raise ActFailed."""
+
+    async def begin(self, status: int, headers: Mapping[str, str]) -> None: ...
+
+    async def write(self, piece: bytes) -> None: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Call:
     """The host call `number` of this attempt, counted from 0; byte arguments are `json_cbor`."""
@@ -186,6 +194,8 @@ class Call:
     is_started: bool = False  # the guest goes on, and learns of the end from `task.next`
     # The request of a program that a prompt was made from. Only the node can set it.
     original: Original | None = field(default=None, compare=False, repr=False)
+    # Gets the body of a download in place of the answer. Only the node can set it.
+    sink: BodySink | None = field(default=None, compare=False, repr=False)
 
     @classmethod
     def of_guest(cls, number: int, function: str, arguments: tuple[str | int, ...]) -> Self:

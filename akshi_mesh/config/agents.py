@@ -40,7 +40,7 @@ from sandbox.rules.approvals import (
     When,
 )
 from sandbox.rules.budget import Money, SpendPolicy
-from sandbox.rules.endpoint import METHODS, EndpointRule, Url, why_not_public
+from sandbox.rules.endpoint import INDEX_METHODS, METHODS, EndpointRule, Url, why_not_public
 from sandbox.rules.names import CLIENT, NAME_PATTERN
 from sandbox.rules.secrets import (
     FORMAT_DEFAULT,
@@ -343,6 +343,7 @@ class EndpointTable:
     secret_env_var: Variable | None = None
     header: str | None = None
     format: str | None = None
+    index: bool = False
 
     def __post_init__(self) -> None:
         if " " in self.host:
@@ -370,6 +371,8 @@ class EndpointTable:
             more["path"] = self.path.removesuffix("/") or "/"
         if self.methods is not None:
             more["methods"] = EndpointRule.read_methods(self.methods)
+        if self.index:
+            more = {"methods": INDEX_METHODS, "is_index": True} | more
         for key, is_written in (("path", rule.path != "/"), ("methods", rule.methods != METHODS)):
             if key in more and is_written:
                 raise MalformedInput(f"it has a {key} already", what="endpoint", text=self.host)
@@ -383,7 +386,7 @@ class EndpointTable:
         """
         if self.secret_env_var is None:
             return None
-        place = replace(self.rule(), is_private=False, follows=False)
+        place = replace(self.rule(), is_private=False, follows=False, is_index=False)
         header, form = self.header or HEADER_DEFAULT, self.format or FORMAT_DEFAULT
         binding = SecretBinding(self.secret_env_var, place, agent, header, form)
         return SecretSource(binding, self.secret_env_var)

@@ -379,7 +379,7 @@ class HttpResponse:
         self.headers = headers
         self._connection = connection
         self._inflate = inflate
-        self._bytes_max = bytes_max
+        self.bytes_max = bytes_max
         self._received_bytes = 0
         self._returned_bytes = 0  # more, if the answer was compressed
 
@@ -395,10 +395,10 @@ class HttpResponse:
             raise StopAsyncIteration
         self._received_bytes += len(piece)
         if self._inflate is not None:
-            piece = self._inflate.feed(piece, self._bytes_max + 1 - self._returned_bytes)
+            piece = self._inflate.feed(piece, self.bytes_max + 1 - self._returned_bytes)
         self._returned_bytes += len(piece)
-        if max(self._received_bytes, self._returned_bytes) > self._bytes_max:
-            raise unusable(f"over {self._bytes_max} bytes")
+        if max(self._received_bytes, self._returned_bytes) > self.bytes_max:
+            raise unusable(f"over {self.bytes_max} bytes")
         return piece
 
     async def read(self) -> bytes:

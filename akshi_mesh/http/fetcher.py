@@ -9,6 +9,7 @@ later failure has the code `unknown`: the server may have processed the request,
 repeated. Error messages never contain text of the server, which could echo a secret.
 """
 
+import json
 import ssl
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
@@ -23,6 +24,7 @@ from akshi_mesh.http.client import (
     KEPT_S,
     Headers,
     HttpClient,
+    HttpResponse,
     RequestContext,
     unusable,
 )
@@ -44,9 +46,11 @@ from sandbox.rules.secrets import SCAN_BYTES, Redactor
 
 BODY_BYTES_MAX: Final = 1 << 20
 ANSWER_BYTES_MAX: Final = 1 << 20  # the limit of a host call
+STREAM_BYTES_MAX: Final = 8 << 30  # of a download; the largest wheels have 3 GB
 HOPS_MAX: Final = 5  # redirects of one request
 
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
+_BODILESS = frozenset({204, 304})
 # Headers that are sent on to another origin; any other header could be a credential.
 _HARMLESS = frozenset({"accept", "accept-language", "content-type", "user-agent"})
 
@@ -70,6 +74,7 @@ class _Answer:
     status: int
     raw: Headers
     body: tuple[bytes, ...]
+    streamed_bytes: int | None = None  # if the body went to the sink of the order
 
 
 class Fetcher:
@@ -126,15 +131,21 @@ class Fetcher:
             client = self._clients[order.agent] = HttpClient(tls=self._tls, lookup=self._lookup)
         context = RequestContext(order.still_allowed)
         try:
-            with trio.fail_after(order.timeout_s), client.share.charged():
-                return await self._fetch(order, client, context)
+            with trio.fail_after(order.timeout_s) as limit, client.share.charged():
+                return await self._fetch(order, client, context, limit)
         except (PortRefused, AuditUnavailable, trio.TooSlowError) as failure:
             if isinstance(failure, PortRefused) and not context.has_left:
                 raise
             code = FaultCode.UNKNOWN if context.has_left else FaultCode.UNAVAILABLE
             raise ActFailed(code, _why(failure, order)) from failure
 
-    async def _fetch(self, order: FetchOrder, client: HttpClient, context: RequestContext) -> str:
+    async def _fetch(
+        self,
+        order: FetchOrder,
+        client: HttpClient,
+        context: RequestContext,
+        limit: trio.CancelScope,
+    ) -> str:
         rule = order.rule_for(order.url, order.method)
         if rule is None:
             raise ActFailed(FaultCode.NOT_ALLOWED, f"{order.url.origin} is in no rule of the agent")
@@ -142,11 +153,10 @@ class Fetcher:
         self._refuse_parts(order)
         sending = _Sending(order.url, order.method, order.headers, order.body, rule)
         for _ in range(HOPS_MAX + 1):
-            answer = await self._exchange(order, sending, client, context)
-            if self._may_show_a_credential(order, sending.url) and not is_searchable(
-                answer.status, answer.raw
-            ):
-                raise unusable("it may contain a credential in a form that no search finds")
+            answer = await self._exchange(order, sending, client, context, limit)
+            if answer.streamed_bytes is not None:
+                return json.dumps({"status": answer.status, "bytes": answer.streamed_bytes})
+            self._require_searchable(order, sending.url, answer.status, answer.raw)
             following = await _next(order, sending, answer, self._secrets)
             if following is None:
                 return await self._redacted_response(order, sending.url, answer)
@@ -167,12 +177,21 @@ class Fetcher:
             why = f"a request to a server that gets a credential may not have the header {header}"
             raise ActFailed(FaultCode.INVALID, why)
 
+    def _require_searchable(self, order: FetchOrder, url: Url, status: int, raw: Headers) -> None:
+        if self._may_show_a_credential(order, url) and not is_searchable(status, raw):
+            raise unusable("it may contain a credential in a form that no search finds")
+
     def _may_show_a_credential(self, order: FetchOrder, url: Url) -> bool:
         """Return whether the server knows a credential that the guest must not read."""
         return order.payment is not None or self._secrets.are_known_to(url)
 
     async def _exchange(
-        self, order: FetchOrder, sending: _Sending, client: HttpClient, context: RequestContext
+        self,
+        order: FetchOrder,
+        sending: _Sending,
+        client: HttpClient,
+        context: RequestContext,
+        limit: trio.CancelScope,
     ) -> _Answer:
         url, is_private = sending.url, sending.rule.is_private
         async with client.connection(url, is_private=is_private) as connection:
@@ -182,11 +201,33 @@ class Fetcher:
                 self._headers(order, sending),
                 sending.body,
                 context=context,
-                bytes_max=BODY_BYTES_MAX,
-                inflates=True,
+                bytes_max=BODY_BYTES_MAX if order.sink is None else STREAM_BYTES_MAX,
+                inflates=order.sink is None,  # one piece could grow a thousandfold
             )
-            body = tuple([piece async for piece in response])
-        return _Answer(response.status, response.headers, body)
+            status, raw = response.status, response.headers
+            may_follow = status in _REDIRECTS and sending.rule.follows
+            if order.sink is None or status in _BODILESS or may_follow:
+                response.bytes_max = BODY_BYTES_MAX
+                return _Answer(status, raw, tuple([piece async for piece in response]))
+            return _Answer(status, raw, (), await self._pass(order, url, response, limit))
+
+    async def _pass(
+        self, order: FetchOrder, url: Url, response: HttpResponse, limit: trio.CancelScope
+    ) -> int:
+        """Give `response` to the sink of `order`, without secrets; return the size of its body."""
+        sink, size = order.sink, 0
+        assert sink is not None
+        self._require_searchable(order, url, response.status, response.headers)
+        redactor = self._secrets.redactor(order.agent, order.url, url)
+        await sink.begin(response.status, _clean_headers(redactor, response.headers))
+        async for piece in response:
+            size += len(piece)
+            for start in range(0, len(piece), SCAN_BYTES):
+                await sink.write(redactor.feed(piece[start : start + SCAN_BYTES]))
+                await settle()
+            limit.deadline = trio.current_time() + order.timeout_s
+        await sink.write(redactor.finish())
+        return size
 
     def _headers(self, order: FetchOrder, sending: _Sending) -> Headers:
         """Return the headers to send. Secrets and proofs replace headers of the guest."""
@@ -208,10 +249,7 @@ class Fetcher:
         # Create it now, so that it also finds a secret that changed while we connected.
         redactor = self._secrets.redactor(order.agent, order.url, url)
         body = await without_secrets(redactor, b"".join(answer.body))
-        headers = {
-            redactor.text(name): redactor.text(value)
-            for name, value in visible_headers(answer.raw).items()
-        }
+        headers = _clean_headers(redactor, answer.raw)
         offers = self._offers(order, url, answer, redactor)
         shown = answer_of(
             answer.status,
@@ -248,6 +286,11 @@ class Fetcher:
             # This text would be paid to, shown to a person and recorded.
             if redactor.text(asked.payee) == asked.payee
         ]
+
+
+def _clean_headers(redactor: Redactor, raw: Headers) -> dict[str, str]:
+    visible = visible_headers(raw).items()
+    return {redactor.text(name): redactor.text(value) for name, value in visible}
 
 
 async def without_secrets(redactor: Redactor, data: bytes) -> bytes:

@@ -39,6 +39,7 @@ from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.base import Effect, WaitTerms
+from sandbox.capabilities.http_fetch import body_sink
 from sandbox.capabilities.inference import on_text
 from sandbox.capabilities.task import Next
 from sandbox.errors import (
@@ -785,11 +786,12 @@ class WorkerSession(Generic[CallerT]):
                 await self.worker.send(frame)
 
     async def _answer(self, call: Call) -> Answer:
-        listening = on_text.set(call.on_text)
+        listening, taking = on_text.set(call.on_text), body_sink.set(call.sink)
         try:
             return await self.attempt.answer(call)
         finally:
             on_text.reset(listening)
+            body_sink.reset(taking)
 
     def _explained(self) -> Outcome | None:
         match self.ending:

@@ -12,6 +12,7 @@ import binascii
 import encodings.aliases
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 
@@ -30,6 +31,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.errors import ActFailed, FaultCode, MalformedInput
 from sandbox.formats import json_cbor
+from sandbox.hostcall import BodySink
 from sandbox.pacing.spans import current_traceparent
 from sandbox.rules.endpoint import METHODS, URL_CHARS_MAX, EndpointRule, Url
 from sandbox.rules.labels import Egress, Flow, Label, Reach
@@ -45,6 +47,8 @@ HEADER_CHARS_MAX = 4_096
 HEADERS_CHARS_MAX = 8_192  # many servers refuse more than 8 KiB of headers
 TIMEOUT_MS_DEFAULT = 30_000
 TIMEOUT_MS_MAX = 300_000
+
+body_sink: ContextVar[BodySink | None] = ContextVar("body_sink", default=None)  # of this call
 
 _KEYS = frozenset({"url", "method", "headers", "body", "body_base64", "timeout_ms", "payment"})
 # No underscore: many servers treat X_Api_Key and X-Api-Key as the same header.
@@ -122,6 +126,8 @@ class FetchOrder:
             they arrive.
         hop: returns the reason to refuse a redirect to this URL with this method, or None. Without
             this function, no redirect is followed.
+        sink: gets the last answer while it arrives, if that has a body. Then `timeout_s` limits
+            each silence, and the result has only the status and the size.
     """
 
     agent: str
@@ -134,6 +140,7 @@ class FetchOrder:
     still_allowed: Callable[[], str | None]
     payment: str | None = None
     hop: Callable[[Url, str], str | None] | None = None
+    sink: BodySink | None = None
 
     def rule_for(self, url: Url, method: str) -> EndpointRule | None:
         """Return a rule that combines all rules that allow `url`, or None.
@@ -445,6 +452,7 @@ class Fetch(HostCall):
                 still_allowed=still_allowed,
                 payment=request.payment,
                 hop=refuse_redirect,
+                sink=body_sink.get(),
             )
         )
 

@@ -7,6 +7,8 @@ spelling: an ambiguous URL is refused, not corrected.
     ───┬─── ────┬──── ────┬─── ───┬── ──────┬────── ─┬─ ─┬─
     only the host is required; defaults: https, its port, any path, any method
 
+The word `index` stands in place of the methods for a package index, which is only read.
+
 An agent with access to the internet must not reach its own machine, the local network or the
 metadata service of its cloud, in whatever form their addresses are written. Sources: IANA IPv4 and
 IPv6 Special-Purpose Address Registries, RFC 6890, RFC 6052, RFC 8215.
@@ -14,17 +16,19 @@ IPv6 Special-Purpose Address Registries, RFC 6890, RFC 6052, RFC 8215.
 
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from typing import Final, Self
 from urllib.parse import unquote_to_bytes
 
 from sandbox.errors import MalformedInput
+from sandbox.rules.approvals import HASHED_IF_SET
 
 URL_CHARS_MAX = 4_096  # twice the common limit of browsers and proxies
 HOST_CHARS_MAX = 253  # RFC 1035 §2.3.4, without the final dot
 METHODS: Final = ("DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT")
+INDEX_METHODS: Final = ("GET", "HEAD")
 PORTS: Final = {"http": 80, "https": 443}
 
 Address = IPv4Address | IPv6Address
@@ -43,6 +47,8 @@ _QUERY = re.compile(r"(?:[A-Za-z0-9._~!$&'()*+,;=:@/?\[\]-]|%[0-9A-Fa-f]{2})*")
 _ENCODED = re.compile(r"%[0-9A-Fa-f]{2}")
 _ODD = re.compile(r"[\x00-\x20\x7f\\]")
 _UNSEEN = re.compile(r"[\x00-\x1f\x7f/\\]")  # characters that a decoded segment may not contain
+# The one segment with an encoded slash, as npm asks for it. Read as two, it stays below its prefix.
+_SCOPED_NAME = re.compile(r"@[A-Za-z0-9_-][A-Za-z0-9._-]*/[A-Za-z0-9_-][A-Za-z0-9._-]*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +136,7 @@ class EndpointRule:
         path: a prefix in whole segments.
         is_private: addresses that are not public (loopback, private, …) are allowed, too.
         follows: redirects are followed; each hop is checked against all rules again.
+        is_index: a package index. A native program gets its answers as streams, at any length.
     """
 
     host: str
@@ -139,6 +146,7 @@ class EndpointRule:
     methods: tuple[str, ...] = METHODS
     is_private: bool = False
     follows: bool = False
+    is_index: bool = field(default=False, metadata=HASHED_IF_SET)
 
     def __post_init__(self) -> None:
         host = self.host.removeprefix("*.")
@@ -156,10 +164,12 @@ class EndpointRule:
             raise MalformedInput(
                 f"want methods of {', '.join(METHODS)}", what="endpoint", text=str(self)
             )
+        if self.is_index and self.methods != INDEX_METHODS:
+            raise MalformedInput("an index is only read", what="endpoint", text=str(self))
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read `[private] [redirects] [GET,POST] [http://]host[:port][/path]`.
+        """Read `[private] [redirects] [GET,POST or index] [http://]host[:port][/path]`.
 
         Raises:
             MalformedInput: not a valid rule.
@@ -174,7 +184,9 @@ class EndpointRule:
                 "want methods such as GET,POST and then a host", what="endpoint", text=text
             )
         methods = cls.read_methods(words[0].split(",")) if words else METHODS
-        rule = replace(cls._parse_place(place), methods=methods)
+        is_index = words == ["index"]
+        methods = INDEX_METHODS if is_index else methods
+        rule = replace(cls._parse_place(place), methods=methods, is_index=is_index)
         return replace(rule, is_private=is_private, follows=follows)
 
     @classmethod
@@ -202,7 +214,7 @@ class EndpointRule:
     def __str__(self) -> str:
         words = ["private"] * self.is_private + ["redirects"] * self.follows
         if self.methods != METHODS:
-            words.append(",".join(self.methods))
+            words.append("index" if self.is_index else ",".join(self.methods))
         host = f"[{self.host}]" if ":" in self.host else self.host
         scheme = "" if self.scheme == "https" else f"{self.scheme}://"
         port = "" if self.port == PORTS.get(self.scheme) else f":{self.port}"
@@ -361,7 +373,7 @@ def _path_problem(path: str) -> str | None:
     if "%2e" in path.lower():
         return "an encoded dot"
     for part in parts:
-        if _UNSEEN.search(part):
+        if _UNSEEN.search(part) and not _SCOPED_NAME.fullmatch(part):
             return "an encoded slash, backslash or control character"
         if _ENCODED.search(part):
             return "encoded twice"

@@ -32,6 +32,7 @@ _ENVIRONMENT: Final = {
     "SHELL": "/bin/bash" if Path("/bin/bash").exists() else "/bin/sh",
     "UV_LINK_MODE": "copy",  # the cache and the project are two mounts
     "NPM_CONFIG_UPDATE_NOTIFIER": "false",
+    "NPM_CONFIG_AUDIT": "false",  # it would post the list of packages, and an index is only read
     "PIP_DISABLE_PIP_VERSION_CHECK": "1",
     **dict.fromkeys(("GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"), "agent"),
     **dict.fromkeys(("GIT_AUTHOR_EMAIL", "GIT_COMMITTER_EMAIL"), "agent@akshi.internal"),

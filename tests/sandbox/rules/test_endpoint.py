@@ -102,6 +102,8 @@ BAD = {
     "dots with a parameter": "https://api.example.com/v1/..;x/admin",
     "encoded dot in a name": "https://api.example.com/v1/a%2Eb",
     "encoded slash": "https://api.example.com/v1%2f..",
+    "scoped name with dots": "https://api.example.com/@a%2f..",
+    "scoped name with two slashes": "https://api.example.com/@a%2fb%2fc",
     "encoded backslash": "https://api.example.com/v1%5C..",
     "encoded nul": "https://api.example.com/v1%00",
     "encoded newline": "https://api.example.com/v1%0d%0aX: y",
@@ -126,6 +128,17 @@ def test_url_is_normalised(text: str, canonical: str) -> None:
 def test_ambiguous_urls_are_refused(text: str) -> None:
     with pytest.raises(MalformedInput):
         Url.parse(text)
+
+
+def test_index_is_only_read_and_has_scoped_names() -> None:
+    rule, scoped = EndpointRule.parse("index a.example/npm"), "https://a.example/npm/@shop%2fcart"
+    assert str(rule) == "index a.example/npm"
+    assert [one for one in ("GET", "HEAD", "PUT") if rule.covers(Url.parse(scoped), one)] == [
+        "GET",
+        "HEAD",
+    ]
+    with pytest.raises(MalformedInput, match="want methods"):
+        EndpointRule.parse("index POST a.example")
 
 
 def test_error_mentions_the_user_name() -> None:

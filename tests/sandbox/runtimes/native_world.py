@@ -100,10 +100,10 @@ class Clerk:
         """Call this before `start`: no program may see `path`."""
         self.runtime = NativeRuntime(lines=self.node, command=self.command, hidden=[str(path)])
 
-    async def start(self, agent: AgentSpec) -> None:
+    async def start(self, agent: AgentSpec, http: Any = None) -> None:
         await self.nursery.start(self.runtime.run)
         host_context = self.node.host_context()
-        host_context.ports.http = Weather()
+        host_context.ports.http = http or Weather()
         host_context.ports.models = Parrot()
         self.supervisor = Supervisor([agent], host_context=host_context, runtime=self.runtime)
         await self.nursery.start(self.supervisor.run)

@@ -20,23 +20,28 @@ from sandbox.formats import guest_json, json_cbor
 from sandbox.formats.original import Original
 from sandbox.gate import read_request
 from sandbox.hostcall import STARTED_MAX, Answer, Argument, Call, Frame
+from sandbox.pacing.keep_alive import Write
 from sandbox.pacing.signal import Signal
+from sandbox.runtimes.native.loopback.downloads import INDEX_HEADERS, BodyPipe
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 JSON_HEADERS: Final = (("content-type", "application/json"),)
 TASK_HEADER: Final = "akshi-task"  # names the task of a request, and never leaves the node
 ENDED: Final = Fault(FaultCode.CANCELLED, "the task of this request has ended")
 _CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "it was cut off: its task has ended")
+_FETCH: Final = "http-fetch.fetch"
+_RANGES: Final = "accept-ranges"  # an index gets no header that asks for one
 _MARK: Final = "task.random"  # no request of a program becomes this call
 _SHOWN: Final = ("task.progress", "task.write")  # these may differ from one attempt to the next
 _QUICK: Final = (*_SHOWN, "task.history", _MARK)
 
 
 class OpenCall:
-    """A host call that was made. The text of a model arrives here before the answer."""
+    """A host call that was made. A model's text or a `body` arrives here before the answer."""
 
     def __init__(self) -> None:
         self.ended = trio.Event()
+        self.body: BodyPipe | None = None
         self._result: str | Fault = ""
         self._text = io.StringIO()  # not read yet; an answer has a limit
         self._changed = Signal()
@@ -48,6 +53,8 @@ class OpenCall:
     def end(self, result: str | Fault) -> None:
         self._result = result
         self.ended.set()
+        if self.body is not None:
+            self.body.end()
         self._changed.notify()
 
     async def text(self) -> str:
@@ -137,6 +144,9 @@ class TaskCalls(HostCalls):
             raise ActFailed(ENDED.code, ENDED.why)
         opened = OpenCall()
         call = Call(0, function, arguments, opened.add_text if streams else None, is_started=True)
+        if streams and function == _FETCH:
+            opened.body = BodyPipe()
+            call = replace(call, on_text=None, sink=opened.body)
         number = self._number_of(call)
         self._open[number] = (opened, places)
         self._frames.send_nowait(replace(call, number=number, original=original))
@@ -197,19 +207,46 @@ class TaskCalls(HostCalls):
         return number
 
 
-async def web(request: WebRequest, calls: HostCalls) -> WebResponse:
-    """Answer a request to any host through `http_fetch`."""
+async def web(request: WebRequest, calls: HostCalls, *, is_index: bool = False) -> WebResponse:
+    """Answer a request to any host through `http_fetch`; that to an index as a stream."""
+    headers = _headers(request)
     fetch: dict[str, object] = {
         "url": request.url,
         "method": request.method,
-        "headers": _headers(request),
+        "headers": {k: v for k, v in headers.items() if k in INDEX_HEADERS or not is_index},
         "timeout_ms": TIMEOUT_MS_MAX,
     }
     if request.body:
         fetch["body_base64"] = base64.b64encode(request.body).decode()
-    got = json.loads(await calls.call("http-fetch.fetch", json_cbor.dumps(fetch)))
+    streams = is_index and request.method == "GET"
+    call = await calls.start(_FETCH, json_cbor.dumps(fetch), streams=streams)
+    if call.body is not None and await call.body.next() is not None:
+        return _streamed(call, call.body)
+    got = json.loads(await call.answer())
+    if "bytes" in got:  # an earlier attempt has made this call
+        raise ActFailed(FaultCode.UNAVAILABLE, "the node keeps no download; ask for it again")
+    if is_index:
+        got["headers"].pop(_RANGES, None)
     body = base64.b64decode(got["body_base64"]) if "body_base64" in got else got["body"].encode()
     return WebResponse(got["status"], tuple(got["headers"].items()), body)
+
+
+def _streamed(call: OpenCall, body: BodyPipe) -> WebResponse:
+    async def write_all(write: Write) -> None:
+        try:
+            await write(b"")
+            while (piece := await body.next()) is not None:
+                await write(piece)
+            await call.answer()
+        except ActFailed as failure:  # without its last chunk, no client takes the file for whole
+            raise trio.BrokenResourceError from failure
+        finally:
+            body.drop()
+
+    assert body.head is not None
+    status, headers = body.head
+    shown = tuple(pair for pair in headers.items() if pair[0] != _RANGES)
+    return WebResponse(status, shown, b"", write_all, sign=b"")
 
 
 def _headers(request: WebRequest) -> dict[str, str]:

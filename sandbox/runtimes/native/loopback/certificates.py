@@ -8,14 +8,16 @@ cryptography takes 40 ms to import, so only a node with native agents loads it.
 
 import os
 import ssl
+from contextlib import suppress
 from datetime import UTC, datetime
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Final
 
 from sandbox.kernel import libc
 
 if TYPE_CHECKING:
     from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from cryptography.hazmat.primitives.asymmetric import ec
 
 CONTEXTS_MAX: Final = 256  # for each agent; then the oldest are made anew
 # Valid at any time, so that a clock can be set right; the key lives only as long as the node runs.
@@ -29,9 +31,10 @@ class Authority:
 
     def __init__(self, agent: str) -> None:
         from cryptography import x509
-        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+        from cryptography.hazmat.primitives.asymmetric import ec
 
-        self._key, self._leaf_key = Ed25519PrivateKey.generate(), Ed25519PrivateKey.generate()
+        # Not Ed25519: clients with BoringSSL, such as Bun, do not offer it.
+        self._key, self._leaf_key = (ec.generate_private_key(ec.SECP256R1()) for _ in range(2))
         self._name = f"Akshi node, for agent {agent}"
         self._contexts: dict[str, ssl.SSLContext] = {}
         signs_certificates = x509.KeyUsage(
@@ -70,10 +73,13 @@ class Authority:
             PrivateFormat,
         )
 
+        name: x509.GeneralName = x509.DNSName(host)
+        with suppress(ValueError):
+            name = x509.IPAddress(ip_address(host))
         certificate = self._certificate(
             host,
             self._leaf_key,
-            (x509.SubjectAlternativeName([x509.DNSName(host)]), False),
+            (x509.SubjectAlternativeName([name]), False),
             (x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH]), False),
             (x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), False),
         )
@@ -90,10 +96,14 @@ class Authority:
         return context
 
     def _certificate(
-        self, subject: str, key: "Ed25519PrivateKey", *extensions: "tuple[x509.ExtensionType, bool]"
+        self,
+        subject: str,
+        key: "ec.EllipticCurvePrivateKey",
+        *extensions: "tuple[x509.ExtensionType, bool]",
     ) -> str:
         """Return a certificate as PEM. Each extension comes with True if it is critical."""
         from cryptography import x509
+        from cryptography.hazmat.primitives.hashes import SHA256
         from cryptography.hazmat.primitives.serialization import Encoding
 
         issuer_name, subject_name = (
@@ -110,4 +120,4 @@ class Authority:
         )
         for extension, is_critical in extensions:
             builder = builder.add_extension(extension, critical=is_critical)
-        return builder.sign(self._key, None).public_bytes(Encoding.PEM).decode()
+        return builder.sign(self._key, SHA256()).public_bytes(Encoding.PEM).decode()

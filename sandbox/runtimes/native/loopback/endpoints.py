@@ -73,11 +73,17 @@ class Endpoints:
                 raise MalformedInput(f"a request over {BODY_BYTES_MAX} bytes")
             if server := self._servers.get(request.url.removesuffix("/")):
                 return await serve_tools(request, tools_of_server(server, calls))
-            return await web(request, calls)
+            return await web(request, calls, is_index=self._is_index(request))
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
         except ActFailed as refused:
             return refusal(refused.fault)
+
+    def _is_index(self, request: WebRequest) -> bool:
+        rules = [rule for rule in self._agent.endpoints if rule.is_index]
+        with suppress(MalformedInput):  # the gate refuses it, and records that
+            return any(rule.covers(Url.parse(request.url), request.method) for rule in rules)
+        return False
 
     async def _node(self, request: WebRequest, calls: HostCalls) -> WebResponse:
         path = reduce(str.removesuffix, (*CARD_PATHS, "/"), request.path)

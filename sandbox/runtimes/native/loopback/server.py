@@ -64,7 +64,8 @@ class WebResponse:
     """The response to one request. Its length is added when it is sent.
 
     A stream of server-sent events has `events`, which writes them, in place of a `body`.
-    `late_headers` returns further ones when it begins.
+    `late_headers` returns further ones when it begins. Any other stream has an empty `sign`,
+    which fills its silences; if its `events` raise BrokenResourceError, the connection breaks.
     """
 
     status: int
@@ -72,6 +73,7 @@ class WebResponse:
     body: bytes
     events: "StreamWork[WebResponse] | None" = None
     late_headers: Callable[[], dict[str, str]] = dict
+    sign: bytes = COMMENT
 
 
 ResultT = TypeVar("ResultT")
@@ -220,7 +222,11 @@ class _RequestStream:
                 await self._send_head(response.status, (*response.headers, *late))
 
             whole = await send_stream(
-                response.events, begin=begin, send=self._send_body, sign=COMMENT, quiet_s=quiet_s
+                response.events,
+                begin=begin,
+                send=self._send_body,
+                sign=response.sign,
+                quiet_s=quiet_s,
             )
         if whole is not None:
             has_body = self._method != "HEAD" and whole.status not in _BODILESS
