@@ -95,6 +95,7 @@ nav:
       - docs/spec/agent-abi.md
       - docs/spec/approvals.md
       - docs/spec/labels.md
+      - docs/spec/reader.md
       - docs/spec/audit.md
       - docs/spec/grants.md
       - docs/spec/blobs.md

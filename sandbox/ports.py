@@ -29,6 +29,7 @@ from sandbox.capabilities.journal import JournalPort
 from sandbox.capabilities.labels import LabelPort
 from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
+from sandbox.capabilities.reader import ReaderPort
 from sandbox.capabilities.spend import SpendPort
 from sandbox.errors import Fault
 from sandbox.pacing.spans import OFF, Tracer
@@ -315,5 +316,6 @@ class Ports:
     parking: ParkingPort | None = None
     on_cancel: OnCancelPort | None = None
     labels: LabelPort | None = None
+    readers: ReaderPort | None = None
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

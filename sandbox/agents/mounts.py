@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from sandbox.capabilities.filesystem import GuestPath
+from sandbox.capabilities.filesystem import FilePiece, GuestPath
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.rules.secrets import Mask
@@ -81,13 +81,21 @@ class Mount:
         Raises:
             ActFailed: no such file, not a regular one, or not reachable from the root.
         """
+        piece = self.piece(path, offset, length, mask)
+        data = base64.b64encode(piece.data).decode()
+        measures = {"bytes": piece.size, "modified_ms": piece.modified_ms}
+        return guest_json.write({"base64": data, **measures})
+
+    def piece(self, path: GuestPath, offset: int, length: int, mask: Mask | None) -> FilePiece:
+        """Return the same as `read_piece`, as bytes."""
         margin = 0 if mask is None else mask.margin
         before = min(offset, margin)
         with self._opened(path) as file:
             data = _read_at(file, offset - before, before + length + margin)
             found = os.fstat(file)
         piece = (data if mask is None else mask.cover(data))[before : before + length]
-        return guest_json.write({"base64": base64.b64encode(piece).decode(), **_measures(found)})
+        stamp = f"{found.st_dev} {found.st_ino} {found.st_mtime_ns}"
+        return FilePiece(piece, found.st_size, _measures(found)["modified_ms"], stamp)
 
     def list_files(self, path: GuestPath, *, after: str, limit: int) -> str:
         """Return files and directories after the name `after`, sorted by name, as JSON.

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from akshi_values import (
     Charge,
+    Document,
     Ended,
     Entry,
     Fault,
@@ -32,11 +33,13 @@ from akshi_values import (
     GiveUp,
     Json,
     Message,
+    Note,
     Parts,
     Piece,
     Reply,
     Response,
     Rows,
+    Section,
     Task,
     ToolAnswer,
     ToolCall,
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
 __all__ = [
     "Assistant",
     "Charge",
+    "Document",
     "Ended",
     "Entry",
     "Fault",
@@ -67,11 +71,13 @@ __all__ = [
     "GiveUp",
     "Json",
     "Message",
+    "Note",
     "Parts",
     "Piece",
     "Reply",
     "Response",
     "Rows",
+    "Section",
     "Task",
     "Tool",
     "ToolAnswer",
@@ -98,6 +104,7 @@ _BLOCKS_MAX = 16
 _WRITTEN_CHARS_MAX = 8 << 10  # of one call, in any script
 _TIMEOUT_MS_MAX = (1 << 32) - 1
 _BLOBS = "http://blobs.akshi.internal"
+_READER = "http://reader.akshi.internal"
 _THREADS_MAX = 64  # as many calls as a node keeps open for one task
 _Parameters = ParamSpec("_Parameters")
 _ResultT = TypeVar("_ResultT")
@@ -239,6 +246,25 @@ class files:
         _, cid, size = part["url"].split("/")
         for offset in range(0, int(size), _PIECE_BYTES):
             yield http.fetch(f"{_BLOBS}/{cid}/{offset}").body
+
+    @staticmethod
+    def text(file: str | Json, *, after: str = "") -> Document:
+        """Return the text of a PDF, an office file, a mail, a web page, a table or a text.
+
+        `file` is one of `task.files`, or a path below an allowed directory, which needs
+        `filesystem`. A long text comes in turns: pass `next` of the answer as `after`.
+        A file that cannot be read raises nothing; `notes` say what is missing, and why.
+        """
+        if isinstance(file, str):
+            url, asked = f"{_READER}/file", {"path": file}
+        elif "raw" in file or file.get("url", "").startswith("akshi-blob:"):
+            keys = ("raw", "url", "filename", "mediaType")
+            url, asked = f"{_READER}/part", {key: file[key] for key in keys if file.get(key)}
+        else:
+            raise ValueError("this part is no file: take one of task.files")
+        request = {"url": url, "method": "POST", "body": json.dumps(asked | {"after": after})}
+        answer = json.loads(_call(_http_fetch.fetch, json.dumps(request)))
+        return Document.read(json.loads(answer["body"]))
 
     @staticmethod
     def part(data: bytes, filename: str = "", media_type: str = "") -> Json:

@@ -135,6 +135,70 @@ def _current() -> Any:
 
 
 @dataclass(frozen=True)
+class Section:
+    """A page of a document, the text below one heading, or rows of a table.
+
+    `page` counts from 1; 0 in a document without pages. `heading` has all levels, as in
+    "Insurance > House". With a `header`, each line of `text` is a row, with " | " between cells.
+    """
+
+    text: str
+    page: int = 0
+    heading: str = ""
+    header: str = ""
+
+
+@dataclass(frozen=True)
+class Note:
+    """Something of a document that is left out or doubtful; without a page, of the whole file."""
+
+    why: str
+    remedy: str
+    page: int = 0
+    last_page: int = 0
+
+    def __str__(self) -> str:
+        pages = f"pages {self.page} to {self.last_page}: "
+        place = pages if self.last_page > self.page else f"page {self.page}: " * bool(self.page)
+        return f"{place}{self.why}; {self.remedy}"
+
+
+@dataclass(frozen=True)
+class Document:
+    """The text of a file, or the next part of it. docs/spec/reader.md lists the kinds.
+
+    `next` is the `after` for the rest, or None at the end. `pages` counts those of a whole PDF.
+    """
+
+    sections: list[Section]
+    notes: list[Note]
+    next: str | None
+    kind: str
+    pages: int = 0
+
+    @classmethod
+    def read(cls, answer: Json) -> "Document":
+        sections = [Section(**one) for one in answer["sections"]]
+        notes = [Note(**one) for one in answer["notes"]]
+        return cls(sections, notes, answer["next"], answer["kind"], answer["pages"])
+
+    @property
+    def text(self) -> str:
+        """The sections as one text, with their pages, headings and headers."""
+        lines, before = [], Section("")
+        for one in self.sections:
+            is_same_table = (one.heading, one.header) == (before.heading, before.header)
+            marks = [
+                f"[page {one.page}]" * (one.page not in (0, before.page)),
+                f"# {one.heading}" * (one.heading not in ("", before.heading)),
+                "" if is_same_table else one.header,
+            ]
+            lines.append("\n".join([*filter(None, marks), one.text]))
+            before = one
+        return "\n\n".join(lines)
+
+
+@dataclass(frozen=True)
 class ToolCall:
     """A call that a model asks for; `arguments` is text if it is not a JSON object.
 

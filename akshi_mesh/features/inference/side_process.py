@@ -9,7 +9,6 @@ empty environment: its code is a dependency of the node, and it is given no key 
 
 import itertools
 import math
-import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
@@ -26,7 +25,7 @@ from sandbox.errors import JailMissing, ProgramNotStarted, RequestFailed
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.signal import Signal
-from sandbox.runtimes.native.program import files_of, probe, require, running
+from sandbox.runtimes.native.program import files_of, probe, require, running, without_jail
 
 log = structlog.get_logger()
 
@@ -190,7 +189,7 @@ class SideProcess:
             except (JailMissing, ProgramNotStarted) as failure:
                 self.no_jail = failure.why
                 log.warning("inference.side_process_unjailed", why=failure.why)
-                program = await stack.enter_async_context(_without_jail(jail))
+                program = await stack.enter_async_context(without_jail(jail))
             yield program
 
     async def _watch(self) -> str:
@@ -245,27 +244,3 @@ class SideProcess:
                 await settle()
         last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
         return "it has ended" if self._has_answered else f"it did not start: {last_line}"
-
-
-@asynccontextmanager
-async def _without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
-    """Run the program of `jail` as a child. If the node dies, the end of its input ends it."""
-    pipe = subprocess.PIPE
-    process = await trio.lowlevel.open_process(
-        jail.argv,
-        env=dict(jail.env),
-        cwd=jail.cwd,
-        stdin=pipe,
-        stdout=pipe,
-        stderr=pipe,
-        start_new_session=True,  # Ctrl-C is for the node
-    )
-    try:
-        yield process
-    finally:
-        process.kill()
-        with trio.CancelScope(shield=True):
-            await process.wait()
-            for stream in (process.stdin, process.stdout, process.stderr):
-                assert stream is not None, "all three are pipes"
-                await stream.aclose()

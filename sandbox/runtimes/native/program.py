@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 import trio
 
@@ -175,6 +175,30 @@ async def running(
         yield program
     finally:
         await program.stop()
+
+
+@contextlib.asynccontextmanager
+async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
+    """Run the program of `jail` as a child. If the node dies, the end of its input ends it."""
+    pipe = subprocess.PIPE
+    process = await trio.lowlevel.open_process(
+        jail.argv,
+        env=dict(jail.env),
+        cwd=jail.cwd,
+        stdin=pipe,
+        stdout=pipe,
+        stderr=pipe,
+        start_new_session=True,  # Ctrl-C is for the node
+    )
+    try:
+        yield process
+    finally:
+        process.kill()
+        with trio.CancelScope(shield=True):
+            await process.wait()
+            for stream in (process.stdin, process.stdout, process.stderr):
+                assert stream is not None, "all three are pipes"
+                await stream.aclose()
 
 
 def require(found: NativeJail) -> Level:

@@ -42,6 +42,7 @@ from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.databases import Databases
+from sandbox.agents.readers import Readers
 from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
@@ -169,6 +170,8 @@ class AgentHost:
     ) -> Ports:
         """Return what agents can reach; optional features add the ports that they implement."""
         node, tracer = self._node, Tracer()
+        readers = Readers([str(node.home.path)])
+        node.early_runs.append(readers.run)
 
         def workers_of(agent: str) -> int:
             return node.agents[agent].workers if agent in node.agents else 0
@@ -199,6 +202,7 @@ class AgentHost:
             secrets=node.secrets,
             permissions=permissions,
             databases=self.databases,
+            readers=readers,
             parking=ParkingAdapter(node.tasks),
             tracer=tracer,
         )

@@ -29,7 +29,8 @@ _STARTABLE = {
     a2a.wait: "a2a.wait",
     _task.ask: "task.ask",
 }
-_BLOBS = '{"url": "http://blobs.akshi.internal/'  # the node answers these itself
+# The node answers these itself.
+_OF_THE_NODE = ('{"url": "http://blobs.akshi.internal/', '{"url": "http://reader.akshi.internal/')
 _WITHDRAW = '{"withdraw": true}'
 
 _open = {}  # by number
@@ -78,7 +79,7 @@ class _MustWait(BaseException):
 
 def call(function, *arguments):
     """Return what the host function returns; meanwhile, others may run."""
-    if function is http_fetch.fetch and arguments[0].startswith(_BLOBS):
+    if function is http_fetch.fetch and arguments[0].startswith(_OF_THE_NODE):
         return function(*arguments)
     if _known is not None:
         return _result(_recalled(function, arguments))

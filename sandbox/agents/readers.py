@@ -1,0 +1,236 @@
+"""Run the jailed processes that read documents: the `ReaderPort`.
+
+    a call ──▶ the idle process of its user, or a new one ──▶ answer; idle for a minute
+                                  └── it ends or hangs ──▶ a new one, without that page
+
+A file that takes over a process may see the files that follow it there. So a process serves only
+one agent and one sender.
+"""
+
+import json
+import math
+import shutil
+import sys
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import structlog
+import trio
+
+import sandbox
+from sandbox.capabilities.reader import DocumentSource
+from sandbox.errors import ActFailed, FaultCode, JailMissing, ProgramNotStarted
+from sandbox.hostcall import TEXT_BYTES_MAX
+from sandbox.jail.policy import JailPolicy
+from sandbox.reader.frames import (
+    BLOCK_BYTES,
+    BROKEN_PAGES_MAX,
+    HEAD,
+    MEMORY_BYTES,
+    ReaderFrame,
+    ReadOrder,
+    framed,
+)
+from sandbox.runtimes.native import program
+from sandbox.runtimes.native.program import NativeJail, files_of, require, running, without_jail
+
+log = structlog.get_logger()
+
+BUSY_MAX: Final = 3  # processes at work; further calls wait in turn
+IDLE_MAX: Final = 2  # processes that wait for the next file; the oldest ends
+IDLE_S: Final = 60.0  # a new one costs 0.2 s
+START_S_MAX: Final = 120.0
+ANSWER_S_MAX: Final = 300.0  # the process limits its CPU time itself; this is for one that does not
+FRAMES_MAX: Final = 20_000  # before one answer: 4 GB in blocks
+_LIBRARIES: Final = ("pypdfium2", "chardet", "lxml", "python_calamine")
+# Python would list the folder above a package to find it, and that may be the owner's project.
+_START: Final = """
+import importlib.util, sys
+spec = importlib.util.spec_from_file_location("sandbox", sys.argv[1])
+sys.modules["sandbox"] = importlib.util.module_from_spec(spec)
+sys.path += sys.argv[2].split(":")
+from sandbox.reader.serve import main
+main()
+"""
+_GIVEN_UP: Final = {
+    "why": "it is broken, or takes too much memory or time",
+    "remedy": "split it, or print it as a new PDF",
+}
+
+
+class ReaderLost(Exception):
+    """The process has ended, hangs, or has sent nonsense."""
+
+
+def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
+    """Return the jail of a reader: it sees Python, its libraries, this package and tesseract."""
+    origins = [found.origin for name in _LIBRARIES if (found := find_spec(name))]
+    places = list(dict.fromkeys(str(Path(one).parents[1]) for one in origins if one))
+    run, env = [*files_of(sys.executable), *places], [("OMP_THREAD_LIMIT", "1")]
+    if tesseract is not None:
+        real = Path(tesseract).resolve()
+        own = [real.parents[1] / name for name in ("lib", "share/tessdata")]
+        # A prefix with languages is an installation of tesseract, as conda makes one.
+        run += [str(real), *(map(str, own) if all(map(Path.is_dir, own)) else ())]
+        env.append(("TESSERACT", str(real)))
+    return JailPolicy(
+        argv=(sys.executable, "-I", "-S", "-c", _START, sandbox.__file__, ":".join(places)),
+        env=tuple(env),
+        run=tuple(run),
+        read=(str(Path(sandbox.__file__).parent),),
+        hidden=tuple(hidden),
+        memory_bytes=MEMORY_BYTES,
+        file_bytes=0,
+        processes=8,
+    )
+
+
+class _ReaderProcess:
+    """The pipes of one process, which lives until `scope` is cancelled."""
+
+    def __init__(self, pipes: Any, scope: trio.CancelScope) -> None:
+        self.scope = scope
+        self.page = 0  # that it has begun last
+        self._pipes = pipes
+        self._buffer = bytearray()
+
+    async def wait_ready(self) -> None:
+        """Raise ProgramNotStarted unless the process says that it is ready."""
+        with trio.move_on_after(START_S_MAX):
+            with suppress(ReaderLost):
+                await self._take(HEAD.size)
+                return
+            words = (await self._pipes.stderr.receive_some()).decode(errors="replace")
+            raise ProgramNotStarted("the reader", why=words.strip().rpartition("\n")[2][:200])
+        raise ProgramNotStarted("the reader", why=f"no answer within {START_S_MAX:g} s")
+
+    async def ask(self, order: ReadOrder, first: bytes, source: DocumentSource) -> bytes:
+        """Return the answer to `order`. Raises ReaderLost, or the fault of `source`."""
+        self.page = 0
+        asked = framed(ReaderFrame.ORDER, json.dumps(order).encode())
+        with trio.move_on_after(ANSWER_S_MAX):
+            await self._send(asked + framed(ReaderFrame.BLOCK, first))
+            for _ in range(FRAMES_MAX):
+                match HEAD.unpack(await self._take(HEAD.size)):
+                    case ReaderFrame.PAGE, number:
+                        self.page = number
+                        await trio.lowlevel.checkpoint()
+                    case ReaderFrame.WANT, number:
+                        piece = await source.read(number * BLOCK_BYTES, BLOCK_BYTES)
+                        if (piece.size, piece.stamp) != (order.size, order.stamp):
+                            why = f"{order.name} has changed while it was read"
+                            raise ActFailed(FaultCode.UNAVAILABLE, why)
+                        await self._send(framed(ReaderFrame.BLOCK, piece.data))
+                    case ReaderFrame.ANSWER, size if size <= TEXT_BYTES_MAX:
+                        return await self._take(size)
+                    case _:
+                        break
+        raise ReaderLost
+
+    async def _send(self, data: bytes) -> None:
+        try:
+            await self._pipes.stdin.send_all(data)
+        except trio.BrokenResourceError:
+            raise ReaderLost from None
+
+    async def _take(self, size: int) -> bytes:
+        while len(self._buffer) < size:
+            if not (data := await self._pipes.stdout.receive_some()):
+                raise ReaderLost
+            self._buffer += data
+        taken = bytes(self._buffer[:size])
+        del self._buffer[:size]
+        return taken
+
+
+class Readers:
+    """The readers of a node: construct, then `await nursery.start(readers.run)`.
+
+    Args:
+        hidden: paths of the node that no jail may reveal.
+        jail: the jail of native programs on this host; if None, the first call probes it.
+    """
+
+    def __init__(self, hidden: Sequence[str] = (), jail: NativeJail | None = None) -> None:
+        self._hidden, self._jail = hidden, jail
+        self._busy = trio.CapacityLimiter(BUSY_MAX)
+        self._idle: dict[object, _ReaderProcess] = {}  # by user, the oldest first
+        self._nursery: trio.Nursery | None = None
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Keep the processes until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            task_status.started()
+            await trio.sleep_forever()
+        raise AssertionError("unreachable: the nursery ends only by raising")
+
+    async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
+        """Return the next sections of a file as JSON. Raises PortRefused."""
+        first = await source.read(0, BLOCK_BYTES)
+        order = ReadOrder(source.name, source.media_type, first.size, first.stamp, start)
+        async with self._busy:
+            while True:
+                idle = self._idle.pop(user, None)
+                is_new = idle is None or idle.scope.cancel_called
+                process = await self._start() if is_new or idle is None else idle
+                process.scope.deadline = math.inf
+                try:
+                    answer = await process.ask(order, first.data, source)
+                except BaseException as failure:
+                    process.scope.cancel()
+                    if not isinstance(failure, ReaderLost):
+                        raise
+                else:
+                    self._rest(user, process)
+                    return answer
+                if not is_new:  # an earlier file may have harmed it
+                    continue
+                if not process.page or len(order.broken) >= BROKEN_PAGES_MAX:
+                    given_up = {"kind": "broken", "pages": 0, "next": None, "sections": []}
+                    return json.dumps(given_up | {"notes": [_GIVEN_UP]}).encode()
+                order = order._replace(broken=(*order.broken, process.page))
+
+    def _rest(self, user: object, process: _ReaderProcess) -> None:
+        if user in self._idle or len(self._idle) >= IDLE_MAX:
+            self._idle.pop(user if user in self._idle else next(iter(self._idle))).scope.cancel()
+        process.scope.deadline = trio.current_time() + IDLE_S
+        self._idle[user] = process
+
+    async def _start(self) -> _ReaderProcess:
+        assert self._nursery is not None, "the service runs"
+        try:
+            process: _ReaderProcess = await self._nursery.start(self._keep)
+        except (ProgramNotStarted, OSError) as failure:
+            why = f"the reader of documents does not start: {failure}"
+            raise ActFailed(FaultCode.UNAVAILABLE, why) from failure
+        return process
+
+    async def _keep(self, *, task_status: trio.TaskStatus[_ReaderProcess]) -> None:
+        with trio.CancelScope() as scope:
+            async with self._started(scope) as process:
+                task_status.started(process)
+                await trio.sleep_forever()
+
+    @asynccontextmanager
+    async def _started(self, scope: trio.CancelScope) -> AsyncIterator[_ReaderProcess]:
+        """Run a reader in the jail of native programs; where that fails, in that of workers."""
+        if self._jail is None or not self._jail.is_known:
+            self._jail = await trio.to_thread.run_sync(program.probe)
+        policy = await trio.to_thread.run_sync(
+            lambda: reader_policy(self._hidden, shutil.which("tesseract"))
+        )
+        async with AsyncExitStack() as stack:
+            try:
+                pipes: Any = await stack.enter_async_context(running(policy, require(self._jail)))
+                await (process := _ReaderProcess(pipes, scope)).wait_ready()
+            except (JailMissing, ProgramNotStarted) as failure:
+                log.info("reader.in_worker_jail", why=failure.why)
+                alone = policy._replace(argv=(*policy.argv, "shut"), env=())
+                pipes = await stack.enter_async_context(without_jail(alone))
+                await (process := _ReaderProcess(pipes, scope)).wait_ready()
+            yield process

@@ -1,0 +1,172 @@
+"""Get the text of a document: of an allowed file, or of one that the task has.
+
+A guest calls `http-fetch.fetch` with one of two URLs, and the gate takes the call for one of these
+functions, as with blobs (ADR 0028). So components of earlier releases keep their imports.
+Spec: docs/spec/reader.md.
+"""
+
+import base64
+import hashlib
+import json
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final, Protocol, Self
+
+from identity.blobs import BlobRef, blob_at
+from sandbox.capabilities.base import (
+    THREAD_MS,
+    CallContext,
+    CallWithoutTarget,
+    Effect,
+    no_flow,
+)
+from sandbox.capabilities.filesystem import FilePiece, GuestPath, PathCall, ReadFile
+from sandbox.capabilities.http_fetch import read_fetch
+from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.formats import guest_json, json_cbor
+from sandbox.rules.secrets import Mask
+
+ORIGIN: Final = b"http://reader.akshi.internal/"
+FILE_URL: Final = ORIGIN + b"file"
+REQUEST_BYTES_MAX: Final = 128 << 10  # a part of a message, in base64
+NAME_CHARS_MAX: Final = 255
+BLOCK_MS: Final = 1.0  # of the loop's time, to pass one block on
+_AFTER_DIGITS_MAX: Final = 9
+
+
+@dataclass(frozen=True, slots=True)
+class DocumentSource:
+    """A file for the reader. `read` takes an offset and a length, and may raise PortRefused."""
+
+    name: str
+    media_type: str
+    read: Callable[[int, int], Awaitable[FilePiece]]
+
+
+class ReaderPort(Protocol):
+    """The jailed readers of the node."""
+
+    async def read(self, user: object, source: DocumentSource, start: int) -> bytes:
+        """Return the next sections of a file as JSON. No process serves two users."""
+
+
+@dataclass(frozen=True, slots=True)
+class ReadFileText(PathCall):
+    """Return the text of an allowed file. For rules, approvals and the log, it reads that file."""
+
+    name = ReadFile.name
+
+    start: int
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        asked, start = _read_request(request, "file", "path")
+        return cls(GuestPath.parse(asked["path"]), start)
+
+    @classmethod
+    def listed_in(cls, first: Any) -> str:
+        is_short = isinstance(first, bytes) and len(first) <= 1_024
+        return cls.read(json_cbor.loads(first)).path.mount_word if is_short else ""
+
+    @property
+    def shown_arguments(self) -> tuple[str, ...]:
+        return (str(self.path),)
+
+    async def perform(self, context: CallContext, target: str) -> str:
+        mount, mask = context.mount(target), _mask(context)
+
+        async def read(offset: int, length: int) -> FilePiece:
+            context.charge(THREAD_MS)
+            piece = await context.in_thread(partial(mount.piece, self.path, offset, length, mask))
+            context.charge(BLOCK_MS * len(piece.data) / length)
+            return piece
+
+        return await _text(context, DocumentSource(str(self.path), "", read), self.start, mask)
+
+
+@dataclass(frozen=True, slots=True)
+class ReadPartText(CallWithoutTarget):
+    """Return the text of a file part: of a blob that the task holds, or else of `data`."""
+
+    name = "task.read-text"
+    capability = None
+    effect = Effect.READ
+    flow = no_flow  # the task has the part, and so the label of the message that brought it
+    is_read_again = True
+    json_bytes_max = 2 * REQUEST_BYTES_MAX
+
+    filename: str
+    media_type: str
+    blob: BlobRef | None
+    data: bytes
+    start: int
+
+    @classmethod
+    def read(cls, request: object) -> Self:
+        asked, start = _read_request(request, "part", "filename", "mediaType", "raw", "url")
+        blob = blob_at(asked["url"])
+        try:
+            data = base64.b64decode(asked["raw"], validate=True)
+        except ValueError:
+            raise MalformedInput("raw: want base64") from None
+        if asked["url"] and blob is None:
+            raise MalformedInput("url: want a file of the task; the node follows no link")
+        name, media_type = asked["filename"][-NAME_CHARS_MAX:], asked["mediaType"][:NAME_CHARS_MAX]
+        return cls(name, media_type, blob, data, start)
+
+    @property
+    def target(self) -> str:
+        return self.blob.cid if self.blob else ""
+
+    async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
+        blob, blobs = self.blob, context.ports.blobs
+
+        async def read(offset: int, length: int) -> FilePiece:
+            context.charge(BLOCK_MS)
+            if blob is None:
+                stamp = hashlib.sha256(self.data).hexdigest()
+                return FilePiece(self.data[offset : offset + length], len(self.data), 0, stamp)
+            if blobs is None:
+                raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
+            data = blobs.read(context.task.id, blob.cid, offset=offset, count=length)
+            return FilePiece(data, blob.size, 0, blob.cid)
+
+        source = DocumentSource(self.filename, self.media_type, read)
+        return await _text(context, source, self.start, _mask(context))
+
+
+def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str], int]:
+    """Return the texts in the body of a request, and the number in its `after`."""
+    fetch = read_fetch(request)
+    if (fetch.method, fetch.url.path) != ("POST", f"/{path}"):
+        raise MalformedInput("want POST /file or POST /part")
+    asked = guest_json.read(fetch.body.decode(errors="replace"), chars_max=REQUEST_BYTES_MAX)
+    known = dict.fromkeys((*keys, "after"), "")
+    is_object = isinstance(asked, dict) and asked.keys() <= known.keys()
+    if not is_object or not all(isinstance(value, str) for value in asked.values()):
+        raise MalformedInput(f"want an object of texts, with keys of {', '.join(known)}")
+    after = asked.get("after") or "0"
+    if not (after.isascii() and after.isdecimal() and len(after) <= _AFTER_DIGITS_MAX):
+        raise MalformedInput("after: want the `next` of an earlier answer")
+    return known | asked, int(after)
+
+
+def _mask(context: CallContext) -> Mask | None:
+    secrets = context.ports.secrets
+    return None if secrets is None else secrets.redactor(context.task.agent).mask()
+
+
+async def _text(context: CallContext, source: DocumentSource, start: int, mask: Mask | None) -> str:
+    """Return the answer of the reader as an HTTP response. The node does not parse it."""
+    readers, task = context.ports.readers, context.task
+    if readers is None:
+        raise ActFailed(FaultCode.UNAVAILABLE, "this node reads no documents")
+    reading = readers.read((task.agent, task.originator, task.principal), source, start)
+    data = await context.wait_with_clock_paused(context.waited(reading))
+    context.charge(BLOCK_MS * len(data) / (64 << 10))
+    if mask is not None:  # a packed file shows its secrets only now
+        data = mask.cover(data)
+        mask.report()
+    body = json.dumps(data.decode(errors="replace"), ensure_ascii=False)
+    return f'{{"status":200,"headers":{{}},"url":"{ORIGIN.decode()}","body":{body}}}'

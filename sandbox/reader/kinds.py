@@ -1,0 +1,147 @@
+"""Find the kind of a file, by its content before its name, and give it to its reader."""
+
+import io
+import re
+import zipfile
+from collections.abc import Iterator
+from functools import partial
+from typing import IO, Final
+
+from sandbox.reader.outline import Block, Finding, NotReadable, Remark, findings_of
+from sandbox.reader.text import csv_blocks, decoded, is_text, text_blocks
+
+TEXT_BYTES_MAX: Final = 64 << 20  # of one file; its text is in memory several times
+DEPTH_MAX: Final = 3  # of mails within mails
+BROKEN: Final = Remark("it is broken", "open it in its program, and save it again")
+TOO_COMPLEX: Final = Remark("it takes too much memory or time", "split it, or print it as PDF")
+_START_BYTES: Final = 4_096
+_OLE: Final = b"\xd0\xcf\x11\xe0"  # the files of Office before 2007, and encrypted later ones
+_FOLDERS: Final = {"word": "docx", "xl": "xlsx", "ppt": "pptx"}
+_OPEN_DOCUMENTS: Final = {b"text": "odt", b"spreadsheet": "ods", b"presentation": "odp"}
+_ZIPPED: Final = frozenset({*_FOLDERS.values(), *_OPEN_DOCUMENTS.values()})
+_UNSUPPORTED: Final = frozenset(
+    {"doc", "ppt", "rtf", "pages", "numbers", "key", "msg", "epub", "mobi", "djvu", "xps", "wpd"}
+    | {"odg", "one", "ps", "tif", "tiff"}
+)
+_TEXTS: Final = {  # by suffix, or by media type
+    **dict.fromkeys(("html", "htm", "xhtml", "text/html"), "html"),
+    **dict.fromkeys(("eml", "mbox", "mht", "mhtml", "message/rfc822"), "mail"),
+    **dict.fromkeys(("csv", "tsv", "text/csv", "text/tab-separated-values"), "csv"),
+    **dict.fromkeys(("txt", "text", "md", "markdown", "rst", "org", "adoc", "tex"), "text"),
+}
+_HTML: Final = re.compile(rb"<!doctype html|<html", re.IGNORECASE)
+_MAIL: Final = re.compile(rb"\n(?:Received|Message-ID|MIME-Version): ", re.IGNORECASE)
+
+
+def kind_of(file: IO[bytes], name: str, media_type: str) -> str:
+    """Return the kind of a file, as docs/spec/reader.md lists them."""
+    start, suffix = file.read(_START_BYTES), _suffix(name)
+    if start.startswith(b"%PDF-") or (suffix == "pdf" and (b"%PDF-" in start or not start)):
+        return "pdf"
+    if start.startswith(b"PK\3\4") and (kind := _zipped_kind(file)):
+        return kind
+    if start.startswith(_OLE) and suffix in ("xls", *_ZIPPED):
+        return suffix
+    named = _TEXTS.get(suffix) or _TEXTS.get(media_type.partition(";")[0])
+    if start.startswith(b"{\\rtf") or not is_text(start) or start.startswith(b"%!PS"):
+        if suffix in ("pdf", *_ZIPPED):
+            return suffix  # its reader says that it is broken
+        is_document = named or suffix in _UNSUPPORTED or start.startswith(b"{\\rtf")
+        return "unsupported" if is_document else "other"
+    if suffix in ("pdf", *_ZIPPED):  # most often the error page of a failed download
+        return suffix
+    if named:
+        return named
+    if _HTML.match(start.lstrip(b"\xef\xbb\xbf \t\r\n")):
+        return "html"
+    return "mail" if not suffix.isalpha() and _MAIL.search(start) else "text"
+
+
+def _suffix(name: str) -> str:
+    stem, _, suffix = name.rpartition("/")[2].rpartition(".")
+    return suffix.lower() if stem else ""
+
+
+def _zipped_kind(file: IO[bytes]) -> str:
+    try:
+        archive = zipfile.ZipFile(file)
+        names = archive.namelist()
+        if "mimetype" in names:
+            with archive.open("mimetype") as part:
+                kind = part.read(100).strip().rpartition(b".")[2].removesuffix(b"-template")
+            return _OPEN_DOCUMENTS.get(kind, "")
+    except (zipfile.BadZipFile, RuntimeError, ValueError):
+        return ""
+    folders = {name.partition("/")[0] for name in names}
+    found = (kind for folder, kind in _FOLDERS.items() if folder in folders)
+    return next(found, "") if "[Content_Types].xml" in names else ""
+
+
+def findings_in(file: IO[bytes], kind: str, name: str, depth: int = 0) -> Iterator[Finding]:
+    """Yield the sections and the remarks of a file; a file that fails gets a remark."""
+    try:
+        yield from findings_of(_blocks(file, kind, name, depth))
+    except (MemoryError, RecursionError):
+        yield TOO_COMPLEX
+    except Exception:  # a broken file may cause any
+        yield BROKEN
+
+
+def _blocks(file: IO[bytes], kind: str, name: str, depth: int) -> Iterator[Block]:
+    """Yield the blocks of a file. Each library is loaded with the first file that needs it."""
+    file.seek(0)
+    if kind in ("other", "unsupported"):
+        raise NotReadable("this kind of file is not read", "save it as PDF, docx or text")
+    if kind == "pdf":  # within a mail
+        from sandbox.reader.pdf import Pdf
+
+        pdf = Pdf(file, has_ocr=False)
+        yield from (one for number in range(pdf.pages) for one in pdf.read(number + 1))
+    elif kind in ("xls", *_ZIPPED):
+        yield from _office_blocks(file, kind)
+    else:
+        data = file.read(TEXT_BYTES_MAX)
+        if file.read(1):
+            data = data[: data.rfind(b"\n") // 2 * 2 + 2] if b"\n" in data else data
+            why = f"only its first {TEXT_BYTES_MAX >> 20} MiB are read"
+            yield Remark(why, "split it into smaller files")
+        yield from _text_blocks(data, kind, name, depth)
+
+
+def _office_blocks(file: IO[bytes], kind: str) -> Iterator[Block]:
+    from sandbox.reader import office, sheets
+
+    archive = None
+    if kind != "xls":
+        if file.read(len(_OLE)) == _OLE:
+            raise NotReadable(
+                "it is encrypted, or older than its name", "save it again without a password"
+            )
+        archive = office.Archive(file)
+        archive.check_size()
+    if archive is None or kind in ("xlsx", "ods"):
+        return sheets.sheet_blocks(file, archive)
+    readers = {"docx": office.docx_blocks, "pptx": office.pptx_blocks}
+    return readers.get(kind, office.open_document_blocks)(archive)
+
+
+def _text_blocks(data: bytes, kind: str, name: str, depth: int) -> Iterator[Block]:
+    if kind == "html":
+        from sandbox.reader.markup import html_blocks
+
+        yield from html_blocks(data)
+    elif kind == "mail":
+        from sandbox.reader.mail import mail_blocks
+
+        yield from mail_blocks(data, partial(_attached, depth + 1))
+    else:
+        text, doubts = decoded(data)
+        yield from doubts
+        yield from csv_blocks(text) if kind == "csv" else text_blocks(text, _suffix(name))
+
+
+def _attached(depth: int, data: bytes, name: str, media_type: str) -> Iterator[Finding]:
+    if depth > DEPTH_MAX:
+        return iter([Remark("it lies within too many mails", "save it as a file of its own")])
+    file = io.BytesIO(data)
+    return findings_in(file, kind_of(file, name, media_type), name, depth)

@@ -1,0 +1,66 @@
+"""Recognise the text in a picture with tesseract, which runs in the jail of the reader."""
+
+import os
+import subprocess
+from functools import cache
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from sandbox.worker import confine
+
+PROGRAM: Final = "TESSERACT"  # the variable in which the node names it, if the machine has it
+CPU_S_MAX: Final = 60  # for one page; an ordinary one takes 3 s for each language
+LANGUAGES_MAX: Final = 4  # each makes it slower
+_SURE: Final = (
+    70  # of 100: the mean confidence in a clean scan is over 90, in a wrong script below 50
+)
+_COLUMNS: Final = 12
+
+
+class Recognised(NamedTuple):
+    """The text in a picture."""
+
+    text: str
+    is_sure: bool
+
+
+def has_tesseract() -> bool:
+    return PROGRAM in os.environ
+
+
+def recognise(picture: bytes, dots_per_inch: int) -> Recognised:
+    """Return the text in a PGM. Raises OSError or SubprocessError."""
+    options = ["stdin", "stdout", "--dpi", str(dots_per_inch), "-c", "tessedit_create_tsv=1"]
+    installed = _installed()
+    languages = sorted(installed - {"osd", "equ"}, key=lambda one: (one != "eng", one))
+    options += ["-l", "+".join(languages[:LANGUAGES_MAX])]
+    found = _read(_run(options, picture))
+    if not found.is_sure and "osd" in installed:  # the page may lie on its side
+        turned = _read(_run([*options, "--psm", "1"], picture))
+        return turned if turned.is_sure else found
+    return found
+
+
+@cache
+def _installed() -> frozenset[str]:
+    return frozenset(_run(["--list-langs"], b"").splitlines()[1:])
+
+
+def _run(options: list[str], picture: bytes) -> str:
+    return subprocess.run(
+        [os.environ[PROGRAM], *options],
+        input=picture,
+        capture_output=True,
+        check=True,
+        preexec_fn=lambda: confine.processor_time(CPU_S_MAX),
+    ).stdout.decode(errors="replace")
+
+
+def _read(table: str) -> Recognised:
+    """Return the words of tesseract's table, whose rows end with a confidence and a word."""
+    rows = [line.split("\t") for line in table.splitlines()[1:]]
+    words = [row for row in rows if len(row) == _COLUMNS and row[-1].strip()]
+    lines = groupby(words, key=lambda row: row[2:5])  # block, paragraph and line
+    text = "\n".join(" ".join(row[-1] for row in line) for _, line in lines)
+    confidence = sum(float(row[-2]) for row in words)
+    return Recognised(text, bool(words) and confidence >= _SURE * len(words))

@@ -1,0 +1,170 @@
+"""Turn the blocks that a format's reader finds into sections with page, heading and header."""
+
+import re
+import unicodedata
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+SECTION_CHARS_MAX: Final = 20_000
+TITLE_CHARS_MAX: Final = 200  # a longer heading is a paragraph in the wrong style
+HEADER_CHARS_MAX: Final = 2_000  # likewise, a longer first row is no header
+_TITLE_ROWS_MAX: Final = 10  # that may stand above the header of a table
+_UNPRINTED: Final = re.compile("[\0-\x08\x0e-\x1f\x7f-\x9f\xad\ud800-\udfff\ufeff\ufffe\uffff]")
+_LINE_END: Final = re.compile("\r\n?|[\v\f\u2028\u2029]")
+
+
+class TextSection(NamedTuple):
+    """A part of a document; `header` is the first row of the table whose rows are the text."""
+
+    text: str
+    page: int = 0
+    heading: str = ""
+    header: str = ""
+
+
+class Remark(NamedTuple):
+    """A note on something that is left out or doubtful; without a page, about the whole file."""
+
+    why: str
+    remedy: str
+    page: int = 0
+    last_page: int = 0
+
+
+class NotReadable(Exception):
+    """The file, or the rest of it, gives no text."""
+
+    def __init__(self, why: str, remedy: str) -> None:
+        super().__init__(why)
+        self.remark = Remark(why, remedy)
+
+
+class Heading(NamedTuple):
+    """A heading; a lower level is a higher rank."""
+
+    level: int
+    text: str
+
+
+class Grid(NamedTuple):
+    """A table, as rows of cells."""
+
+    rows: Iterable[Sequence[str]]
+
+
+class Slide(NamedTuple):
+    """The start of a slide."""
+
+    number: int
+
+
+Finding = TextSection | Remark
+Block = str | Heading | Grid | Slide | Finding  # a text is a paragraph
+
+
+def clean(text: str) -> str:
+    """Return `text` in NFC, with line feeds and tabs as its only control characters."""
+    return unicodedata.normalize("NFC", _UNPRINTED.sub("", _LINE_END.sub("\n", text)))
+
+
+def one_line(text: str) -> str:
+    """Return `text` with one blank for each run of white space."""
+    return " ".join(text.split())
+
+
+def pieces_of(text: str) -> Iterator[str]:
+    """Yield a clean text in pieces that fit a section, cut at paragraphs, lines or words."""
+    at = 0
+    while at < len(text):
+        end = at + SECTION_CHARS_MAX
+        if end < len(text):
+            half = at + SECTION_CHARS_MAX // 2
+            places = (text.rfind(mark, half, end) for mark in ("\n\n", "\n", " "))
+            end = next((place + 1 for place in places if place >= 0), end)
+        if piece := text[at:end].strip("\n").rstrip():
+            yield piece
+        at = end
+
+
+def findings_of(blocks: Iterable[Block]) -> Iterator[Finding]:
+    """Yield the sections and remarks of a document, in its order."""
+    outline = _Outline()
+    try:
+        for block in blocks:
+            yield from outline.add(block)
+    except NotReadable as unreadable:
+        yield unreadable.remark
+    yield from outline.leave(0)
+
+
+class _Outline:
+    """The headings above the current place, and the paragraphs that wait for their section."""
+
+    def __init__(self) -> None:
+        self._page = 0
+        self._headings: list[Heading] = []
+        self._is_bare = False  # no section has the last heading yet
+        self._paragraphs: list[str] = []
+        self._chars = 0
+
+    def add(self, block: Block) -> Iterator[Finding]:
+        match block:
+            case Heading(level, text) if 0 < len(one_line(text)) <= TITLE_CHARS_MAX:
+                yield from self.leave(level)
+                self._headings.append(Heading(level, clean(one_line(text))))
+                self._is_bare = True
+            case Heading(_, text) | str(text):
+                if self._chars + len(text) > SECTION_CHARS_MAX:
+                    yield from self._flush()
+                self._paragraphs.append(text)
+                self._chars += len(text) + 2
+            case Grid(rows):
+                yield from self._flush()
+                yield from self._table(rows)
+            case Slide(number):
+                yield from self.leave(0)
+                self._page = number
+            case TextSection():  # of a file within this one
+                yield from self._flush()
+                above = [one.text for one in self._headings]
+                self._is_bare = False
+                yield block._replace(heading=" > ".join(filter(None, [*above, block.heading])))
+            case Remark():
+                yield block
+
+    def leave(self, level: int) -> Iterator[TextSection]:
+        """End the headings of this level and below. One without any text becomes a text."""
+        yield from self._flush()
+        if self._is_bare and self._headings[-1].level >= level:
+            yield from self._sections(self._headings.pop().text)
+        self._headings = [one for one in self._headings if one.level < level]
+
+    def _flush(self) -> Iterator[TextSection]:
+        paragraphs, self._paragraphs, self._chars = self._paragraphs, [], 0
+        yield from self._sections("\n\n".join(one for one in paragraphs if one.strip()))
+
+    def _table(self, rows: Iterable[Sequence[str]]) -> Iterator[TextSection]:
+        lines = (line for row in rows if (line := " | ".join(map(one_line, row))).strip(" |"))
+        # Titles above a table fill one cell each.
+        top = [line for _, line in zip(range(_TITLE_ROWS_MAX), lines, strict=False)]
+        at = next((at for at, line in enumerate(top) if " | " in line.strip(" |")), 0)
+        yield from self._sections("\n".join(line.strip(" |") for line in top[:at]))
+        header, waiting = "", top[at:]
+        if waiting[1:] and len(waiting[0]) <= HEADER_CHARS_MAX:
+            header = clean(waiting.pop(0)).rstrip(" |")
+        chars = sum(map(len, waiting))
+        for line in lines:
+            if (chars := chars + len(line) + 1) > SECTION_CHARS_MAX:
+                yield from self._rows(waiting, header)
+                waiting, chars = [], len(line)
+            waiting.append(line)
+        yield from self._rows(waiting, header)
+
+    def _rows(self, lines: Sequence[str], header: str) -> Iterator[TextSection]:
+        return self._sections("\n".join(line.rstrip(" |") for line in lines), header)
+
+    def _sections(self, text: str, header: str = "") -> Iterator[TextSection]:
+        heading = " > ".join(one.text for one in self._headings)
+        for piece in pieces_of(clean(text)):
+            self._is_bare = False
+            yield TextSection(piece, self._page, heading, header)

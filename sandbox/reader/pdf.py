@@ -1,0 +1,148 @@
+"""The text of a PDF, page by page, as PDFium finds it; with scans, forms and notes.
+
+That a page gives some text does not mean that it was read. So each is tested for large pictures,
+and for fonts that do not say which letters they draw. Such a page is recognised, or named.
+"""
+
+import ctypes
+import math
+import re
+import subprocess
+from collections.abc import Iterator
+from typing import IO, Any, Final
+
+import pypdfium2
+from pypdfium2 import raw
+
+from sandbox.reader import ocr
+from sandbox.reader.outline import Finding, NotReadable, Remark, TextSection, clean, pieces_of
+from sandbox.reader.pdf_letters import doubt_about, text_of
+from sandbox.reader.pdf_notes import has_drawn_notes, notes_on
+
+PAGE_CHARS_MAX: Final = 100_000  # a page of a newspaper has 30,000
+BROKEN_PAGE: Final = Remark("it is broken, or too complex", "print the file as a new PDF")
+_FEW_CHARS: Final = 400  # a stamp or a footer; with more, a picture only illustrates the text
+_PICTURE_SHARE: Final = 0.15  # of the page
+_DRAWN_PATHS_MIN: Final = 200  # letters that were turned into curves
+_DOTS_PER_INCH: Final = 300
+_PIXELS_MAX: Final = 16_000_000  # A3 at nearly that resolution
+_PICTURE: Final = "the text in a picture or a scan is not read"
+_WORD: Final = re.compile(r"\w+")
+
+
+class Pdf:
+    """An open PDF. Raises NotReadable.
+
+    Attributes:
+        recognised: the number of pages that went to tesseract, which takes seconds for each.
+    """
+
+    def __init__(self, file: IO[bytes], *, has_ocr: bool = True) -> None:
+        try:
+            self._pdf = pypdfium2.PdfDocument(file)
+        except pypdfium2.PdfiumError as failure:
+            if failure.err_code in (raw.FPDF_ERR_PASSWORD, raw.FPDF_ERR_SECURITY):
+                raise NotReadable("it is encrypted", "save a copy without a password") from None
+            raise NotReadable("it is broken, or no PDF", "get the file again") from None
+        self._pdf.init_forms()
+        self._has_ocr = has_ocr
+        self.pages = len(self._pdf)
+        self.recognised = 0
+
+    def close(self) -> None:
+        self._pdf.close()
+
+    def read(self, number: int) -> list[Finding]:
+        """Return the text and the remarks of a page, counted from 1; those of the file with it."""
+        found: list[Finding] = list(self._remarks()) if number == 1 else []
+        try:
+            text, remark = self._page(number)
+        except (pypdfium2.PdfiumError, MemoryError):
+            text, remark = "", BROKEN_PAGE
+        if len(text) > PAGE_CHARS_MAX:
+            remark = Remark(f"only {PAGE_CHARS_MAX} characters are read", "print it on more pages")
+        found += [TextSection(piece, number) for piece in pieces_of(clean(text[:PAGE_CHARS_MAX]))]
+        return found + ([remark._replace(page=number)] if remark else [])
+
+    def _remarks(self) -> Iterator[Remark]:
+        if self._pdf.get_formtype() == raw.FORMTYPE_XFA_FULL:
+            yield Remark("it is an XFA form, whose fields are not read", "print it as a new PDF")
+        if count := self._pdf.count_attachments():
+            names = ", ".join(
+                self._pdf.get_attachment(at).get_name() for at in range(min(count, 5))
+            )
+            why = f"the files attached to it are not read ({clean(names)[:200]})"
+            yield Remark(why, "save them as files of their own")
+
+    def _page(self, number: int) -> tuple[str, Remark | None]:
+        page = self._pdf[number - 1]
+        try:
+            letters = page.get_textpage()
+            notes = list(notes_on(page, letters, self._pdf.formenv))
+            if has_drawn_notes(page) and raw.FPDFPage_Flatten(page, raw.FLAT_NORMALDISPLAY):
+                page.close()
+                page = self._pdf[number - 1]
+                letters = page.get_textpage()
+            text = text_of(letters)
+            doubt = doubt_about(letters, text)
+            remark = None
+            if doubt or (len(text) < _FEW_CHARS and _is_picture(page, has_text=bool(text.strip()))):
+                text, remark = self._recognise(page, text, doubt)
+            return "\n".join([text, *notes]), remark
+        finally:
+            page.close()
+
+    def _recognise(self, page: Any, text: str, doubt: str) -> tuple[str, Remark | None]:
+        """Return the text of a page with what tesseract sees there, and what remains doubtful."""
+        why = doubt or _PICTURE
+        if not ocr.has_tesseract():
+            return text, Remark(why, "install tesseract on the node, or use a copy with text")
+        if not self._has_ocr:
+            return text, Remark(why, "save it as a file of its own")
+        self.recognised += 1
+        try:
+            seen = ocr.recognise(*_picture_of(page))
+        except (OSError, subprocess.SubprocessError):
+            return text, Remark(why, "see that tesseract works and has a language installed")
+        remedy = "scan it again, or install its language for tesseract"
+        if not seen.is_sure and (doubt or not seen.text):
+            return text, Remark(doubt or "no text was recognised in a picture", remedy)
+        # What the file itself has is exact, so it stays where tesseract has missed a word of it.
+        known = set(_WORD.findall(seen.text))
+        kept = [line for line in text.splitlines() if not known.issuperset(_WORD.findall(line))]
+        unsure = Remark("a picture is hard to read, so words may be wrong or missing", remedy)
+        return "\n".join([seen.text, *kept]), None if seen.is_sure else unsure
+
+
+def _is_picture(page: Any, *, has_text: bool) -> bool:
+    """Return whether a page with little or no text shows more than that."""
+    covered, paths = 0.0, 0
+    for one in page.get_objects(max_depth=8):
+        if one.type == raw.FPDF_PAGEOBJ_TEXT:
+            if raw.FPDFTextObj_GetTextRenderMode(one) == raw.FPDF_TEXTRENDERMODE_INVISIBLE:
+                return not has_text  # a scan that has been recognised
+        elif one.type == raw.FPDF_PAGEOBJ_IMAGE:
+            covered += _area_of(one)
+        elif one.type == raw.FPDF_PAGEOBJ_PATH:
+            paths += raw.FPDFPath_CountSegments(one) if not has_text else 0
+    is_large = covered >= _PICTURE_SHARE * math.prod(page.get_size())
+    return is_large or (not has_text and (covered > 0 or paths >= _DRAWN_PATHS_MIN))
+
+
+def _area_of(image: Any) -> float:
+    """Return the area of an image on its page; the forms around it may scale it."""
+    area, one = 1.0, image
+    while one is not None:
+        matrix = one.get_matrix()
+        area, one = area * abs(matrix.a * matrix.d - matrix.b * matrix.c), one.container
+    return area
+
+
+def _picture_of(page: Any) -> tuple[bytes, int]:
+    """Return a page as a PGM, and its dots per inch."""
+    scale = min(_DOTS_PER_INCH / 72, math.sqrt(_PIXELS_MAX / max(1, math.prod(page.get_size()))))
+    bitmap = page.render(scale=scale, grayscale=True, draw_annots=False, may_draw_forms=False)
+    data = ctypes.string_at(bitmap.buffer, bitmap.stride * bitmap.height)
+    rows = (data[at : at + bitmap.width] for at in range(0, len(data), bitmap.stride))
+    head = b"P5 %d %d 255\n" % (bitmap.width, bitmap.height)
+    return b"".join([head, *rows]), max(70, round(72 * scale))

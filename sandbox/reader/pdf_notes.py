@@ -1,0 +1,103 @@
+"""What people have written onto the pages of a PDF: the values of forms, and notes."""
+
+import ctypes
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
+
+from pypdfium2 import raw
+
+from sandbox.reader.outline import one_line
+
+_LABEL_POINTS: Final = 250  # how far a label may reach from its field
+_SILENT: Final = (raw.FPDF_ANNOT_LINK, raw.FPDF_ANNOT_POPUP)  # a popup repeats its parent
+_DRAWN: Final = (raw.FPDF_ANNOT_FREETEXT, raw.FPDF_ANNOT_STAMP, raw.FPDF_ANNOT_WATERMARK)
+_TICKED: Final = (raw.FPDF_FORMFIELD_CHECKBOX, raw.FPDF_FORMFIELD_RADIOBUTTON)
+Box = tuple[float, float, float, float]  # left, bottom, right, top
+
+
+def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str]:
+    """Yield a line for each filled field, with its label, and for each note."""
+    with _annotations(page) as annotations:
+        fields = [_box_of(one) for kind, one in annotations if kind == raw.FPDF_ANNOT_WIDGET]
+        for kind, one in annotations:
+            if kind == raw.FPDF_ANNOT_WIDGET:
+                yield from _field(one, form, partial(_label, letters, _box_of(one), fields))
+            elif kind == raw.FPDF_ANNOT_FILEATTACHMENT:
+                yield f"Attached file, not read: {_entry(one, b'Contents')}"
+            elif text := _entry(one, b"Contents"):
+                label = _label(letters, _box_of(one), []) if kind in _DRAWN else ""
+                yield f"{label or 'Note'}: {text}"
+
+
+def has_drawn_notes(page: Any) -> bool:
+    """Return whether a stamp or a typed note has its text only in its appearance."""
+    with _annotations(page) as annotations:
+        return any(kind in _DRAWN and not _entry(one, b"Contents") for kind, one in annotations)
+
+
+@contextmanager
+def _annotations(page: Any) -> Iterator[list[tuple[int, Any]]]:
+    handles = [raw.FPDFPage_GetAnnot(page, at) for at in range(raw.FPDFPage_GetAnnotCount(page))]
+    try:
+        found = [(raw.FPDFAnnot_GetSubtype(one), one) for one in handles if one]
+        yield [(kind, one) for kind, one in found if kind not in _SILENT]
+    finally:
+        for one in handles:
+            raw.FPDFPage_CloseAnnot(one)
+
+
+def _field(field: Any, form: Any, label: Callable[..., str]) -> Iterator[str]:
+    """Yield the line of a field. Without a form in the catalog, only its own entries are known."""
+    kind, name, value = raw.FPDF_FORMFIELD_UNKNOWN, _entry(field, b"T"), _entry(field, b"V")
+    if form:
+        kind = raw.FPDFAnnot_GetFormFieldType(form, field)
+        name = _text(raw.FPDFAnnot_GetFormFieldAlternateName, form, field) or name
+        name = name or _text(raw.FPDFAnnot_GetFormFieldName, form, field)
+        value = _text(raw.FPDFAnnot_GetFormFieldValue, form, field) or value
+        options = range(raw.FPDFAnnot_GetOptionCount(form, field))
+        chosen = [at for at in options if raw.FPDFAnnot_IsOptionSelected(form, field, at)]
+        shown = (_text(raw.FPDFAnnot_GetOptionLabel, form, field, at) for at in chosen)
+        value = ", ".join(shown) or value
+    if kind in _TICKED:
+        mark = "[x]" if raw.FPDFAnnot_IsChecked(form, field) else "[ ]"
+        yield f"{mark} {_named(label(is_behind=True) or label(), name)}"
+    elif value.strip():
+        yield f"{_named(label(), name)}: {value}"
+
+
+def _named(label: str, name: str) -> str:
+    return f"{label} ({name})" if label and name.lower() not in label.lower() else label or name
+
+
+def _label(letters: Any, box: Box, fields: list[Box], *, is_behind: bool = False) -> str:
+    """Return the text on the line of a field, before or behind it, up to the next field."""
+    left, bottom, right, top = box
+    beside = [one for one in fields if one[1] < (bottom + top) / 2 < one[3]]
+    if is_behind:
+        end = min([right + _LABEL_POINTS, *(one[0] for one in beside if one[0] >= right)])
+        left, right = right, end
+    else:
+        start = max([left - _LABEL_POINTS, *(one[2] for one in beside if one[2] <= left)])
+        left, right = start, left
+    return one_line(letters.get_text_bounded(left, bottom, right, top)).rstrip(": ")[-100:]
+
+
+def _box_of(annotation: Any) -> Box:
+    box = raw.FS_RECTF()
+    raw.FPDFAnnot_GetRect(annotation, box)
+    (left, right), (bottom, top) = sorted((box.left, box.right)), sorted((box.bottom, box.top))
+    return left, bottom, right, top
+
+
+def _entry(annotation: Any, key: bytes) -> str:
+    return _text(raw.FPDFAnnot_GetStringValue, annotation, key)
+
+
+def _text(function: Callable[..., int], *arguments: Any) -> str:
+    """Return the text of a function of PDFium that fills a buffer with UTF-16."""
+    size = function(*arguments, None, 0)
+    buffer = ctypes.create_string_buffer(max(size, 2))
+    function(*arguments, ctypes.cast(buffer, ctypes.POINTER(raw.FPDF_WCHAR)), size)
+    return buffer.raw[:-2].decode("utf-16-le", "replace")

@@ -1,0 +1,198 @@
+"""The process of the reader: it takes one order after the other, and keeps the last file open.
+
+It has no file and no network. It asks the node for the blocks that a library wants, so a large scan
+costs no more memory than a small one. An answer depends only on the file and on `start`, so that a
+later attempt of a task gets the same one.
+"""
+
+import io
+import json
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from itertools import islice
+from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
+
+from sandbox.reader import kinds
+from sandbox.reader.frames import (
+    BLOCK_BYTES,
+    BROKEN_PAGES_MAX,
+    HEAD,
+    ReaderFrame,
+    ReadOrder,
+    framed,
+)
+from sandbox.reader.outline import Finding, NotReadable, Remark, TextSection
+
+if TYPE_CHECKING:
+    from sandbox.reader.pdf import Pdf
+
+STEP_CPU_S: Final = 30.0  # to open a file, or to read a page; an ordinary one takes milliseconds
+ANSWER_BYTES: Final = 192 << 10  # no page or section begins after these
+PAGES_MAX: Final = 200  # of one answer
+RECOGNISED_MAX: Final = 2  # of them, by tesseract
+_BLOCKS_KEPT: Final = 64
+
+
+def main() -> NoReturn:
+    """Serve until the node closes the pipe. With the word `shut`, first jail this process."""
+    node = _Node(sys.stdin.buffer, os.fdopen(os.dup(1), "wb", buffering=0))
+    if "shut" in sys.argv:
+        from sandbox.reader.shut import shut
+
+        shut()
+    node.send(HEAD.pack(ReaderFrame.READY, 0))
+    for descriptor in (1, 2):  # libraries print, and nobody reads that
+        os.close(descriptor)
+    sys.stdout = sys.stderr = io.StringIO()
+    reading = None
+    while True:
+        order = ReadOrder(*json.loads(node.receive()))
+        first = node.receive()
+        signal.setitimer(signal.ITIMER_PROF, STEP_CPU_S)  # its signal ends the process
+        if reading is None or not reading.goes_on_with(order):
+            if reading is not None:
+                reading.close()
+            reading = Reading(io.BufferedReader(_Blocks(node, order.size, first)), order, node)
+        node.send(framed(ReaderFrame.ANSWER, reading.answer(order)))
+
+
+class _Node:
+    """The pipes to the node. When they end, so does the process."""
+
+    def __init__(self, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
+        self._incoming, self._outgoing = incoming, outgoing
+
+    def send(self, frame: bytes) -> None:
+        left = memoryview(frame)
+        while left:
+            left = left[self._outgoing.write(left) :]
+
+    def receive(self) -> bytes:
+        head = self._incoming.read(HEAD.size)
+        if len(head) < HEAD.size:
+            os._exit(0)
+        return self._incoming.read(HEAD.unpack(head)[1])
+
+    def begin_page(self, number: int) -> None:
+        self.send(HEAD.pack(ReaderFrame.PAGE, number))
+        signal.setitimer(signal.ITIMER_PROF, STEP_CPU_S)
+
+
+class _Blocks(io.RawIOBase):
+    """A file that the node has. The last blocks are kept: parsers go back and forth."""
+
+    def __init__(self, node: _Node, size: int, first: bytes) -> None:
+        self._node, self._size, self._at = node, size, 0
+        self._blocks = {0: first}  # the most recently used last
+
+    def readable(self) -> bool:
+        return True
+
+    def seekable(self) -> bool:
+        return True
+
+    def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
+        if (at := offset + (0, self._at, self._size)[whence]) < 0:
+            raise OSError("seek before the start of the file")
+        self._at = at
+        return at
+
+    def readinto(self, buffer: Any) -> int:
+        if self._at >= self._size:
+            return 0
+        number, start = divmod(self._at, BLOCK_BYTES)
+        if (block := self._blocks.pop(number, None)) is None:
+            self._node.send(HEAD.pack(ReaderFrame.WANT, number))
+            block = self._node.receive()
+        self._blocks[number] = block
+        if len(self._blocks) > _BLOCKS_KEPT:
+            del self._blocks[next(iter(self._blocks))]
+        data = memoryview(block)[start : start + len(buffer)]
+        buffer[: len(data)] = data
+        self._at += len(data)
+        return len(data)
+
+
+class Reading:
+    """An open file, and the place up to which it has been answered."""
+
+    def __init__(self, file: IO[bytes], order: ReadOrder, node: Any) -> None:
+        self._node, self._stamp, self._at = node, order[:4], order.start
+        self._kind = kinds.kind_of(file, order.name, order.media_type)
+        self._pdf: Pdf | None = None
+        findings: Iterator[Finding] = iter(())
+        if self._kind != "pdf":
+            findings = kinds.findings_in(file, self._kind, order.name)
+        else:
+            from sandbox.reader import pdf
+
+            try:
+                self._pdf = pdf.Pdf(file)
+            except NotReadable as unreadable:
+                findings = iter([unreadable.remark])
+        self._findings = islice(findings, order.start, None)
+        self._ahead = next(self._findings, None)
+
+    def goes_on_with(self, order: ReadOrder) -> bool:
+        return (order[:4], order.start) == (self._stamp, self._at) and order.start > 0
+
+    def close(self) -> None:
+        if self._pdf is not None:
+            self._pdf.close()
+
+    def answer(self, order: ReadOrder) -> bytes:
+        """Return the next sections and notes as JSON."""
+        sections, remarks, size = list[bytes](), list[Remark](), 0
+        pdf = self._pdf
+        for step in self._steps() if pdf is None else self._pages(pdf, order):
+            for found in step:
+                size += len(data := _json(found))
+                if isinstance(found, TextSection):
+                    sections.append(data)
+                else:
+                    _add(remarks, found)
+            if size >= ANSWER_BYTES:
+                break
+        has_more = self._ahead is not None if pdf is None else self._at < pdf.pages
+        about = {"kind": self._kind, "pages": pdf.pages if pdf else 0}
+        head = json.dumps(about | {"next": str(self._at) if has_more else None})[:-1].encode()
+        notes = b",".join(map(_json, remarks))
+        return b'%s,"notes":[%s],"sections":[%s]}' % (head, notes, b",".join(sections))
+
+    def _steps(self) -> Iterator[list[Finding]]:
+        while (found := self._ahead) is not None:
+            self._ahead = next(self._findings, None)
+            self._at += 1
+            yield [found]
+
+    def _pages(self, pdf: "Pdf", order: ReadOrder) -> Iterator[list[Finding]]:
+        from sandbox.reader.pdf import BROKEN_PAGE
+
+        recognised_max = pdf.recognised + RECOGNISED_MAX
+        last = min(pdf.pages, self._at + PAGES_MAX)
+        while self._at < last and pdf.recognised < recognised_max:
+            number = self._at = self._at + 1
+            if number not in order.broken:
+                self._node.begin_page(number)
+                yield pdf.read(number)
+            elif number in order.broken[BROKEN_PAGES_MAX - 1 :]:
+                self._at = pdf.pages
+                yield [BROKEN_PAGE._replace(page=number, last_page=pdf.pages)]
+            else:
+                yield [BROKEN_PAGE._replace(page=number)]
+
+
+def _add(remarks: list[Remark], new: Remark) -> None:
+    """Add a remark, or extend the same one about the page before."""
+    new = new._replace(last_page=new.last_page or new.page)
+    if remarks and remarks[-1][:2] == new[:2] and 0 <= new.page - remarks[-1].last_page <= 1:
+        remarks[-1] = remarks[-1]._replace(last_page=new.last_page)
+    else:
+        remarks.append(new)
+
+
+def _json(found: Finding) -> bytes:
+    fields = {key: value for key, value in found._asdict().items() if value}
+    return json.dumps(fields, ensure_ascii=False, separators=(",", ":")).encode(errors="replace")

@@ -1,0 +1,164 @@
+"""The reader as an agent gets it: through the gate, in its real process and jail."""
+
+import base64
+import json
+import os
+import signal
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+import trio
+
+from sandbox.agents import readers
+from sandbox.agents.attempt import Attempt
+from sandbox.agents.readers import Readers
+from sandbox.errors import FaultCode
+from sandbox.runtimes.native.program import NativeJail
+from tests.akshi_mesh.http.world import OneSecret
+from tests.sandbox.agents.test_attempt import Guest
+from tests.sandbox.builtin.pdf_files import write_pdf
+from tests.sandbox.fakes import FakeNode, spec, task
+
+TOKEN = "sk-live-4f9a1c7e2b8d6053"
+
+
+class Shelf:
+    """An agent that may read one folder."""
+
+    def __init__(self, root: Path, service: Readers, **changes) -> None:
+        self.root, self.node, self.service = root, FakeNode(), service
+        context = self.node.host_context()
+        context.ports.readers = service
+        context.ports.secrets = OneSecret(TOKEN, "https://example.org")
+        agent = spec(**{"filesystem_allowed": (str(root),)} | changes)
+        self._call = Guest(Attempt(context.agent_context(agent), task()))
+
+    async def ask(self, what: str, **asked):
+        url = f"http://reader.akshi.internal/{what}"
+        request = {"url": url, "method": "POST", "body": json.dumps(asked)}
+        answer = await self._call("http-fetch.fetch", json.dumps(request))
+        return json.loads(json.loads(answer)["body"]) if isinstance(answer, str) else answer
+
+    async def texts(self, name: str) -> list[str]:
+        answer = await self.ask("file", path=f"/shelf/{name}")
+        return [one["text"] for one in answer["sections"]]
+
+    @property
+    def process(self):
+        (process,) = self.service._idle.values()
+        return process
+
+
+@asynccontextmanager
+async def shelf_in(place: Path, jail=None, **changes):
+    (place / "shelf").mkdir()
+    service = Readers(jail=jail)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(service.run)
+        yield Shelf(place / "shelf", service, **changes)
+        nursery.cancel_scope.cancel()
+
+
+def before_start(monkeypatch, code: str) -> None:
+    """Let each reader run `code` in its jail, before it serves."""
+    monkeypatch.setattr(readers, "_START", readers._START.replace("main()", f"{code}\nmain()"))
+
+
+async def test_one_process_reads_many_files_and_shows_no_secret(tmp_path) -> None:
+    async with shelf_in(tmp_path) as shelf:
+        (shelf.root / "a.txt").write_text(f"key={TOKEN}")
+        (shelf.root / "b.html").write_text(f"<p>{TOKEN[:9]}<b>{TOKEN[9:]}</b>")
+        write_pdf(shelf.root / "c.pdf", "The rent is 940.", image_bytes=2_000_000)
+        assert await shelf.texts("a.txt") == [f"key={'*' * len(TOKEN)}"]
+        first = shelf.process
+        assert await shelf.texts("b.html") == ["*" * len(TOKEN)]
+        assert await shelf.texts("c.pdf") == ["The rent is 940."]
+        assert shelf.process is first
+        os.kill(first._pipes.pid, signal.SIGKILL)
+        await first._pipes.wait()
+        assert await shelf.texts("c.pdf") == ["The rent is 940."]
+
+
+async def test_a_long_text_comes_in_turns_also_after_another_file(tmp_path) -> None:
+    async with shelf_in(tmp_path) as shelf:
+        lines = [f'line {number} of "größe"' for number in range(30_000)]
+        (shelf.root / "long.txt").write_text("\n".join(lines))
+        (shelf.root / "short.txt").write_text("tea")
+        after, got, turns = "", [], 0
+        while after is not None:
+            answer = await shelf.ask("file", path="/shelf/long.txt", after=after)
+            got += [line for one in answer["sections"] for line in one["text"].split("\n")]
+            after, turns = answer["next"], turns + 1
+            if turns == 2:
+                assert await shelf.texts("short.txt") == ["tea"]
+        assert (got, turns > 3) == (lines, True)
+
+
+async def test_the_gate_decides_a_path_as_any_read(tmp_path) -> None:
+    (tmp_path / "other.txt").write_text("tea")
+    async with shelf_in(tmp_path) as shelf:
+        (shelf.root / "link.txt").symlink_to(tmp_path / "other.txt")
+        for asked, code in [
+            ({"path": "/other/a.txt"}, FaultCode.NOT_ALLOWED),
+            ({"path": "/shelf/link.txt"}, FaultCode.NOT_ALLOWED),
+            ({"path": "/shelf/../other.txt"}, FaultCode.INVALID),
+            ({"path": "/shelf/missing.txt"}, FaultCode.INVALID),
+            ({"path": "/shelf/a.txt", "after": "-1"}, FaultCode.INVALID),
+            ({"path": 7}, FaultCode.INVALID),
+        ]:
+            assert (await shelf.ask("file", **asked)).code is code, asked
+        assert (await shelf.ask("part", url="https://example.org/a")).code is FaultCode.INVALID
+        assert not shelf.service._idle
+
+
+async def test_without_a_capability_only_parts_are_read(tmp_path) -> None:
+    async with shelf_in(tmp_path, capabilities=frozenset(), filesystem_allowed=()) as shelf:
+        refusal = await shelf.ask("file", path="/shelf/a.txt")
+        assert refusal.code is FaultCode.CAPABILITY_DENIED
+        assert refusal.why.endswith("filesystem (for /shelf)")
+        answer = await shelf.ask(
+            "part", raw=base64.b64encode(b"a,b\n1,2").decode(), filename="a.csv"
+        )
+        assert answer["sections"] == [{"text": "1 | 2", "header": "a | b"}]
+
+
+async def test_a_page_that_ends_the_process_takes_no_other_along(tmp_path, monkeypatch) -> None:
+    before_start(
+        monkeypatch,
+        "from sandbox.reader import kinds, pdf, serve\n"
+        "serve.STEP_CPU_S, read = 0.2, pdf.Pdf.read\n"
+        "pdf.Pdf.read = lambda self, page: sum(iter(int, 1)) if page == 2 else read(self, page)\n"
+        "kinds.csv_blocks = lambda text: [bytes(2 << 30)]",
+    )
+    async with shelf_in(tmp_path) as shelf:
+        write_pdf(shelf.root / "a.pdf", "one", "two", "three")
+        answer = await shelf.ask("file", path="/shelf/a.pdf")
+        assert [one["text"] for one in answer["sections"]] == ["one", "three"]
+        assert [(one["page"], one["why"]) for one in answer["notes"]] == [
+            (2, "it is broken, or too complex")
+        ]
+        (shelf.root / "b.csv").write_text("a,b")
+        (note,) = (await shelf.ask("file", path="/shelf/b.csv"))["notes"]
+        assert note["why"] == "it takes too much memory or time"
+
+
+@pytest.mark.parametrize("jail", [None, NativeJail(None, "no landlock")], ids=["native", "worker"])
+async def test_in_both_jails_it_reads_but_has_no_file_and_no_socket(tmp_path, monkeypatch, jail):
+    (tmp_path / "key").write_text("secret")
+    tmp_path.chmod(0o755)
+    before_start(
+        monkeypatch,
+        "import socket\nfrom sandbox.reader import kinds\n"
+        "def tried(act):\n"
+        "    try: return f'got {act()}'\n"
+        "    except OSError: return 'refused'\n"
+        "kinds.csv_blocks = lambda path: [tried(lambda: open(path)), tried(socket.socket)]",
+    )
+    async with shelf_in(tmp_path, jail) as shelf:
+        (shelf.root / "try.csv").write_text(str(tmp_path / "key"))
+        assert await shelf.texts("try.csv") == ["refused\n\nrefused"]
+        write_pdf(shelf.root / "a.pdf", "The rent is 940.")
+        (shelf.root / "b.txt").write_bytes("公寓的租金是每月940欧元。".encode("gbk"))
+        assert await shelf.texts("a.pdf") == ["The rent is 940."]
+        assert await shelf.texts("b.txt") == ["公寓的租金是每月940欧元。"]

@@ -1,0 +1,33 @@
+"""The reader within the test's own process, for tests of formats and of agents."""
+
+import base64
+import io
+import json
+from types import SimpleNamespace
+
+from sandbox.reader.frames import ReadOrder
+from sandbox.reader.serve import Reading
+
+
+def answer_for(data: bytes, name: str, after: str = "", media_type: str = "") -> dict:
+    order = ReadOrder(name, media_type, len(data), "", int(after or 0))
+    reading = Reading(io.BytesIO(data), order, SimpleNamespace(begin_page=lambda _: None))
+    try:
+        return json.loads(reading.answer(order))
+    finally:
+        reading.close()
+
+
+def fetch_handler(content_of=None):
+    """Return the handler of `http-fetch.fetch`; `content_of` returns the bytes at a path."""
+
+    def fetch(request: str) -> str:
+        asked = json.loads(json.loads(request)["body"])
+        data = (
+            content_of(asked["path"]) if "path" in asked else base64.b64decode(asked.get("raw", ""))
+        )
+        name = asked.get("path") or asked.get("filename", "")
+        answer = answer_for(data, name, asked["after"], asked.get("mediaType", ""))
+        return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(answer)})
+
+    return fetch
