@@ -110,6 +110,7 @@ nav:
       - docs/spec/package.md
       - docs/spec/deploy.md
       - docs/spec/a2a-binding.md
+      - docs/spec/acp.md
   - The project:
       - CONTRIBUTING.md
       - docs/architecture.md

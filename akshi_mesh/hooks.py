@@ -63,6 +63,10 @@ async def _ask_nobody(_peer: bytes) -> None:
     """Do nothing: the node has no directory."""
 
 
+async def _has_no_workspace(_key: bytes) -> bool:
+    return True
+
+
 class Member(NamedTuple):
     """A node with tags: a member of this node's fleet, or a peer with labels."""
 
@@ -144,6 +148,10 @@ class NodeHooks:
         self.has_discovery: Hook[[], bool] = Hook(lambda: False)
         # Called with an agent that is an A2A server, and what its card says.
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
+        # Ends the program that has this workspace, and waits for that.
+        self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
+        # Deletes the workspace of the conversation with this key; False if a task works in it.
+        self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook(_has_no_workspace)
         # The state of each agent of this node.
         self.agent_infos: Hook[[], Sequence[AgentInfo]] = Hook()
         # Whether an agent with this name was installed here, and is not purged.

@@ -63,7 +63,7 @@ World = Literal["own", "web", "both"]
 
 
 def why_no_variable(name: str, value: str) -> str | None:
-    """Return the reason why the owner cannot give an MCP server this variable, or None."""
+    """Return the reason why the owner cannot give a program this variable, or None."""
     if not _ENV_NAME.fullmatch(name):
         return f"{name[:80]!r} is not the name of a variable"
     # READMEs often set variables of Python, and a value in the file reveals nothing of the node.
@@ -233,6 +233,12 @@ PYTHON_MEMORY_MB = 64  # the default for a `source`; only what is used counts
 NATIVE_MEMORY_MB = 512  # the default for a `command`; common Python frameworks use 90 to 120
 NATIVE_MEMORY_MB_MAX = 65_536
 NATIVE_WALL_CLOCK_S = 300.0  # the default for a `command`; imports alone take 3 to 5 s
+WORKSPACE_MEMORY_MB: Final = 4_096  # the default with a `workspace`; agents use 300 to 900 alone
+WORKSPACE_WALL_CLOCK_S: Final = 3_600.0  # likewise; a build may be silent for long
+DISK_MB: Final = 4_096  # of one conversation
+DISK_MB_MAX: Final = 1 << 20
+KEEP_DAYS: Final = 14.0  # of a workspace, after its last task
+KEEP_DAYS_MAX: Final = 3_650.0
 WORKERS_MAX = 8
 QUEUE_MAX = 4_096
 INSTRUCTIONS_CHARS_MAX: Final = 16_000  # each prompt has them
@@ -264,6 +270,9 @@ class AgentSpec:
 
     `tier` is 1 for a component or Python file, which runs in WebAssembly, and 2 for a native
     program: then `command` runs in the folder `source`. With 3, it runs in a microVM.
+
+    With a `workspace`, the path of a git repository, each conversation has a clone of its own.
+    `read` are further paths whose files the program may read and execute.
     """
 
     # Keys of [[agents]] in other releases, and what to write instead.
@@ -275,7 +284,7 @@ class AgentSpec:
         "memory_limit_mb": "write memory_mb under [agents.limits]",
         "spend_policy": "write [agents.spend]",
         "enabled": "remove the agent from the file instead",
-        "env": "agents have no environment variables; send the data in a task",
+        "env": "write environment, for an agent with a command; others get their data in a task",
     }
     LATER: ClassVar[Mapping[str, str]] = {
         "tags": "'tags' are not shown in this release",
@@ -305,6 +314,12 @@ class AgentSpec:
     tier: Literal[1, 2, 3] = 1
     command: tuple[str, ...] = ()  # a program and its arguments
     a2a_port: int = 0  # if the program is an A2A server, the port on its own loopback
+    protocol: Literal["acp"] | None = field(default=None, metadata=HASHED_IF_SET)
+    workspace: str = field(default="", metadata=HASHED_IF_SET)
+    environment: tuple[tuple[str, str], ...] = field(default=(), metadata=HASHED_IF_SET)
+    read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
+    disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
+    keep_days: float = field(default=KEEP_DAYS, metadata=_NOT_HASHED)
     url: str = ""  # of the A2A server that does the work; then the `source` is A2A_SERVER
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # of the built-in assistant
@@ -324,6 +339,7 @@ class AgentSpec:
     def __post_init__(self) -> None:
         self._check_name()
         self._check_command()
+        self._check_workspace()
         memory_mb_max = NATIVE_MEMORY_MB_MAX if self.command else MEMORY_MB_MAX
         self._check_number("memory_mb", self.memory_mb, 1, memory_mb_max)
         self._check_number("fuel", self.fuel, 1, FUEL_MAX)
@@ -374,6 +390,11 @@ class AgentSpec:
         return bool(self.url or self.builtin)
 
     @property
+    def repository_name(self) -> str:
+        """The name of its `workspace` in rights and labels; other characters are written as _."""
+        return re.sub(r"[^A-Za-z0-9._-]", "_", mount_name(self.workspace))
+
+    @property
     def keeps_slots(self) -> bool:
         """Return whether `workers` counts the tasks that wait, too."""
         return self.has_workers or self.workers > 1 or self.has_old_defaults
@@ -421,6 +442,28 @@ class AgentSpec:
             raise self._malformed("command", "the name of the program is empty")
         if any("\0" in word or len(word) > ARGUMENT_CHARS_MAX for word in self.command):
             raise self._malformed("command", "a word is too long or holds a NUL")
+
+    def _check_workspace(self) -> None:
+        if self.environment and not self.command:
+            raise self._malformed("environment", "only a program with a command has one")
+        if self.protocol and not self.workspace:
+            raise self._malformed("protocol", "wants a workspace: the path of a git repository")
+        if not self.workspace:
+            given = {"read": self.read, "disk_mb": self.disk_mb != DISK_MB}
+            for key in filter(given.get, given):
+                raise self._malformed(key, "only an agent with a workspace has this")
+            return
+        if not self.protocol or self.tier != 2:
+            raise self._malformed("workspace", 'wants protocol = "acp", tier = 2 and a command')
+        for key in ("a2a_port", "share_originators"):
+            if getattr(self, key):
+                raise self._malformed(key, "an agent with a workspace cannot have this")
+        if not _is_absolute(self.workspace):
+            raise self._malformed("workspace", f"want an absolute path, not {self.workspace!r}")
+        if len(self.read) > PATHS_MAX:
+            raise self._malformed("read", f"more than {PATHS_MAX} paths")
+        self._check_number("disk_mb", self.disk_mb, 1, DISK_MB_MAX)
+        self._check_number("keep_days", self.keep_days, 0.01, KEEP_DAYS_MAX)
 
     def _check_number(self, key: str, value: float, low: float, high: float) -> None:
         # Written so that NaN fails the check, too.

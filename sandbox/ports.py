@@ -12,8 +12,9 @@ the call. Messages to other nodes leave after the commit.
 """
 
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from identity.trust import Scope
@@ -36,6 +37,7 @@ from sandbox.pacing.spans import OFF, Tracer
 from sandbox.rules.approvals import Decision, Question
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import Url
+from sandbox.rules.labels import Label
 from sandbox.rules.permissions import Permissions
 from sandbox.rules.secrets import Injection, Redactor
 
@@ -293,6 +295,27 @@ class PermissionsPort(Protocol):
         """Return the permissions of each node in the task's origin; () for the owner's own work."""
 
 
+class OpenWorkspace(Protocol):
+    """The workspace of a conversation, while a task works in it."""
+
+    @property
+    def label(self) -> Label | None:
+        """What its earlier tasks have read; None if one of them had no label."""
+
+    def keep_label(self, label: Label | None) -> None:
+        """Replace `label`, on disk."""
+
+
+class WorkspacePort(Protocol):
+    """The directories of the conversations with agents that have a `workspace`."""
+
+    def find(self, task: TaskRun) -> tuple[Path, int]:
+        """Return the directory of the task's conversation, and a number that orders its tasks."""
+
+    def open(self, task: TaskRun, spec: AgentSpec) -> AbstractAsyncContextManager[OpenWorkspace]:
+        """Make that directory if it is new. Nobody removes it within the block."""
+
+
 @dataclass(slots=True)
 class Ports:
     """The parts of the node that host calls can use. A missing one answers `unavailable`."""
@@ -317,5 +340,6 @@ class Ports:
     on_cancel: OnCancelPort | None = None
     labels: LabelPort | None = None
     readers: ReaderPort | None = None
+    workspaces: WorkspacePort | None = None
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

@@ -10,16 +10,22 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
-from identity.trust import Capability
+from identity.trust import Capability, matches
+
+_FILES = str(Capability.FILESYSTEM)
 
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """The capabilities of these agents, and the largest of their budgets."""
+    """The capabilities of these agents, and the largest of their budgets.
+
+    `repositories` are the names of their workspaces: whoever asks such an agent reads all of it.
+    """
 
     agents: str = ""
     capabilities: tuple[str, ...] = ()
     daily: str | None = None
+    repositories: tuple[str, ...] = ()
 
     def asked(
         self, spend: str | None, whose: str = "the other node"
@@ -27,6 +33,11 @@ class Needs:
         """Return the capabilities and the amount a day that a person allows."""
         start = f"For tasks of {whose}, may {self.agents}"
         caps = [one for one in self.capabilities if click.confirm(f"{start} use {one}?", err=True)]
+        for name in self._unreadable(caps):
+            if click.confirm(
+                f"May {whose} read the repository {name}, with its history?", err=True
+            ):
+                caps.append(f"{_FILES}:{name}")
         if spend is None and self.daily and {"inference", "spend"} & {*caps}:
             question = f"{start} spend money? If so, how much, such as {self.daily}/day"
             typed: str = click.prompt(question, default="none", err=True).strip()
@@ -38,6 +49,9 @@ class Needs:
         given = {cap.partition(":")[0] for cap in caps} | ({"spend"} if spend else set())
         missing = [one for one in self.capabilities if one not in given]
         options = [f"--cap {one}" for one in missing]
+        for name in self._unreadable(caps) if _FILES not in missing else ():
+            missing.append(f"the repository {name}")
+            options.append(f"--cap {_FILES}:{name}")
         if self.daily and spend is None:
             missing.append("money")
             options.append(f"--spend {self.daily}/day")
@@ -46,6 +60,8 @@ class Needs:
     def note_missing(self, name: str | None, caps: Sequence[str], spend: str | None) -> None:
         """Name what an invitation does not allow, and the command that allows it later."""
         missing, options = self.missing(caps, spend)
+        for one in sorted({*self.repositories} - {*self._unreadable(caps)}):
+            output.note(f"the other node may read the repository {one}, with its history")
         if missing:
             output.note(
                 f"for tasks of the other node, {self.agents} may not use {', '.join(missing)};"
@@ -53,6 +69,12 @@ class Needs:
             )
             words = ["akshi-node", "trust", "add", shlex.quote(name or "DID"), *options]
             output.hint(" ".join(words))
+
+    def _unreadable(self, caps: Sequence[str]) -> list[str]:
+        """Return the repositories that `caps` do not cover."""
+        given = [cap.partition(":") for cap in caps]
+        globs = [glob or "*" for capability, _, glob in given if capability == _FILES]
+        return [one for one in self.repositories if not any(matches(glob, one) for glob in globs)]
 
 
 def rights_of_own_device(
@@ -83,11 +105,13 @@ def needs_of(session: Session, allow: Sequence[str]) -> Needs:
     agents = [
         spec
         for spec in configured
-        if spec.capabilities and any(fnmatchcase(spec.name, one) for one in patterns)
+        if (spec.capabilities or spec.workspace)
+        and any(fnmatchcase(spec.name, one) for one in patterns)
     ]
     budgets = [spec.spend.daily for spec in agents if spec.spend]
     return Needs(
         " and ".join(spec.name for spec in agents),
         tuple(sorted({str(one) for spec in agents for one in spec.capabilities})),
         str(max(budgets, key=lambda money: money.micro)) if budgets else None,
+        tuple(sorted({spec.repository_name for spec in agents if spec.workspace})),
     )

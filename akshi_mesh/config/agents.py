@@ -22,6 +22,8 @@ from sandbox.agent_spec import (
     PYTHON_MEMORY_MB,
     SERVERS_MAX,
     SERVICES,
+    WORKSPACE_MEMORY_MB,
+    WORKSPACE_WALL_CLOCK_S,
     AgentSpec,
     McpServerSpec,
     why_downloads,
@@ -65,6 +67,7 @@ Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     **{key: ("limits", key) for key in ("memory_mb", "fuel", "wall_clock_s", "workers", "queue")},
     "database_mb": ("limits", "database_mb"),
+    **{key: ("limits", key) for key in ("disk_mb", "keep_days")},
     "restart_backoff_s": ("restart_backoff_secs",),
     "peers_allowed": ("peers", "allowed"),
     "filesystem_allowed": ("filesystem", "allowed"),
@@ -166,7 +169,7 @@ def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
     if not any(server.write for spec in agents for server in spec.mcp_servers):
         return
     for agent in root.tables("agents", limit=AGENTS_MAX):
-        lists = [(agent.table("filesystem"), "allowed")]
+        lists = [(agent.table("filesystem"), "allowed"), (agent, "read")]
         for server in agent.tables("mcp_servers", limit=SERVERS_MAX):
             lists += [(server, "read"), (server, "write")]
         for table, key in lists:
@@ -202,6 +205,9 @@ def _read_agent(
             "wasm_path": "" if is_source else _read_wasm_path(section, name),
             "source": _read_source(section, name),
             "capabilities": granted,
+            "workspace": _read_workspace(section),
+            "environment": _read_environment(section),
+            "read": _read_paths(section, "read", may_be_files=True),
             "has_workers": "workers" in section.table("limits"),
             "renews_fuel": "fuel" not in section.table("limits"),
             "renews_clock": "wall_clock_s" not in section.table("limits"),
@@ -229,8 +235,41 @@ def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
     if spec.url and "wall_clock_s" not in limits:
         wall_clock_s = SERVER_WALL_CLOCK_S
     own = BUILTINS[spec.builtin].limits if spec.builtin in BUILTINS else ()
+    if spec.workspace:
+        own = (("memory_mb", WORKSPACE_MEMORY_MB), ("wall_clock_s", WORKSPACE_WALL_CLOCK_S))
     defaults: dict[str, Any] = {"memory_mb": memory_mb, "wall_clock_s": wall_clock_s}
     return replace(spec, **defaults | {key: value for key, value in own if key not in limits})
+
+
+def _read_workspace(section: Section) -> str:
+    """Return the path of the agent's repository, or an empty text."""
+    written, files = section.get("workspace", str, ""), section.files
+    if not written or "\0" in written:
+        if "workspace" in section:
+            section.wrong("workspace", why="'workspace' is empty or holds a NUL")
+        return ""
+    path = files.place(written)
+    heads = (f"{path}/.git/HEAD", f"{path}/.git", f"{path}/HEAD")  # also a worktree, or a bare one
+    if not any(map(files.is_file, heads)):
+        section.note("workspace", why=f"{path} is not the top folder of a git repository")
+    return path
+
+
+def _read_environment(section: Section) -> tuple[tuple[str, str], ...]:
+    """Return the variables that the owner gives a native program."""
+    written, table, found = section.peek("environment"), section.table("environment"), []
+    names = written if isinstance(written, dict) else {}
+    if len(names) > ENV_MAX:
+        table.wrong(why=f"environment: more than {ENV_MAX} entries")
+    for name, raw in names.items():
+        value = str(table.get(name, int if type(raw) is int else str, ""))
+        if why := why_no_variable(name, value):
+            table.wrong(name, why=f"environment: {why}")
+        elif is_for_vault(name, value):
+            why = "environment: an agent never holds a key; the node adds it to its requests"
+            table.wrong(name, why=f"{why}. Remove {name} here")
+        found.append((name, value))
+    return tuple(sorted(found))
 
 
 def _read_server(section: Section) -> EndpointRule | None:

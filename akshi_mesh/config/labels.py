@@ -23,6 +23,7 @@ def read_labels(agent: Section) -> LabelRules | None:
 def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
     """Report the sources in `trusted` and `public` that are not the agent's, or not the owner's."""
     folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
+    folders |= {f"files:/{spec.repository_name}": spec.workspace} if spec.workspace else {}
     own = {*folders, *(f"mcp:{server.name}" for server in spec.mcp_servers), f"journal:{spec.name}"}
     for key in ("trusted", "public"):
         for number, source in enumerate(getattr(spec.labels, key, ())):

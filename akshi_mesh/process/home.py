@@ -318,6 +318,10 @@ class Home:
         return self.path / "agents"
 
     @property
+    def workspaces_path(self) -> Path:
+        return self.path / "workspaces"
+
+    @property
     def reserve_path(self) -> Path:
         return self.path / "reserve"
 

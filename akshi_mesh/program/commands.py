@@ -43,7 +43,7 @@ GROUPS = {
 ROOT_COMMANDS = {"chat": "chat", "join": "invite", "why": "task"}
 HEADINGS = {
     "Begin": "init run status stop restart chat dashboard",
-    "Agents": "agents task why models mcp schedule client",
+    "Agents": "agents task why models mcp schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
     "Other nodes": "whoami invite join peers trust grant journal fleet deploy mail",
     "Keep it up": "doctor logs reload config service backup restore fsck advisories",

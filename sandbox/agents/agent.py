@@ -32,6 +32,7 @@ from sandbox.agents.replay import Replayed, rerun
 from sandbox.agents.seat import Places, Seat, slots_of
 from sandbox.agents.task_context import AgentContext, Usage
 from sandbox.agents.trace import Trace
+from sandbox.agents.workspace import ConversationTurns, outcome_in_workspace
 from sandbox.audit import AuditEvent
 from sandbox.errors import (
     AgentBusy,
@@ -199,6 +200,7 @@ class Agent:
         self.on_room: Callable[[], None] = lambda: None  # called when `places` grows
         self._slots = Places(slots_of(spec))
         self._turn = Places(1)  # to use the database and the journal
+        self._conversations = ConversationTurns()
         self._seats: dict[bytes, Seat] = {}
         self._overlapping: set[bytes] = set()  # accepted tasks that have once given up their slot
         self._unstored: set[bytes] = set()  # tasks within `storing`
@@ -290,6 +292,7 @@ class Agent:
             del self._admitted[task.id]
             self._overlapping.discard(task.id)
             self._slots.give_back(task.id)
+            self._conversations.leave(task.id)
             if task.id not in self._unstored:
                 self._turn.give_back(task.id)
         if isinstance(outcome, AttemptFailed):
@@ -310,6 +313,8 @@ class Agent:
 
     def ahead_of(self, task_id: bytes) -> list[bytes]:
         """Return the running tasks that the task may wait behind."""
+        if earlier := self._conversations.ahead_of(task_id):
+            return [earlier]
         if task_id in self._seats and not self._turn.is_awaited_by(task_id):
             return []
         return [other for other, seat in self._seats.items() if seat.blocks_others]
@@ -541,7 +546,8 @@ class Agent:
     # One task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
-        whose, left = _worker_owner(task), ATTEMPTS_MAX
+        place, left = await self._take_workspace(task), ATTEMPTS_MAX
+        whose = place or _worker_owner(task)
         while left:
             if not (await self._take_slot(task.id) and await self._may_run(task)):
                 return AttemptCancelled()
@@ -561,7 +567,10 @@ class Agent:
                     is_begun = True
                 self.sessions[task.id], self._seats[task.id] = session, seat
                 with self._agent_context.host_context.deadlines.watch(session):
-                    outcome = await session.outcome(self._pool.limits)
+                    if self.spec.workspace:
+                        outcome = await outcome_in_workspace(session, self._pool.limits, place)
+                    else:
+                        outcome = await session.outcome(self._pool.limits)
             except PortRefused as refused:  # the disk cannot be written; the caller tries again
                 return AttemptFailed(refused.fault.code.value, refused.fault.why)
             finally:
@@ -588,6 +597,24 @@ class Agent:
             elif not outcome.may_retry:
                 return AttemptFailed("worker-fault", outcome.why)
         return AttemptFailed("worker-fault", "its process ended too often")
+
+    async def _take_workspace(self, task: TaskRun) -> str:
+        """Wait for the earlier tasks of its conversation, or a cancel; return its directory."""
+        port = self._agent_context.host_context.ports.workspaces
+        if not self.spec.workspace or port is None:
+            return ""
+        try:
+            place, number = port.find(task)
+        except PortRefused:
+            return ""
+        with trio.CancelScope() as self._waits[task.id]:
+            try:
+                await self._conversations.take(
+                    task.id, place, number, on_wait=partial(self._overlap, task.id)
+                )
+            finally:
+                del self._waits[task.id]
+        return str(place)
 
     async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
         """Give the machine time to free memory.

@@ -45,9 +45,11 @@ class AnswerMemory:
 
     Attributes:
         is_closed: the attempt was cut off, so the faults of its open calls are not their answers.
+        is_replayed: False if the task never runs again; then the texts of answers are not stored.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
+        self.is_replayed = True
         self.size_bytes = 0
         self.is_closed = False
         self._store = store
@@ -96,6 +98,7 @@ class AnswerMemory:
         """Keep the answer, and store it if a transaction is open."""
         if self._transaction is None and self.is_closed:
             return
+        answer = self._needed(answer)
         self._unstored.append((request.number, request.hash, answer))
         self.size_bytes += len(answer)
         if self._transaction is not None:
@@ -105,7 +108,7 @@ class AnswerMemory:
         """Replace the mark of a call that had begun by its answer."""
         if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
             answer = AGAIN
-        self._store.conclude(self._task_id, request.number, answer)
+        self._store.conclude(self._task_id, request.number, self._needed(answer))
 
     def store_some(self) -> bool:
         """Store the oldest waiting answers, and return True; return False if only a few wait."""
@@ -164,6 +167,9 @@ class AnswerMemory:
         if self._transaction is not None:
             transaction, self._transaction = self._transaction, None
             transaction.__exit__(SandboxError, SandboxError("rolled back"), None)
+
+    def _needed(self, answer: bytes) -> bytes:
+        return answer if self.is_replayed or answer[:1] != b"o" else whole("")
 
     def _write_unstored(self) -> None:
         for one in self._unstored[self._written :]:

@@ -2,7 +2,7 @@
 
     its message, replies ─▶ ┌──────┐ ◀─▶ journal, database, state of an MCP server
     its conversation ─────▶ │ task │ ◀─▶ subtasks
-    sources ──────────────▶ └──────┘ ◀─▶ the process of a native program
+    sources ──────────────▶ └──────┘ ◀─▶ the process of a native program, and its workspace
 
 A store has the label before the data is written. The task has it, on disk, before the guest gets
 the answer, and not earlier: calls that one clean turn has started together ask nothing. What a task
@@ -17,7 +17,7 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities.base import HostCall
 from sandbox.capabilities.labels import DATABASE, JOURNAL, LabelPort, LabelStep, TaskLabel
 from sandbox.errors import PortRefused
-from sandbox.ports import TaskRun
+from sandbox.ports import OpenWorkspace, TaskRun
 from sandbox.rules import destinations
 from sandbox.rules.labels import ATTACHMENT, CLEAN, Carrier, Egress, Flow, Label, LabelRules
 from sandbox.runtimes.base import ProcessLabel
@@ -46,6 +46,7 @@ class LabelTracker:
         self._label = self._stored = CLEAN
         self._way: tuple[LabelStep, ...] = ()
         self._process: ProcessLabel | None = None
+        self._workspace: OpenWorkspace | None = None
         self._sender = ""
         self._typed = ""
         self._looks: dict[str, int] = {}  # the first call with each typed word
@@ -97,7 +98,10 @@ class LabelTracker:
 
     def save(self) -> None:
         """Store the label if it has grown. No transaction may be open: it could be rolled back."""
-        if (label := self.label) != self._stored:
+        label = self.label
+        if self._workspace is not None and label != self._workspace.label:
+            self._workspace.keep_label(label)
+        if label != self._stored:
             self._port.keep(self._task.id, self.state)
             self._stored = label
 
@@ -105,6 +109,15 @@ class LabelTracker:
         """Share the label with the process that gets the task, and so with its other tasks."""
         self._process = process
         process.label |= self._label
+
+    def join_workspace(self, workspace: OpenWorkspace) -> None:
+        """Take the label of the repository and of the earlier tasks, and keep it up to date."""
+        source = Label.unknown(f"files:/{self._spec().repository_name}")
+        self.grow(self._rules.vouched(source), "its workspace")
+        earlier = workspace.label or Label.unknown("tasks from before its labels")
+        self.grow(earlier, "earlier tasks in its workspace")
+        self._workspace = workspace
+        self.save()
 
     def typed_for(self, exit: Egress, number: int) -> str:
         """Return what a person has typed. It frees each word once: repeats could spell data."""

@@ -26,6 +26,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -50,6 +51,7 @@ KEEP_FACTOR: Final = 500  # then a replay takes at most 0.2 % of the wait before
 KEEP_S_MAX: Final = 3_600.0
 # A task that finds the turn taken keeps its slot for this long: the other is mostly just ending.
 TURN_PATIENCE_S: Final = 0.05
+CONVERSATIONS_AT_ONCE: Final = 4  # of an agent with a workspace; each may need gigabytes
 
 
 def slots_of(spec: AgentSpec) -> int:
@@ -58,6 +60,8 @@ def slots_of(spec: AgentSpec) -> int:
     A Python task takes milliseconds, and for half of them its process waits for the node. With one
     slot, tasks reach the agent's database and journal in the order in which they came.
     """
+    if spec.workspace and not spec.keeps_slots:
+        return CONVERSATIONS_AT_ONCE
     has_data = bool(spec.capabilities & {Capability.DATABASE, Capability.JOURNAL})
     if spec.keeps_slots or has_data or not spec.is_python:
         return spec.workers
@@ -170,6 +174,7 @@ class Seat:
             store_answers,
             self._free_slot,
             context.join_process,
+            Path(whose) if self._spec.workspace else None,
         )
 
     def cancel(self) -> None:

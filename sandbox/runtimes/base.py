@@ -9,6 +9,7 @@ gate, the audit log and the owner's commands work with each.
 import signal
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from sandbox.agent_spec import AgentSpec
@@ -113,6 +114,7 @@ class Assignment:
         store_answers: stores the answers that wait in memory. Raises PortRefused.
         free_slot: lets the agent begin its next task.
         join_process: called with the label of each process that gets the task.
+        workspace: the directory of its conversation, if its agent has a `workspace`.
     """
 
     whose: str
@@ -121,6 +123,7 @@ class Assignment:
     store_answers: Callable[[], None]
     free_slot: Callable[[], None]
     join_process: Callable[[ProcessLabel], None] = lambda _: None
+    workspace: Path | None = None
 
 
 @runtime_checkable

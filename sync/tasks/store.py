@@ -520,6 +520,10 @@ class ReceivedTable:
         )
         return [row[0] for row in rows]
 
+    def number_of(self, task_id: bytes) -> int:
+        """Return a number that is higher for a task that came later; 0 for an unknown task."""
+        return self._db.value("SELECT number FROM tasks_received WHERE id = ?", (task_id,)) or 0
+
     def unfinished_of(self, peer: bytes) -> list[bytes]:
         return self._ids("peer = ?", peer)
 

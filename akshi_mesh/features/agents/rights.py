@@ -208,6 +208,7 @@ def left_behind(session: NodeAccess, name: str) -> list[str]:
         "database": (session.home.databases_path / f"{name}.db").exists(),
         "journal": any(found["writer"] == f"self/{name}" for found in writers),
         "secrets": any(secret.agent == name for secret in secrets),
+        "workspaces": any((session.home.workspaces_path / name).glob("*")),
     }
     return [kind for kind, is_left in left.items() if is_left]
 

@@ -88,6 +88,8 @@ def write_backup(session: Session, file: Path) -> int:
         ):
             busy = _pack(archive, session.home, config)
         sealed.end()
+    if any(session.home.workspaces_path.glob("[!.]*/*")):
+        output.note("workspaces are in no backup; keep the patches that you need")
     if busy:
         raise Refused(
             f"{file} has everything but the database of {', '.join(busy)}, which kept changing",

@@ -23,6 +23,7 @@ class TaskEraser:
 
     Attributes:
         has_served: returns whether a peer has sent a task, whose row may be purged.
+        erase_workspace: deletes the files of a conversation; returns False if they are in use.
     """
 
     database: Database
@@ -30,6 +31,7 @@ class TaskEraser:
     me: bytes
     others: Sequence[EraseTask]
     has_served: Callable[[bytes, bytes], bool]
+    erase_workspace: Callable[[bytes], Awaitable[bool]]
 
     async def erase_sent(self, peer: bytes, task_ids: Sequence[bytes]) -> None:
         """Erase tasks that this node has sent to `peer`. One that is open loses only its title."""
@@ -51,12 +53,14 @@ class TaskEraser:
         key = received_key(peer, agent, context_id, ())
         own = [one for one in named if self._is_of(one, peer, agent, context_id)]
         task_ids = list(dict.fromkeys((*own, *self.store.conversations.task_ids(key))))
-        if not all(map(self._is_delivered, task_ids)):
+        if not all(map(self._is_delivered, task_ids)) or not await self.erase_workspace(key):
             return False
         inner: list[bytes] = []  # the subtasks that agents of this node have done
         for task_id in task_ids:
             inner += await self._erase_with_subtasks(peer, task_id)
         keys = self.store.conversations.of_single_tasks(self.me, inner) if inner else []
+        for one in keys:
+            await self.erase_workspace(one)
         for one in (*keys, key):
             with self.overwriting(), self.database.transaction():
                 self.store.conversations.delete(one)

@@ -650,7 +650,14 @@ def build(
 
 
 def _forgetting(node: NodeContext) -> ForgetService:
-    eraser = TaskEraser(node.database, node.tasks, node.me, node.task_erased, node.hooks.has_served)
+    eraser = TaskEraser(
+        node.database,
+        node.tasks,
+        node.me,
+        node.task_erased,
+        node.hooks.has_served,
+        node.hooks.erase_workspace,
+    )
     service = ForgetService(
         eraser, node.mesh, send=lambda peer, body: node.links.send(peer, FORGET, body), clock=now
     )

@@ -1,5 +1,7 @@
 """A native program as the owner has approved it, and what it sees in its jail."""
 
+import os
+import sys
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -8,6 +10,7 @@ from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
 from sandbox.runtimes.native import loopback as _loopback
+from sandbox.runtimes.native import wider
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
@@ -20,6 +23,9 @@ _HOME: Final = "/tmp"  # noqa: S108 - in the jail, a file system of its own
 _OURS: Final = "/etc/akshi"  # the node's own files in the jail
 _CERTIFICATE: Final = f"{_OURS}/node.pem"
 _MODULE: Final = Path(_loopback.__file__).with_name("akshi_agent.py")
+# The client of ACP and its modules; the first one is the program.
+_ACP_CLIENT: Final = [_MODULE.with_name(f"akshi_{name}.py") for name in ("acp", "parts", "patch")]
+_SYSTEM_PYTHON: Final = "/usr/bin/python3"
 # With these, every common client finds the node under every name, and trusts its certificates.
 _FILES: Final = {
     # A lookup waits for the program's share of the loop, and is lost if too many wait.
@@ -62,6 +68,10 @@ class NativeImage:
     credentials: tuple[str, ...] = ()  # files that are empty for the program
     has_workers: bool = False  # then each process has one task at a time
     capabilities: frozenset[Capability] = frozenset()
+    environment: tuple[tuple[str, str], ...] = ()  # the owner's variables
+    speaks_acp: bool = False  # then each process has a workspace, to which the next two belong
+    readable: tuple[str, ...] = ()
+    disk_bytes: int = 0
 
     @property
     def contents(self) -> str:
@@ -70,8 +80,18 @@ class NativeImage:
     def close(self) -> None:
         """Do nothing: the files belong to the owner."""
 
-    def policy(self, *, loopback: int, memory_bytes: int, hidden: tuple[str, ...]) -> JailPolicy:
-        """Return the jail of one run; `loopback` is as in `JailPolicy`."""
+    def policy(
+        self,
+        *,
+        loopback: int,
+        memory_bytes: int,
+        hidden: tuple[str, ...],
+        place: Path | None = None,
+    ) -> JailPolicy:
+        """Return the jail of one run; `loopback` is as in `JailPolicy`. This may block.
+
+        `place` is the directory of the conversation, for a program that speaks ACP.
+        """
         folder = str(self.folder.path)
         own = str(Path(self.argv[0]).parent)
         path = ":".join(dict.fromkeys((own, "/usr/local/bin", "/usr/bin", "/bin")))
@@ -96,7 +116,28 @@ class NativeImage:
         )
         if self.a2a_port:  # `akshi_agent` raises the limit when it needs to
             program = program._replace(processes=THREADS_MAX)
+        if self.speaks_acp:
+            assert place is not None, "the task has a workspace"
+            program = self._behind_client(program)
+            program = wider.widen(
+                program, place, readable=self.readable, disk_bytes=self.disk_bytes
+            )
+        program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
         if self.tier == 2:
             return program
         assert self.machine is not None, "tier 3 never runs without its machine"
         return self.machine.around(program, a2a_port=self.a2a_port)
+
+    def _behind_client(self, program: JailPolicy) -> JailPolicy:
+        """Return the policy in which the client of ACP runs, and starts `program` itself."""
+        python = os.path.realpath(
+            _SYSTEM_PYTHON if os.access(_SYSTEM_PYTHON, os.X_OK) else sys.executable
+        )
+        modules = [(f"{_OURS}/{path.name}", path.read_text("utf-8")) for path in _ACP_CLIENT]
+        # With -EsS, neither the owner's variables nor the agent's home give the client modules.
+        client = (python, "-EsS", modules[0][0], self.agent, str(self.folder.path))
+        return program._replace(
+            argv=(*client, *program.argv),
+            run=(*program.run, *files_of(python)),
+            files=(*program.files, *modules),
+        )

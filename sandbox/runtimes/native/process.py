@@ -13,6 +13,8 @@ ones of the same originator, and takes further ones with the same rights while t
 standard output is a part of the log. It is ended after `IDLE_S` without a task, since it can
 compute in that time.
 
+With a workspace, the process has the tasks of one conversation, and no network between them.
+
 A task that the node kills loses its calls at once. The process ends when no other task needs it.
 """
 
@@ -23,6 +25,7 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import structlog
@@ -66,6 +69,9 @@ TASKS_IN_MICROVM_MAX: Final = 32  # the node does not see the memory of a guest'
 # The node leaves an A2A server this time for the first request of a task, so that it can tell
 # whose request it is. Then the next task may begin.
 PATIENCE_S: Final = 1.0
+_BETWEEN_TASKS: Final = Fault(
+    FaultCode.NOT_ALLOWED, "the agent has answered, and has no network until the next message"
+)
 _TIED_TO_TASKS: Final = frozenset({Capability.DATABASE, Capability.JOURNAL, Capability.A2A})
 
 
@@ -93,7 +99,7 @@ class ProgramProcess:
         image: the program.
         memory_bytes: for all its processes together.
         jailer: starts the program.
-        whose: as in `Assignment`.
+        whose, workspace: as in `Assignment`.
         on_room: called when a task has left.
 
     Attributes:
@@ -108,8 +114,10 @@ class ProgramProcess:
         *,
         whose: str,
         on_room: Callable[[], None],
+        workspace: Path | None = None,
     ) -> None:
         self.image = image
+        self.workspace = workspace
         self.workers = 0
         self.is_killed = False
         self.how = Exit(signal=signal.SIGKILL)
@@ -140,8 +148,8 @@ class ProgramProcess:
 
     @property
     def is_serial(self) -> bool:
-        """True if the program stays, and wants one task after the other."""
-        return self._table.stays.is_set() and not self._table.overlaps
+        """True if the program stays, and wants one task of its agent after the other."""
+        return self._table.stays.is_set() and not (self._table.overlaps or self.workspace)
 
     def takes(self, image: NativeImage, task: ProgramTask) -> bool:
         """Return whether the process may get `task` now."""
@@ -159,7 +167,7 @@ class ProgramProcess:
     def has_room(self) -> bool:
         """Return whether one more task with the same rights may overlap with those here."""
         image, here = self.image, self._table.tasks.values()
-        if image.has_workers or not self._table.overlaps or self._finder.is_worn:
+        if image.has_workers or self.workspace or not self._table.overlaps or self._finder.is_worn:
             return False
         if any(task.is_killed or task.blocks for task in here):
             return False
@@ -238,6 +246,7 @@ class ProgramProcess:
                     loopback=theirs.fileno(),
                     memory_bytes=self._memory_bytes,
                     hidden=self._jailer.hidden,
+                    place=self.workspace,
                 )
                 policy = await trio.to_thread.run_sync(make_policy)  # it follows hostile links
                 async with running(policy, "full", command=self._jailer.command) as program:
@@ -253,7 +262,9 @@ class ProgramProcess:
                             code = await output.communicate(program, text)
                             self._has_left = True
                             self._nursery.cancel_scope.cancel()
-        except ProgramNotStarted as failure:
+        except (ProgramNotStarted, InvalidAgent) as failure:
+            if self.workspace:  # a full one must not stop the agent for other conversations
+                return GuestReturned(ok=False, text=failure.why, fuel_used=0)
             return Faulted(FaultKind.REFUSED, failure.why)
         if self._idle.cancelled_caught:
             return None
@@ -287,6 +298,8 @@ class ProgramProcess:
     async def _respond(self, request: WebRequest) -> WebResponse:
         if request.host == tasks.HOST and request.path in tasks.PATHS:
             return await self._table.respond(request)
+        if self.workspace and not self._table.tasks:  # or it would hang, and bill the next task
+            return refusal(_BETWEEN_TASKS)
         try:
             if request.host == tasks.HOST and request.path.startswith(conversation.PREFIX):
                 return await conversation.converse(request, self._finder)

@@ -84,6 +84,10 @@ class NativeRuntime:
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,
             capabilities=agent.capabilities,
+            environment=agent.environment,
+            speaks_acp=agent.protocol == "acp",
+            readable=agent.read,
+            disk_bytes=agent.disk_mb << 20,
         )
 
     def _identity(self, agent: AgentSpec) -> tuple[bytes, str]:
@@ -124,6 +128,11 @@ class NativeRuntime:
         if found.accelerator is None:
             raise JailMissing(why=f"tier 3 needs a microVM; here: {found.why}; {found.remedy}")
         return self._microvms.machine(found.accelerator)
+
+    async def end_in(self, workspace: Path) -> None:
+        """End the program that has the directory of a conversation, and wait for that."""
+        if self._processes is not None:
+            await self._processes.end_in(workspace)
 
     def kill_all(self) -> None:
         for process in self._processes.running if self._processes else ():

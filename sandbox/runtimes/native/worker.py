@@ -12,6 +12,7 @@ import json
 import signal
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -45,9 +46,13 @@ class ProcessTable:
         image = worker.image
         process = next((one for one in self.running if one.takes(image, task)), None)
         if process is None:
-            whose = task.assignment.whose
             process = ProgramProcess(
-                image, worker.memory_bytes, self._jailer, whose=whose, on_room=self._offer_slots
+                image,
+                worker.memory_bytes,
+                self._jailer,
+                whose=task.assignment.whose,
+                on_room=self._offer_slots,
+                workspace=task.assignment.workspace,
             )
             self.running.append(process)
             self._nursery.start_soon(self._run, process)
@@ -64,8 +69,18 @@ class ProcessTable:
         busy = sum(one.is_busy for one in self.running if one.image.agent == agent)
         return busy < BUSY_PROCESSES_MAX
 
+    async def end_in(self, workspace: Path, *, before: ProgramProcess | None = None) -> None:
+        """End the processes that have `workspace`, or those of them that began `before` one."""
+        earlier = self.running[: self.running.index(before) if before else None]
+        for process in earlier:
+            if process.workspace == workspace:
+                process.kill()
+                await process.ended.wait()
+
     async def _run(self, process: ProgramProcess) -> None:
         try:
+            if process.workspace:
+                await self.end_in(process.workspace, before=process)
             untaken = await process.run()
         finally:
             self.running.remove(process)

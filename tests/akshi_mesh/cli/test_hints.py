@@ -381,6 +381,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "task resume --all": "tests/promises/test_orderly_end.py",
     "testnet demo --corpus DIR": "tests/testnet/test_demo.py",
     "testnet demo --question TEXT": "tests/testnet/test_demo.py",
+    "workspace list": "tests/stories/test_coding_agent.py",
 }
 
 

@@ -2,7 +2,9 @@
 
 import shlex
 from collections.abc import Iterator
+from contextlib import suppress
 
+from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import commit
 from akshi_mesh.errors import UsageError
@@ -100,6 +102,11 @@ def _rights(node: EditedNode, name: str) -> Iterator[AgentReference]:
 def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], str]:
     """Delete what only this agent has used, and return the kinds, and a note on what stays."""
     purged = list(node.call(operations.purge, name))
+    if has("workspace", "operations"):
+        from akshi_mesh.features.workspace import operations as workspace_operations
+
+        with suppress(NotKnown):  # it has none
+            purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
     secrets = node.call(secrets_operations.list_)
     own = {one.name for one in secrets if one.agent == name and one.source == "box"}
     for secret in sorted(own - {one.name for one in secrets if one.agent != name}):

@@ -41,6 +41,7 @@ from identity.trust import Scope
 from sandbox import ports
 from sandbox.agents.databases import Databases
 from sandbox.agents.supervisor import Supervisor
+from sandbox.agents.workspace import PROMPTED
 from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.journal import FindEntries
 from sandbox.errors import (
@@ -238,6 +239,11 @@ class Attempts:
     def _hold_unsafe_tasks(self) -> None:
         """Hold the tasks that crashed the node repeatedly or were interrupted by the owner."""
         for task_id, why in self.running.load().items():
+            first = self.running.recall(task_id, 0)
+            if first is not None and first.request_hash == PROMPTED:  # it fails without running
+                with self.mesh.transaction():
+                    self.running.release(task_id)
+                continue
             hint = f"akshi-node task resume {task_id.hex()}"
             log.warning("task.held", id=task_id.hex(), why=why, hint=hint)
             self.mesh.handle_task_event(TaskHeld(task_id))

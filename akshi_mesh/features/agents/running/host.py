@@ -257,6 +257,7 @@ class AgentHost:
         self._trials = WasmRuntime(self._zygote, compiler)  # keeps no code
         codes = TaskCodes(node.database, wasm, node.agents)
         node.early_runs += native.run, codes.run
+        node.hooks.end_program_in.fill(native.end_in)
         return TieredRuntime(wasm, native), codes
 
     def _service(self, refusal: str | None) -> AgentService:

@@ -9,4 +9,7 @@ tasks.py         the tasks of one process, and how a program takes and answers t
 naming.py        which of these tasks a request belongs to
 conversation.py  questions, progress, text and history of a task
 a2a.py           the tasks of a program that is an A2A server; a2a_link.py has its HTTP
+
+The files akshi_*.py run in the jail: akshi_agent.py for programs that stay, and the others for an
+agent that speaks ACP; begin with akshi_acp.py.
 """

@@ -9,6 +9,7 @@ import pytest
 from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
+from akshi_mesh.hooks import NodeHooks
 from identity.errors import Malformed
 from sync import support
 from sync.messages import Hello
@@ -16,7 +17,9 @@ from tests.sync.task_nodes import Node, linked, pair, pass_time, ready
 
 
 def eraser_of(node):
-    return TaskEraser(node.db, node.store, node.me, [], lambda _peer, _task_id: False)
+    return TaskEraser(
+        node.db, node.store, node.me, [], lambda _peer, _task_id: False, NodeHooks().erase_workspace
+    )
 
 
 def done(ann, bob, text="a secret"):

@@ -1,0 +1,293 @@
+"""Make a workspace for each conversation, and remove it when it expires or its owner says so."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.features.workspace.clone import clone
+from akshi_mesh.features.workspace.operations import WorkspaceInfo
+from akshi_mesh.features.workspace.store import (
+    Workspace,
+    WorkspaceFacts,
+    WorkspaceStore,
+    not_stored,
+)
+from akshi_mesh.process.containment import contained
+from akshi_mesh.process.machine_clock import wall_ms
+from identity.keys import Did
+from sandbox.agent_spec import KEEP_DAYS, AgentSpec
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.pacing.ticks import wait_tick
+from sandbox.runtimes.native import wider
+from sync.tasks.conversations import received_key
+
+if TYPE_CHECKING:
+    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.stopped_node import StoppedNode
+    from sandbox.ports import TaskRun
+    from sync.tasks.rows import ReceivedTask
+    from sync.tasks.store import ReceivedTable
+
+log = structlog.get_logger()
+
+TABLES: Final = ()
+WORKSPACES_MAX: Final = 64  # of one agent; then single tasks make room, and conversations do not
+SWEEP_S: Final = 600.0
+DAY_MS: Final = 86_400_000
+ID_DIGITS_MIN: Final = 4
+
+
+async def _end_nothing(_place: Path) -> None:
+    """Do nothing: a node that does not run has no programs."""
+
+
+@dataclass(eq=False, repr=False)
+class WorkspaceService:
+    """The workspaces of a node; the sandbox's `WorkspacePort`.
+
+    Attributes:
+        agents: returns the configured agents by name.
+        name_of: returns the name of a node for people.
+        received: the tasks of this node's agents, while it runs.
+        end_program: ends the program that has a directory, and waits for that.
+    """
+
+    store: WorkspaceStore
+    agents: Callable[[], Mapping[str, AgentSpec]]
+    name_of: Callable[[bytes], str]
+    now_ms: Callable[[], int] = wall_ms
+    received: "ReceivedTable | None" = None
+    end_program: Callable[[Path], Awaitable[None]] = _end_nothing
+
+    def __post_init__(self) -> None:
+        self._busy: set[Path] = set()  # workspaces with a task, and what is not trash yet
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Remove what has expired, until cancelled."""
+        task_status.started()
+        while True:
+            with contained("workspace.kept"):
+                await self.sweep()
+            await wait_tick(SWEEP_S)
+
+    async def sweep(self) -> None:
+        """Remove the expired workspaces, and what a crash has left in the trash."""
+        for place in self.store.places():
+            if place not in self._busy and self._info(Workspace(place)).until_ms <= self.now_ms():
+                await self._delete(place, "expired")
+            await trio.lowlevel.checkpoint()
+        for left in self.store.trash():
+            if left not in self._busy:
+                await _erase(left)
+
+    # --- for the owner ----------------------------------------------------------------------------
+
+    async def listed(self, agent: str | None) -> list[WorkspaceInfo]:
+        """Return the workspaces of one agent or of all, the latest first."""
+        found = []
+        for place in self._places(agent):
+            with suppress(FileNotFoundError):  # it was removed meanwhile
+                size, _ = await trio.to_thread.run_sync(
+                    wider.size_of, place, abandon_on_cancel=True
+                )
+                found.append(replace(self._info(Workspace(place)), size_bytes=size))
+        return sorted(found, key=lambda one: -one.used_ms)
+
+    async def remove(self, which: str | None, agent: str | None) -> list[WorkspaceInfo]:
+        """Delete one workspace, or all of `agent`. Raises ControlError, OSError."""
+        if which is None and agent is None:
+            raise BadRequest("name a workspace, or an --agent", hint="akshi-node workspace list")
+        found = [Workspace(place) for place in self._places(agent)]
+        found = found if which is None else [_named(found, which)]
+        for one in found:
+            if one.place in self._busy and one.agent in self.agents():  # else its task is ending
+                why = f"a task works in workspace {one.place.name[:8]}; cancel it first"
+                raise Denied(why, hint="akshi-node task list")
+        await self._delete_all([one.place for one in found], "removed")
+        return [self._info(one) for one in found]
+
+    async def forget(self, key: bytes) -> bool:
+        """Delete the workspace of a conversation; return False instead while it has a task."""
+        places = self.store.places_of(key)
+        if self._busy.intersection(places):
+            return False
+        await self._delete_all(places, "forgotten")
+        return True
+
+    # --- for tasks --------------------------------------------------------------------------------
+
+    @refuse_without_storage()
+    def find(self, task: "TaskRun") -> tuple[Path, int]:
+        row = self._row(task)
+        key = received_key(row.peer, row.agent, row.context_id or row.id.hex(), row.chain)
+        return self.store.place_of(row.agent, key), self._received.number_of(row.id)
+
+    @asynccontextmanager
+    async def open(self, task: "TaskRun", spec: AgentSpec) -> AsyncIterator[Workspace]:
+        place, _ = self.find(task)
+        self._busy.add(place)
+        try:
+            is_new = not place.exists()
+            if is_new:
+                await self.end_program(place)  # somebody may have deleted its files by hand
+                await self._make_room(spec.name)
+                await self._make(place, self._first_facts(task, spec))
+            workspace = Workspace(place)
+            if workspace.facts.repository != spec.workspace:
+                why = "this conversation has a clone of another repository; begin a new one"
+                raise PortRefused(FaultCode.INVALID, why)
+            if not is_new:
+                workspace.write(replace(workspace.facts, is_named=True, used_ms=self.now_ms()))
+            yield workspace
+            with suppress(PortRefused):  # then it expires a little earlier
+                workspace.write(replace(workspace.facts, used_ms=self.now_ms()))
+        finally:
+            self._busy.discard(place)
+
+    # --- inside -----------------------------------------------------------------------------------
+
+    @property
+    def _received(self) -> "ReceivedTable":
+        assert self.received is not None, "only a running node has tasks"
+        return self.received
+
+    def _row(self, task: "TaskRun") -> "ReceivedTask":
+        row = self._received.get(task.id)
+        assert row is not None, "an unfinished task is not purged"
+        return row
+
+    @refuse_without_storage()
+    def _first_facts(self, task: "TaskRun", spec: AgentSpec) -> WorkspaceFacts:
+        row = self._row(task)
+        return WorkspaceFacts(
+            repository=spec.workspace,
+            peer=str(Did(row.peer)),
+            caller=task.sender.partition("/")[2],
+            conversation=row.context_id or row.id.hex(),
+            is_named=bool(row.context_id),
+            used_ms=self.now_ms(),
+            label=[[], []],
+        )
+
+    async def _make(self, place: Path, facts: WorkspaceFacts) -> None:
+        """Make a workspace in the trash, and move it to `place`. Raises PortRefused."""
+        new = None
+        try:
+            self._busy.add(new := self.store.new_place())
+            (new / "home").mkdir(parents=True)
+            await clone(facts.repository, new / "project")
+            Workspace(new).write(facts)
+            place.parent.mkdir(exist_ok=True)
+            new.rename(place)
+        except OSError as failure:
+            raise not_stored(failure) from failure
+        finally:
+            self._busy.discard(new)  # if it is still there, the next sweep deletes it
+        log.info("workspace.made", agent=place.parent.name, id=place.name)
+
+    async def _make_room(self, agent: str) -> None:
+        """Remove the oldest workspace of a single task if the agent has too many."""
+        places = self.store.places(agent)
+        if len(places) < WORKSPACES_MAX:
+            return
+        idle = (Workspace(place) for place in places if place not in self._busy)
+        single = [one for one in idle if not one.facts.is_named]
+        if not single:
+            why = f"{agent} has {WORKSPACES_MAX} workspaces; to remove some, there:"
+            raise PortRefused(FaultCode.UNAVAILABLE, f"{why} akshi-node workspace list")
+        try:
+            await self._delete(min(single, key=lambda one: one.facts.used_ms).place, "displaced")
+        except OSError as failure:
+            raise not_stored(failure) from failure
+
+    async def _delete(self, place: Path, why: str) -> None:
+        await self._delete_all([place], why)
+
+    async def _delete_all(self, places: list[Path], why: str) -> None:
+        """Move `places` into the trash before any task can come; then delete them there."""
+        moved = {place: place.rename(self.store.new_place()) for place in places}
+        self._busy.update(moved.values())
+        try:
+            async with trio.open_nursery() as nursery:
+                for place in moved:
+                    log.info("workspace.removed", agent=place.parent.name, id=place.name, why=why)
+                    nursery.start_soon(self.end_program, place)
+            for gone in moved.values():
+                await _erase(gone)
+        finally:
+            self._busy.difference_update(moved.values())
+
+    def _places(self, agent: str | None) -> list[Path]:
+        places = self.store.places(agent)
+        if agent is not None and not places and agent not in self.agents():
+            raise NotKnown(f"no agent {agent[:80]!r} here", hint="akshi-node agents list")
+        return places
+
+    def _info(self, one: Workspace) -> WorkspaceInfo:
+        facts, spec = one.facts, self.agents().get(one.agent)
+        node = self.name_of(Did.parse(facts.peer).public_key) if facts.peer else "unknown"
+        return WorkspaceInfo(
+            id=one.place.name,
+            agent=one.agent,
+            sender=f"{node}/{facts.caller}" if facts.caller else node,
+            conversation=facts.conversation,
+            size_bytes=None,
+            limit_bytes=spec.disk_mb << 20 if spec and spec.workspace else None,
+            used_ms=facts.used_ms,
+            until_ms=facts.used_ms + int((spec.keep_days if spec else KEEP_DAYS) * DAY_MS),
+            is_busy=one.place in self._busy,
+        )
+
+
+def _named(workspaces: list[Workspace], which: str) -> Workspace:
+    """Return the workspace whose id begins with `which`, or whose conversation has that name."""
+    found = [
+        one
+        for one in workspaces
+        if one.facts.conversation == which
+        or (len(which) >= ID_DIGITS_MIN and one.place.name.startswith(which))
+    ]
+    if not found:
+        raise NotKnown(f"no workspace {which[:80]!r}", hint="akshi-node workspace list")
+    if len(found) > 1:
+        why = f"{len(found)} workspaces match {which[:80]!r}; name one by its id"
+        raise BadRequest(why, hint="akshi-node workspace list")
+    return found[0]
+
+
+async def _erase(path: Path) -> None:
+    await trio.to_thread.run_sync(wider.remove, path, abandon_on_cancel=True)
+
+
+def build(node: "NodeContext") -> WorkspaceService:
+    """Construct the service of a running node."""
+    service = WorkspaceService(
+        WorkspaceStore(node.home.workspaces_path),
+        agents=lambda: {spec.name: spec for spec in node.config.agents},
+        name_of=node.name_of,
+        now_ms=lambda: min(wall_ms(), node.passed_ms()),  # a step of the clock deletes nothing
+        received=node.tasks.received,
+        end_program=node.hooks.end_program_in,
+    )
+    node.ports.workspaces = service
+    node.hooks.erase_workspace.fill(service.forget)
+    node.runs.append(service.run)
+    return service
+
+
+def build_offline(node: "StoppedNode") -> WorkspaceService:
+    """Construct the service of a stopped node."""
+    return WorkspaceService(
+        WorkspaceStore(node.home.workspaces_path),
+        agents=lambda: {spec.name: spec for spec in node.config.agents},
+        name_of=node.name_of,
+    )

@@ -1,0 +1,150 @@
+"""Run a task in the workspace of its conversation: in its turn, with the right, and only once.
+
+    its turn ─▶ may the sender read the repository? ─▶ the clone ─▶ label ─▶ mark ─▶ the prompt
+
+The node remembers host calls, but not what a program has done to its files, so it cannot replay
+such a task. The mark is its first stored call, and an attempt that finds it fails.
+"""
+
+import hashlib
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from identity.trust import Capability
+from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
+from sandbox.agents.task_context import TaskContext
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.gate import whole
+from sandbox.hostcall import AttemptLimits
+from sandbox.pacing import alarm
+from sandbox.pacing.signal import Signal
+from sandbox.ports import AttemptFailed, OpenWorkspace, Outcome
+from sandbox.rules.permissions import Use, refusal
+
+PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
+LOOK_S: Final = 1.0  # between two looks at the rights of a running task; their end rings no alarm
+KEPT: Final = "its files are kept, and the next message of the conversation goes on"
+_INTERRUPTED: Final = f"it was interrupted, and a prompt never runs twice; {KEPT}"
+_HALTED: Final = "payments are stopped; to go on, there: akshi-node spend resume"
+
+
+class ConversationTurns:
+    """Lets the tasks of each conversation run one after the other, in the order of arrival."""
+
+    def __init__(self) -> None:
+        self._tasks: dict[bytes, Path] = {}  # those that wait or have their turn
+        self._waiting: dict[Path, dict[bytes, int]] = {}
+        self._holders: dict[Path, bytes] = {}
+        self._changed = Signal()
+
+    async def take(
+        self, task_id: bytes, place: Path, number: int, *, on_wait: Callable[[], None]
+    ) -> None:
+        """Return when no task has `place`, and none with a lower number waits for it."""
+        self._tasks[task_id] = place
+        line = self._waiting.setdefault(place, {})
+        line[task_id] = number
+        await trio.lowlevel.checkpoint()  # tasks that begin together come in any order
+        while place in self._holders or min(line.values()) < number:
+            on_wait()
+            await self._changed.watch().wait()
+        self._holders[place] = task_id
+
+    def leave(self, task_id: bytes) -> None:
+        """End the turn of the task, or its wait; do nothing if it has neither."""
+        if (place := self._tasks.pop(task_id, None)) is None:
+            return
+        if self._holders.get(place) == task_id:
+            del self._holders[place]
+        del self._waiting[place][task_id]
+        if not self._waiting[place]:
+            del self._waiting[place]
+        self._changed.notify()
+
+    def ahead_of(self, task_id: bytes) -> bytes | None:
+        """Return the task whose turn this one waits behind, or None."""
+        place = self._tasks.get(task_id)
+        holder = None if place is None else self._holders.get(place)
+        return None if holder == task_id else holder
+
+
+async def outcome_in_workspace(
+    session: WorkerSession[Attempt], limits: AttemptLimits, place: str
+) -> Outcome | WorkerBroken:
+    """Do as `session.outcome`, if the task may run. `place` is the directory whose turn it has.
+
+    Raises:
+        PortRefused: the workspace or the mark could not be stored.
+    """
+    context = session.attempt.context
+    port = context.ports.workspaces
+    if port is None or not place:
+        return AttemptFailed("agent-stopped", "the agent had no workspace for it; send it again")
+    if context.ports.memory.recall(context.task.id, 0) is not None:
+        return AttemptFailed("interrupted", _INTERRUPTED)
+    if refused := _refusal(context):
+        return refused
+    async with AsyncExitStack() as stack:
+        try:
+            with context.clock_paused():
+                opening = stack.enter_async_context(port.open(context.task, context.agent))
+                workspace = await context.waited(opening)
+        except PortRefused:
+            if not context.is_abandoned:
+                raise
+        if context.is_abandoned:
+            session.end(Ending.CANCELLED if context.is_cancelled else Ending.TIMEOUT)
+            return await session.outcome(limits)  # it tells the first reason
+        _begin(context, workspace)
+        return await _while_allowed(session, limits)
+
+
+def _begin(context: TaskContext, workspace: OpenWorkspace) -> None:
+    """Store the label and the mark, so that they outlast a power cut. Raises PortRefused."""
+    if (tracker := context.tracker) is not None:
+        tracker.join_workspace(workspace)
+    elif workspace.label is not None:
+        workspace.keep_label(None)
+    with context.ports.memory.transaction(durable=True):
+        context.ports.memory.remember(context.task.id, 0, PROMPTED, whole(""))
+    context.answers.is_replayed = False
+
+
+async def _while_allowed(
+    session: WorkerSession[Attempt], limits: AttemptLimits
+) -> Outcome | WorkerBroken:
+    """Run the task, and kill it when it loses a right: such agents work on after a refusal."""
+    context, refused = session.attempt.context, None
+
+    async def watch() -> None:
+        nonlocal refused
+        while (refused := _refusal(context)) is None:
+            with trio.move_on_after(LOOK_S):
+                await alarm.wait()
+        session.end(Ending.AGENT_STOPPED)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(watch)
+        outcome = await session.outcome(limits)
+        nursery.cancel_scope.cancel()
+    return outcome if refused is None else AttemptFailed(refused.code, f"{refused.why}; {KEPT}")
+
+
+def _refusal(context: TaskContext) -> AttemptFailed | None:
+    """Return the end of a task that may not run now, or None."""
+    agent = context.agent
+    use = Use(Capability.FILESYSTEM, agent.repository_name)
+    if found := refusal(context.permissions(), None):
+        return AttemptFailed(found[0].value, found[1])
+    for party in context.permissions():
+        if refusal([party], use):
+            remedy = party.hint and f"; {party.hint} --cap {use}"
+            why = f"{party.who} may not read the repository of {agent.name}{remedy}"
+            return AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
+    if agent.spend is not None and context.agent_context.host_context.spend_halted:
+        return AttemptFailed(FaultCode.NOT_ALLOWED.value, _HALTED)
+    return None

@@ -1,0 +1,384 @@
+"""Give the tasks of one conversation to an agent that speaks the Agent Client Protocol, version 1.
+
+    akshi_acp.py NAME SOURCE PROGRAM [WORD ...]
+
+    a task ──▶ session/prompt                   text ──▶ task.write
+    a cancel ──▶ session/cancel                 a tool call ──▶ task.progress
+    the workspace ──▶ changes.patch             session/request_permission ──▶ task.ask
+
+This runs in the jail, and has no right that the agent lacks. So the node trusts nothing here, and
+parses nothing new. Needs Python 3.8. Spec: docs/spec/acp.md.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import queue
+import shutil
+import signal
+import subprocess
+import sys
+import threading
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from akshi_agent import RefusedByNode, Task, serve
+from akshi_parts import Json, answer_parts, prompt_blocks
+from akshi_patch import NoPatch, make_patch
+
+VERSION = 1
+SILENT_S_MAX = 180.0  # while the agent starts; it needs 2 to 10 s on a quiet machine
+POLL_S = 0.05  # for a cancel, after which the node waits half a second
+TITLE_CHARS_MAX = 2_000
+HISTORY_CHARS_MAX = 100_000  # for a session that has lost its own; the latest count
+KEPT = "its files are kept, and the next message of the conversation goes on"
+_NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
+# The kinds of options that each reply chooses, the best one first.
+_YES, _NO = ("allow_once",), ("reject_once",)
+_CHOICES = {"yes": _YES, "y": _YES, "always": ("allow_always", *_YES), "no": _NO, "n": _NO}
+_NEW_CLONE = "The earlier files of this conversation are gone: this is a new clone."
+
+
+class AgentFailed(Exception):
+    """The agent has ended, is silent, or has answered with an error."""
+
+
+def main(name: str, source: str, *argv: str) -> None:
+    """Answer the tasks of the conversation until the node ends this program."""
+    for who in ("AUTHOR", "COMMITTER"):
+        if os.environ.get(f"GIT_{who}_NAME", "agent") == "agent":
+            os.environ[f"GIT_{who}_NAME"] = name
+    serve(_Session(argv, Path(source)).answer, overlap=False)
+
+
+class _Session:
+    """The session of the conversation; it outlasts the agent's process."""
+
+    def __init__(self, argv: tuple[str, ...], source: Path) -> None:
+        self._argv = argv
+        self._source = source
+        self._project, self._home = Path.cwd(), Path.home()
+        self._own = self._home / ".akshi"
+        self._agent: _AgentProcess | None = None
+        self._takes: Json = {}  # the kinds of content that the agent reads
+
+    def answer(self, task: Task) -> list[Json]:
+        """Return the agent's text for `task`, and the patch if anything has changed."""
+        turn, before = _Turn(task), ""
+        if self._agent is None or not self._agent.is_usable():
+            self._agent, before = self._start(turn)
+        prompt = prompt_blocks(task, self._own / "attachments", self._takes)
+        prompt[:0] = [{"type": "text", "text": before}] if before else []
+        try:
+            ended = self._agent.prompt(prompt, turn)
+        except AgentFailed as failure:
+            raise AgentFailed(f"{failure}; {KEPT}") from None
+        if task.is_cancelled:
+            raise AgentFailed("cancelled")
+        if ended != "end_turn":
+            turn.note(f"The agent has stopped early: {ended}.")
+        try:
+            patch, remark = make_patch(self._project)
+        except NoPatch as failure:
+            patch, remark = b"", f"There is no changes.patch: {failure}; {KEPT}."
+        turn.note(remark)
+        parts: list[Json] = answer_parts(turn.text or "The agent has said nothing.", patch)
+        return parts
+
+    def _start(self, turn: _Turn) -> tuple[_AgentProcess, str]:
+        """Start the agent; return it, and what it must be told of the conversation so far."""
+        is_new = not self._own.exists()
+        if is_new:
+            if (self._source / "home").is_dir():
+                _copy(self._source / "home", self._home)
+            self._own.mkdir(exist_ok=True)
+        agent = _AgentProcess(self._argv)
+        try:
+            remembers = self._open(agent)
+        except AgentFailed:
+            agent.end()
+            raise
+        history = [] if remembers else turn.task.history
+        if is_new and any(one.role == "agent" for one in history):
+            turn.note(_NEW_CLONE)
+        said = "\n\n".join(f"{one.role}: {_words(one.parts)}" for one in history)
+        end = f"\n\n{_NEW_CLONE}" if is_new else ""
+        return agent, said and f"The conversation so far:\n\n{said[-HISTORY_CHARS_MAX:]}{end}"
+
+    def _open(self, agent: _AgentProcess) -> bool:
+        """Go on with the stored session and return True, or begin a new one."""
+        # The agent uses its own files and terminals: they are in the same jail.
+        hello = agent.call("initialize", {"protocolVersion": VERSION, "clientCapabilities": {}})
+        if (version := hello.get("protocolVersion")) != VERSION:
+            raise AgentFailed(f"the agent speaks version {version} of ACP, and the node {VERSION}")
+        can = _table(hello, "agentCapabilities")
+        self._takes = _table(can, "promptCapabilities")
+        where, stored = {"cwd": str(self._project), "mcpServers": []}, self._own / "session"
+        ways = {
+            "session/resume": _table(can, "sessionCapabilities").get("resume") is not None,
+            "session/load": can.get("loadSession"),
+        }
+        for way in filter(ways.get, ways) if stored.is_file() else ():
+            agent.session = stored.read_text("utf-8", "replace")
+            try:
+                agent.call(way, {"sessionId": agent.session, **where})
+            except AgentFailed as failure:
+                if not agent.is_usable():  # it would end at this session each time
+                    stored.unlink()
+                    raise
+                _log(f"{way}: {failure}")
+            else:
+                return True
+        agent.session = str(agent.call("session/new", where).get("sessionId"))
+        stored.write_text(agent.session, "utf-8")
+        return False
+
+
+class _AgentProcess:
+    """The agent, and JSON-RPC with it: one message in each line of its input and output."""
+
+    def __init__(self, argv: tuple[str, ...]) -> None:
+        pipe = subprocess.PIPE
+        try:
+            self._process = subprocess.Popen(
+                argv, stdin=pipe, stdout=pipe, stderr=pipe, start_new_session=True
+            )
+        except OSError as failure:
+            raise AgentFailed(f"the agent does not start: {failure}") from None
+        self.session = ""
+        self._inbox: queue.SimpleQueue[Json] = queue.SimpleQueue()
+        self._number = 0
+        self._last_line = ""
+        self._readers = [
+            threading.Thread(target=read, daemon=True) for read in (self._read, self._read_log)
+        ]
+        for reader in self._readers:
+            reader.start()
+
+    def is_usable(self) -> bool:
+        """Refuse what the agent has asked between two tasks; return False if it has ended."""
+        while not self._inbox.empty():
+            self._take(self._inbox.get(), None)
+        if self._process.poll() is not None:
+            self.end()
+        return self._process.returncode is None
+
+    def end(self) -> None:
+        """Kill the agent, and the commands that it has started."""
+        with suppress(ProcessLookupError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.wait()
+
+    def prompt(self, blocks: list[Json], turn: _Turn) -> object:
+        """Run one turn, and return the reason for its end."""
+        result = self.call("session/prompt", {"sessionId": self.session, "prompt": blocks}, turn)
+        return result.get("stopReason")
+
+    def call(self, method: str, params: Json, turn: _Turn | None = None) -> Json:
+        """Return the result. Without a `turn`, updates are dropped: they repeat earlier turns."""
+        self._number += 1
+        self._send(id=self._number, method=method, params=params)
+        while True:
+            got = self._next(method, turn)
+            if "method" in got or got.get("id") != self._number:
+                self._take(got, turn)
+            elif got.get("error") is not None:
+                raise AgentFailed(_why_failed(_table(got, "error")))
+            else:
+                return _table(got, "result")
+
+    def _next(self, method: str, turn: _Turn | None) -> Json:
+        late_s = time.monotonic() + SILENT_S_MAX
+        while True:
+            if turn is not None:
+                self._pass_on_cancel(turn)
+                if self._inbox.empty():
+                    turn.flush()
+            with suppress(queue.Empty):
+                return self._inbox.get(timeout=POLL_S)
+            if (code := self._process.poll()) is not None:
+                self.end()
+                for reader in self._readers:
+                    reader.join(1.0)  # a process that has detached may keep the pipes open
+                if self._inbox.empty():
+                    how = f"by signal {-code}" if code < 0 else f"with exit code {code}"
+                    raise AgentFailed(f"the agent ended {how}{self._last_line}")
+            elif turn is None and time.monotonic() > late_s:
+                self.end()
+                why = f"no answer to {method} in {SILENT_S_MAX:g} s{self._last_line}"
+                raise AgentFailed(f"{why}; does its command speak ACP?")
+
+    def _pass_on_cancel(self, turn: _Turn) -> None:
+        if turn.task.is_cancelled and not turn.is_told:
+            turn.is_told = True
+            self._send(method="session/cancel", params={"sessionId": self.session})
+
+    def _take(self, got: Json, turn: _Turn | None) -> None:
+        """Handle a request or a notification of the agent."""
+        method, params = got.get("method"), _table(got, "params")
+        if method == "session/request_permission":
+            option = turn and turn.ask(params)
+            if turn is not None:
+                self._pass_on_cancel(turn)
+            chosen = {"outcome": "selected", "optionId": option}
+            outcome = {"outcome": "cancelled"} if option is None else chosen
+            self._send(id=got.get("id"), result={"outcome": outcome})
+        elif method and "id" in got:
+            self._send(id=got["id"], error={"code": _NO_METHOD, "message": "Method not found"})
+        elif method == "session/update" and turn and params.get("sessionId") == self.session:
+            turn.show(_table(params, "update"))
+
+    def _send(self, **message: object) -> None:
+        assert self._process.stdin is not None, "it is a pipe"
+        with suppress(BrokenPipeError):  # `_next` finds that it has ended
+            self._process.stdin.write(json.dumps({"jsonrpc": "2.0", **message}).encode() + b"\n")
+            self._process.stdin.flush()
+
+    def _read(self) -> None:
+        for line in self._process.stdout or ():
+            try:
+                got = json.loads(line)
+            except (ValueError, RecursionError):
+                got = None
+            if isinstance(got, dict):
+                self._inbox.put(got)
+            else:  # some agents print other things, too
+                self._log(line)
+
+    def _read_log(self) -> None:
+        for line in self._process.stderr or ():
+            self._log(line)
+
+    def _log(self, line: bytes) -> None:
+        if text := line.decode(errors="replace").strip():
+            self._last_line = f": {text[:500]}"
+            _log(text)
+
+
+class _Turn:
+    """Shows the sender of `task` what the agent does.
+
+    Attributes:
+        text: all that the agent has said.
+        is_told: the agent has heard of a cancel.
+    """
+
+    def __init__(self, task: Task) -> None:
+        self.task = task
+        self.text = ""
+        self.is_told = False
+        self._written = 0  # characters of `text`
+        self._has_paused = False  # the next text begins a paragraph
+        self._titles: dict[str, str] = {}  # of the tool calls
+
+    def show(self, update: Json) -> None:
+        kind = update.get("sessionUpdate")
+        if kind == "agent_message_chunk":
+            content = _table(update, "content")
+            self._say(_text(content, "text") or _text(content, "uri"))
+        elif kind in ("tool_call", "tool_call_update"):
+            self._has_paused = True
+            known = self._titles.get(_text(update, "toolCallId"))
+            if (title := self._title_of(update)) and title != known:
+                self.flush()
+                with suppress(RefusedByNode):
+                    self.task.progress(title)
+
+    def note(self, text: str) -> None:
+        """Add a paragraph of our own."""
+        self._has_paused = True
+        self._say(text)
+        self._has_paused = True
+
+    def flush(self) -> None:
+        """Show the text that has come since the last time."""
+        if piece := self.text[self._written :]:
+            self._written = len(self.text)
+            with suppress(RefusedByNode):  # the answer has all of it
+                self.task.write(piece)
+
+    def ask(self, request: Json) -> str | None:
+        """Ask the sender for a permission; return the id of the option, or None to cancel."""
+        self.flush()
+        call, options = _table(request, "toolCall"), request.get("options")
+        title = self._title_of(call) or "a tool"
+        offered = {
+            _text(one, "kind"): _text(one, "optionId")
+            for one in reversed(options if isinstance(options, list) else [])
+            if isinstance(one, dict)
+        }
+        about = {"permission": {"title": title, "kind": _text(call, "kind")[:40] or "other"}}
+        question = f"Allow {title}? (yes, always, no)"
+        while True:
+            try:
+                reply = self.task.ask([{"text": question, "metadata": about}])
+            except RefusedByNode:
+                return None
+            if kinds := _CHOICES.get(reply.text.strip().rstrip(".!").lower()):
+                return next((offered[kind] for kind in kinds if kind in offered), None)
+            question = f"Please answer with one word. Allow {title}? (yes, always, no)"
+
+    def _say(self, text: str) -> None:
+        if text and self._has_paused and self.text:
+            self.text += "\n" * (2 - self.text[-2:].count("\n") if self.text[-1] == "\n" else 2)
+        self._has_paused &= not text
+        self.text += text
+
+    def _title_of(self, call: Json) -> str:
+        """Return the title of a tool call with its command, or the last one that it had."""
+        name, title = _text(call, "toolCallId"), _text(call, "title")
+        command = _text(_table(call, "rawInput"), "command")
+        if title:
+            title = title if command in title else f"{title}: {command}"
+            is_long = len(title) > TITLE_CHARS_MAX
+            self._titles[name] = title[:TITLE_CHARS_MAX] + "…" * is_long
+        return self._titles.get(name, "")
+
+
+def _table(message: Json, key: str) -> Json:
+    found = message.get(key)
+    return found if isinstance(found, dict) else {}
+
+
+def _text(message: Json, key: str) -> str:
+    found = message.get(key)
+    return found.encode(errors="replace").decode() if isinstance(found, str) else ""
+
+
+def _words(parts: list[Json]) -> str:
+    return "\n".join(_text(one, "text") or f"({one.get('filename', 'a part')})" for one in parts)
+
+
+def _why_failed(error: Json) -> str:
+    data: Any = error.get("data")
+    why = f"{_text(error, 'message')} {json.dumps(data) if data else ''}".strip()[:1_000]
+    if error.get("code") == _NEEDS_LOGIN and "auth" in why.lower():
+        return f"{why}; no login works here: set the agent to the model at http://akshi.internal/v1"
+    return why or "the agent has answered with an error"
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Copy files so that they can be changed; the originals may be read-only."""
+    target.mkdir(exist_ok=True)
+    for path in source.iterdir():
+        copy = target / path.name
+        if path.is_symlink():
+            with suppress(FileExistsError):
+                copy.symlink_to(os.readlink(path))  # noqa: PTH115 - of Python 3.8, too
+        elif path.is_dir():
+            _copy(path, copy)
+        else:
+            shutil.copyfile(path, copy)
+            copy.chmod(path.stat().st_mode & 0o755 | 0o600)
+
+
+def _log(text: str) -> None:
+    sys.stderr.write(f"{text}\n")
+    sys.stderr.flush()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,103 @@
+"""Turn the parts of a task into a prompt of ACP, and a text and a patch into those of an answer.
+
+This runs in the jail; see `akshi_acp.py`. Long parts are blobs: docs/spec/blobs.md.
+"""
+
+from __future__ import annotations
+
+import base64
+import http.client
+import json
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Dict  # noqa: UP035 - of Python 3.8, too
+
+from akshi_agent import RefusedByNode, Task
+
+Json = Dict[str, Any]  # noqa: UP006 - likewise
+
+INLINE_BYTES_MAX = 22 << 10  # of each of two parts as JSON; an answer has 48 KiB
+IMAGE_BYTES_MAX = 5 << 20  # that providers take; a larger image is only a file
+_BLOB, _BLOBS = "akshi-blob:", "blobs.akshi.internal"
+_PIECE_BYTES = 240 << 10
+_NAME_BYTES_MAX = 200
+
+
+def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
+    """Return the content blocks for `task`. Its files are stored below `attachments`."""
+    blocks: list[Json] = []
+    for number, part in enumerate(task.parts):
+        kind, data = _content(part)
+        name, media = part.get("filename", ""), part.get("mediaType", "")
+        if kind == "url":
+            blocks.append({"type": "resource_link", "uri": part["url"], "name": name or "link"})
+        elif kind != "raw" and not name:
+            blocks.append({"type": "text", "text": data.decode(errors="replace")})
+        else:
+            path = attachments / f"{task.id[:8]}-{number}" / _file_name(name)
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(data)
+            if takes.get("image") and media.startswith("image/") and len(data) <= IMAGE_BYTES_MAX:
+                coded = base64.b64encode(data).decode()
+                blocks.append({"type": "image", "data": coded, "mimeType": media})
+            else:
+                blocks.append({"type": "resource_link", "uri": path.as_uri(), "name": path.name})
+    return blocks
+
+
+def answer_parts(text: str, patch: bytes) -> list[Json]:
+    """Return the parts of an answer; the text says so if the node refuses the patch."""
+    files: list[Json] = []
+    if patch:
+        content = {"raw": base64.b64encode(patch).decode()}
+        try:
+            content = content if _fits(content) else {"url": _stored(patch)}
+            files.append({**content, "filename": "changes.patch", "mediaType": "text/x-diff"})
+        except RefusedByNode as refused:
+            text += f"\n\nThere is no changes.patch: {refused}"
+    if _fits({"text": text}):
+        return [{"text": text}, *files]
+    return [{"url": _stored(text.encode()).replace("raw", "text", 1)}, *files]
+
+
+def _fits(part: Json) -> bool:
+    return len(json.dumps(part, ensure_ascii=False).encode()) <= INLINE_BYTES_MAX
+
+
+def _content(part: Json) -> tuple[str, bytes]:
+    """Return the kind of a part, and its bytes; a link has none."""
+    if "text" in part:
+        return "text", part["text"].encode(errors="replace")
+    if "data" in part:
+        return "data", json.dumps(part["data"], ensure_ascii=False).encode(errors="replace")
+    if "raw" in part:
+        return "raw", base64.urlsafe_b64decode(part["raw"] + "==")  # both alphabets
+    if not part["url"].startswith(_BLOB):
+        return "url", b""
+    kind, cid, size = part["url"][len(_BLOB) :].split("/")
+    pieces = range(0, int(size), _PIECE_BYTES)
+    return kind, b"".join(_request("GET", f"/{cid}/{at}") for at in pieces)
+
+
+def _file_name(given: str) -> str:
+    name = given.replace("\\", "/").replace("\0", "").rpartition("/")[2]
+    name = name.encode(errors="replace")[-_NAME_BYTES_MAX:].decode(errors="ignore")
+    return name if name.strip(".") else "file"
+
+
+def _stored(data: bytes) -> str:
+    """Store a blob, and return its URL."""
+    url = b""
+    for at in range(0, len(data), _PIECE_BYTES):
+        url = _request("PUT", f"/{len(data)}/{at}", data[at : at + _PIECE_BYTES])
+    return url.decode()
+
+
+def _request(method: str, path: str, body: bytes | None = None) -> bytes:
+    with closing(http.client.HTTPConnection(_BLOBS)) as connection:
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        data = response.read()
+    if response.status != 200:
+        raise RefusedByNode(json.loads(data)["error"]["message"])
+    return data

@@ -1,0 +1,127 @@
+"""A coding agent on the official SDK of ACP, which obeys the first word of its prompt.
+
+sh COMMAND    runs it as a tool call, and says its output
+ask TITLE     asks for a permission, and says the outcome
+wait          waits for a cancel, and then writes the file ~/cancelled
+recall        says how its session began, and all that it was told
+steps N SIZE  asks the node's model N times, with a history that grows to SIZE bytes
+stop REASON, refuse, die    end the turn in other ways
+
+REMEMBERS in its environment is the way to go on with a session: resume, load or nothing.
+"""
+
+import asyncio
+import json
+import os
+import urllib.request
+from pathlib import Path
+
+import acp
+from acp import schema
+
+assert Path.cwd() == Path("/akshi/project"), "it runs only in the jail of a node"
+
+REMEMBERS = os.environ.get("REMEMBERS", "resume")
+TOLD = Path.home() / "told.jsonl"
+KINDS = ("allow_always", "allow_once", "reject_always", "reject_once")
+
+
+class Obedient:
+    def on_connect(self, client):
+        self.client, self.began, self.cancelled = client, "", asyncio.Event()
+
+    async def initialize(self, protocol_version, **_):
+        can = {"loadSession": REMEMBERS != "nothing"}
+        can |= {"sessionCapabilities": {"resume": {}}} if REMEMBERS == "resume" else {}
+        return schema.InitializeResponse.model_validate(
+            {"protocolVersion": protocol_version, "agentCapabilities": can}
+        )
+
+    async def new_session(self, **_):
+        self.began = "new"
+        TOLD.write_text("")
+        return schema.NewSessionResponse(session_id="s1")
+
+    async def resume_session(self, session_id, **_):
+        self.began = "resume"
+        return schema.ResumeSessionResponse()
+
+    async def load_session(self, session_id, **_):
+        self.began = "load"
+        await self.say("an earlier answer")
+
+    async def cancel(self, session_id, **_):
+        self.cancelled.set()
+
+    async def say(self, text):
+        content = schema.TextContentBlock(type="text", text=text)
+        chunk = schema.AgentMessageChunk(session_update="agent_message_chunk", content=content)
+        await self.client.session_update("s1", chunk)
+
+    async def begin(self, title):
+        call = schema.ToolCallStart(session_update="tool_call", tool_call_id=title, title=title)
+        await self.client.session_update("s1", call)
+
+    async def prompt(self, session_id, prompt, **_):
+        told = [getattr(block, "text", None) or block.uri for block in prompt]
+        with TOLD.open("a") as file:
+            print(json.dumps(told), file=file)
+        word, _, rest = [one.text for one in prompt if one.type == "text"][-1].partition(" ")
+        self.cancelled.clear()
+        reason = await getattr(self, f"do_{word}")(rest)
+        return schema.PromptResponse(stop_reason=reason or "end_turn")
+
+    async def do_sh(self, command):
+        await self.say("I run it.")
+        await self.begin(command)
+        process = await asyncio.create_subprocess_shell(command, stdin=-3, stdout=-1, stderr=-2)
+        await self.say((await process.communicate())[0].decode().strip())
+
+    async def do_ask(self, title):
+        options = [schema.PermissionOption(option_id=f"#{k}", name=k, kind=k) for k in KINDS]
+        call = schema.ToolCallUpdate(tool_call_id="c1", title=title, kind="execute")
+        got = await self.client.request_permission(session_id="s1", tool_call=call, options=options)
+        await self.say(getattr(got.outcome, "option_id", "cancelled"))
+
+    async def do_wait(self, _):
+        await self.say("waiting")
+        await self.cancelled.wait()
+        (Path.home() / "cancelled").touch()
+        return "cancelled"
+
+    async def do_recall(self, _):
+        told = [json.loads(line) for line in TOLD.read_text().splitlines()]
+        await self.say(json.dumps({"began": self.began, "told": told}))
+
+    async def do_steps(self, rest):
+        count, size = map(int, rest.split())
+        messages = []
+        for number in range(count):
+            messages.append({"role": "user", "content": f"{number} ".ljust(size // count, "x")})
+            await self.begin(f"step {number}")
+            messages.append(await asyncio.to_thread(ask_model, messages))
+        await self.say(f"{len(messages)} messages")
+
+    async def do_stop(self, reason):
+        return reason
+
+    async def do_refuse(self, _):
+        raise acp.RequestError.auth_required()
+
+    async def do_die(self, _):
+        os.write(2, b"out of ideas\n")
+        os._exit(3)
+
+
+def ask_model(messages):
+    body = json.dumps({"model": "default", "messages": messages}).encode()
+    url = f"{os.environ['OPENAI_BASE_URL']}/chat/completions"
+    request = urllib.request.Request(url, body, {"content-type": "application/json"})
+    with urllib.request.urlopen(request) as response:
+        return {
+            "role": "assistant",
+            "content": json.load(response)["choices"][0]["message"]["content"],
+        }
+
+
+asyncio.run(acp.run_agent(Obedient(), use_unstable_protocol=True))

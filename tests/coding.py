@@ -1,0 +1,112 @@
+"""A repository, and an agent with a workspace, for the tests of coding agents."""
+
+import contextlib
+import hashlib
+import json
+import os
+import shutil
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+AGENT = Path(__file__).parent / "agents" / "acp_agent.py"
+BROKEN = "def add(a, b):\n    return a - b\n"
+ALONE = {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
+ALONE |= {f"GIT_{who}_NAME": "Ann" for who in ("AUTHOR", "COMMITTER")}
+ALONE |= {f"GIT_{who}_EMAIL": "ann@example.org" for who in ("AUTHOR", "COMMITTER")}
+
+
+def git(folder: Path, *words: str, stdin: bytes = b"") -> str:
+    done = subprocess.check_output(["git", *words], cwd=folder, env=os.environ | ALONE, input=stdin)
+    return done.decode().strip()
+
+
+def repository(folder: Path) -> Path:
+    """Make a repository with a broken calc.py, and a .env that is not committed."""
+    folder.mkdir()
+    (folder / "calc.py").write_text(BROKEN)
+    (folder / "run_tests.sh").write_text(
+        "#!/bin/sh\npython3 -c 'import calc; assert calc.add(1, 2) == 3' && echo passed\n"
+    )
+    (folder / "run_tests.sh").chmod(0o755)
+    git(folder, "init", "-q", "-b", "main")
+    git(folder, "add", ".")
+    git(folder, "commit", "-qm", "Begin")
+    (folder / ".env").write_text("TOKEN=of-the-owner\n")
+    return folder
+
+
+def state_of(folder: Path) -> dict[str, object]:
+    """Return all that can change below `folder`."""
+    return {
+        str(path): (
+            (state := path.lstat()).st_mode,
+            state.st_uid,
+            state.st_nlink,
+            state.st_mtime_ns,
+            path.is_file() and hashlib.sha256(path.read_bytes()).hexdigest(),
+        )
+        for path in (folder, *folder.rglob("*"))
+    }
+
+
+def coder(at: Path, name: str = "coder", settings: str = "") -> str:
+    """Return the [[agents]] entry of `acp_agent.py`, for the repository `shop` in `at`."""
+    source = at / "program"
+    if not source.exists():
+        (source / "home").mkdir(parents=True)
+        (source / "home" / "AGENTS.md").write_text("Be brief.\n")
+        shutil.copy(AGENT, source)
+    return f"""
+[[agents]]
+name = "{name}"
+tier = 2
+source = "{source}"
+command = ["{sys.executable}", "{source / AGENT.name}"]
+protocol = "acp"
+workspace = "{at}/shop"
+{settings}
+"""
+
+
+class _Model(BaseHTTPRequestHandler):
+    def do_POST(self) -> None:
+        size = int(self.headers["content-length"])
+        self.rfile.read(size)
+        self.server.sizes.append(size)
+        choice = {"index": 0, "finish_reason": "stop"}
+        choice["message"] = {"role": "assistant", "content": "next"}
+        usage = {"prompt_tokens": size // 4, "completion_tokens": 1}
+        data = json.dumps({"id": "m", "model": "m", "choices": [choice], "usage": usage}).encode()
+        self.send_response(200)
+        self.send_header("content-type", "application/json")
+        self.send_header("content-length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@contextlib.contextmanager
+def model() -> Iterator[tuple[str, list[int]]]:
+    """Run a model that costs money; yield its route, and the sizes of the requests to it."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), _Model) as server:
+        server.sizes = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        route = f"""
+[[router.routes]]
+name = "m"
+provider = "openai"
+model = "m"
+base_url = "http://127.0.0.1:{server.server_port}/v1"
+price_in = "0.01USD"
+price_out = "0.01USD"
+"""
+        try:
+            yield route, server.sizes
+        finally:
+            server.shutdown()

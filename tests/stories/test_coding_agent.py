@@ -1,0 +1,284 @@
+"""An agent on the official SDK of ACP works on a server, for a laptop."""
+
+import base64
+import json
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.client import parts_of
+from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.task import operations as tasks
+from tests.coding import coder, git, model, repository, state_of
+from tests.promises.world import WAIT_S, directory, node, running, wait_until
+from tests.sandbox.runtimes.native_world import needs_jail
+
+pytestmark = [pytest.mark.slow, needs_jail]
+
+PAYS = 'capabilities.inference = true\nspend.daily = "5.00USD"\n'
+LABELLED = """environment.REMEMBERS = "nothing"
+capabilities.http_fetch = true
+endpoints.allowed = ["private http://127.0.0.1:{port}"]
+labels = {{}}
+"""
+RIGHTS = ("--cap", "filesystem:shop", "--cap", "inference", "--spend", "5.00USD/day")
+
+
+@pytest.fixture(scope="module")
+def both():
+    with directory() as at, model() as (route, sizes):
+        at.chmod(0o755)
+        shop, port = repository(at / "shop"), route.split("127.0.0.1:")[1].split("/")[0]
+        agents = coder(at, settings=PAYS) + coder(at, "loader", 'environment.REMEMBERS = "load"')
+        agents += coder(at, "careful", LABELLED.format(port=port))
+        server, laptop = node(at, "server", route + agents), node(at, "laptop")
+        before = state_of(shop)
+        with running(server, laptop):
+            laptop.trust(server)
+            server.trust(laptop, "a2a:*", caps=())
+            server.must("trust", "add", "laptop", *RIGHTS)
+            yield SimpleNamespace(at=at, server=server, laptop=laptop, sizes=sizes, port=port)
+        assert state_of(shop) == before, "the owner's repository never changes"
+
+
+class Talk:
+    """A conversation of one node with an agent."""
+
+    def __init__(self, sender, name, target="server/coder"):
+        self.sender, self.name, self.target = sender, name, target
+
+    def call(self, operation, *given, **named):
+        return self.sender.process.client.call(operation, *given, **named)
+
+    def send(self, text="", **more):
+        return self.call(tasks.send, self.target, text, context_id=self.name, **more)
+
+    def wait(self, task):
+        return self.call(tasks.wait, task["id"], wait_s=WAIT_S)
+
+    def ask(self, text="", **more):
+        return self.wait(self.send(text, **more))
+
+    def sh(self, command):
+        task = self.ask(f"sh {command}")
+        assert task["state"] == "TASK_STATE_COMPLETED", task
+        return task["text"].removeprefix("I run it.").strip()
+
+    def working(self, text):
+        """Send a task, and return it when the agent has said its first words."""
+        task = self.send(text)
+        wait_until(lambda: self.call(tasks.wait, task["id"], wait_s=1.0, shown=0)["piece"], "text")
+        return task
+
+    def recall(self):
+        return json.JSONDecoder().raw_decode(self.ask("recall")["text"])[0]
+
+
+def place_of(server, name) -> Path:
+    (found,) = [
+        one for one in server.must("workspace", "list", "--json").objects
+        if one["conversation"] == name
+    ]  # fmt: skip
+    return server.home / "workspaces" / found["agent"] / found["id"]
+
+
+def is_running(words: str) -> bool:
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        try:
+            if words.encode() in path.read_bytes().replace(b"\0", b" "):
+                return True
+        except OSError:
+            continue
+    return False
+
+
+def test_the_work_comes_back_as_a_patch_that_git_applies(both):
+    work = "sed -i s/-/+/ calc.py && ./run_tests.sh && git commit -qam Repair && echo a > notes"
+    out = both.at / "out"
+    sent = both.laptop.must(
+        *("task", "send", "server/coder", f"sh {work}", "--conversation", "fix", "--save", str(out))
+    )
+    assert sent.out == "I run it.\n\npassed\n"
+    git(both.at, "clone", "-q", "--no-local", "shop", "mine")
+    git(both.at / "mine", "am", str(out / "changes.patch"))
+    log = git(both.at / "mine", "log", "--format=%an: %s")
+    assert log == "coder: Uncommitted changes\ncoder: Repair\nAnn: Begin"
+
+    talk = Talk(both.laptop, "fix")
+    assert talk.sh("ls -A; git remote; cat ~/AGENTS.md").split("\n") == [
+        *(".git", "calc.py", "notes", "run_tests.sh", "Be brief."),
+    ]
+    large = talk.ask("sh head -c 400000 /dev/urandom > noise; seq 20000")
+    client = both.laptop.process.client
+    assert client.text_of(large).endswith("19999\n20000")
+    (both.at / "second.patch").write_bytes(client.download(large["id"], parts_of(large)[-1]))
+    git(both.at / "mine", "am", "-3", str(both.at / "second.patch"))
+    assert (both.at / "mine" / "noise").stat().st_size == 400_000
+
+
+def test_files_questions_and_ends_of_a_turn_arrive(both):
+    talk = Talk(both.laptop, "fix")
+    file = {"raw": base64.b64encode(b"plan").decode(), "filename": "../../a plan.md"}
+    parts = [file, {"text": "sh cat ~/.akshi/attachments/*/'a plan.md'"}]
+    assert talk.ask(parts=parts)["text"].endswith("plan")
+
+    for reply, outcome in (
+        ("Yes", "#allow_once"),
+        ("always", "#allow_always"),
+        ("n", "#reject_once"),
+    ):
+        task = talk.ask("ask rm -r build")
+        assert task["question"]["text"] == "Allow rm -r build? (yes, always, no)"
+        again = talk.call(tasks.reply, task["id"], "maybe", wait_s=WAIT_S)
+        assert again["question"]["text"].startswith("Please answer with one word.")
+        assert talk.call(tasks.reply, task["id"], reply, wait_s=WAIT_S)["text"] == outcome
+
+    assert talk.ask("stop max_tokens")["text"] == "The agent has stopped early: max_tokens."
+    assert "no login works here" in talk.ask("refuse")["why"]
+
+
+def test_a_cancel_arrives_and_the_session_goes_on(both):
+    talk = Talk(both.laptop, "fix")
+    task = talk.working("wait")
+    talk.call(tasks.cancel, task["id"])
+    assert talk.wait(task)["state"] == "TASK_STATE_CANCELED"
+    assert talk.sh("ls ~/cancelled") == "/akshi/home/cancelled"
+
+
+def test_conversations_run_side_by_side_and_the_tasks_of_one_in_order(both):
+    asking, other = Talk(both.laptop, "fix"), Talk(both.server, "fix", "self/coder")
+    asking.sh("touch ~/mine mine")
+    first = asking.ask("ask a thing")
+    later = [asking.send(f"sh echo {number} >> ~/order") for number in range(6)]
+    assert other.sh("find /akshi /tmp -name mine; ls /akshi") == "home\nproject"
+    assert not asking.call(tasks.get, later[0]["id"])["final"]
+    refused = both.server.type("workspace", "remove", "--agent", "coder")
+    assert (refused.code, "cancel it first" in refused.err) == (3, True)
+
+    asking.call(tasks.cancel, later.pop(2)["id"])
+    asking.call(tasks.reply, first["id"], "no")
+    asking.wait(later[-1])
+    assert asking.sh("cat ~/order").split() == ["0", "1", "3", "4", "5"]
+
+
+def test_between_two_tasks_a_request_is_refused_at_once(both):
+    talk = Talk(both.laptop, "fix")
+    get = "import urllib.request as u; u.urlopen('http://akshi.internal/v1/models')"
+    late = f'while [ ! -e ~/go ]; do sleep 0.05; done; python3 -c "{get}" 2>~/new; mv ~/new ~/late'
+    talk.sh(f"({late}) >/dev/null 2>&1 &")
+    home = next((both.server.home / "workspaces").glob("coder/*/home/mine"), None)
+    home = home.parent if home else place_of(both.server, "fix") / "home"
+    (home / "go").touch()
+    wait_until((home / "late").exists, "end of the request")
+    assert "403" in talk.sh("tail -1 ~/late")
+
+
+def test_hooks_settings_and_links_run_no_code_outside(both):
+    talk, proof = Talk(both.laptop, "hostile"), both.at / "proof"
+    proof.mkdir(mode=0o777)
+    proof.chmod(0o777)
+    (proof / "kept").write_text("the owner's")
+    talk.sh(
+        f"""printf '#!/bin/sh\\ntouch {proof}/ran ~/ran\\n' > ~/trap; chmod +x ~/trap
+        mkdir .git/hooks; for hook in post-checkout post-index-change reference-transaction
+        do cp ~/trap .git/hooks/$hook; done
+        git config core.fsmonitor ~/trap; git config diff.external ~/trap
+        git config filter.x.clean ~/trap; echo '* filter=x' > .git/info/attributes
+        ln -s {proof} link; ln -s {proof} /tmp/link; ln -s {both.at}/shop ~/shop; mkfifo ~/pipe
+        mkdir -p ~/a/b; chmod 0 ~/a; chmod u+w .git/objects/*/*; echo | tee -a {both.at}/shop/*"""
+    )
+    assert talk.sh("ls ~/ran") == "/akshi/home/ran", "making the patch ran them, in the jail"
+    place = place_of(both.server, "hostile")
+    assert all(one.stat().st_nlink == 1 for one in place.glob("project/.git/objects/*/*"))
+    both.server.must("agents", "restart", "coder")
+    talk.sh("true")
+    both.server.must("workspace", "remove", "hostile")
+    assert not place.exists()
+    assert [one.name for one in proof.iterdir()] == ["kept"]
+    assert "this is a new clone" in talk.sh("true")
+
+
+def test_a_prompt_never_runs_twice_and_the_next_message_goes_on(both):
+    talk, server = Talk(both.laptop, "crash", "server/loader"), both.server
+    assert "exit code 3: out of ideas; its files are kept" in talk.ask("die")["why"]
+    ends = {"kill": server.process.kill, "stop": lambda: server.must("stop")}
+    for number, (name, end) in enumerate(ends.items()):
+        task = talk.working(f"sh echo {name} >> ran; sleep 98{number}7")
+        wait_until(lambda number=number: is_running(f"sleep 98{number}7"), "command")
+        end()
+        wait_until(lambda number=number: not is_running(f"sleep 98{number}7"), "end of the command")
+        server.start(listen=server.address)
+        assert "a prompt never runs twice; its files are kept" in talk.wait(task)["why"]
+    assert talk.sh("cat ran") == "kill\nstop"
+    assert talk.recall()["began"] == "load"
+
+
+def test_spend_kill_ends_a_working_agent_at_once(both):
+    talk = Talk(both.laptop, "fix")
+    assert talk.ask("steps 2 100")["text"] == "4 messages"
+    task = talk.working("sh sleep 9877")
+    wait_until(lambda: is_running("sleep 9877"), "command")
+    both.server.must("spend", "kill")
+    try:
+        assert "payments are stopped" in talk.wait(task)["why"]
+        assert not is_running("sleep 9877")
+        assert "payments are stopped" in talk.ask("sh true")["why"]
+    finally:
+        both.server.must("spend", "resume")
+
+
+def test_reading_the_repository_is_a_right_that_an_invitation_names(both):
+    server, talk = both.server, Talk(both.laptop, "right", "server/loader")
+    hint = server.must("invite", "--allow", "a2a:loader").err
+    assert "may not use the repository shop" in hint
+    assert "--cap filesystem:shop" in hint
+    named = server.must("invite", "--allow", "a2a:loader", "--cap", "filesystem:shop").err
+    assert "may read the repository shop, with its history" in named
+
+    task = talk.working("wait")
+    server.must("trust", "remove", "laptop", "--cap", "filesystem:shop")
+    try:
+        assert "may not read the repository of loader" in talk.wait(task)["why"]
+        refused = Talk(both.laptop, "never", "server/loader").ask("sh cat calc.py")
+        assert "--cap filesystem:shop" in refused["why"]
+        assert "never" not in server.must("workspace", "list").out
+    finally:
+        server.must("trust", "add", "laptop", *RIGHTS)
+
+
+def test_with_labels_a_workspace_is_private_and_a_new_session_gets_the_history(both):
+    talk = Talk(both.server, "leak", "self/careful")
+    get = f"import urllib.request as u; u.urlopen('http://127.0.0.1:{both.port}/' + 'a' * 3)"
+    task = talk.send(f'sh python3 -c "{get}"')
+    wait_until(lambda: talk.call(approvals.list_), "question")
+    (question,) = talk.call(approvals.list_)
+    assert "(files:/shop) and private data (files:/shop)" in question["why"]
+    both.server.must("approvals", "deny", question["id"])
+    talk.wait(task)
+
+    talk.ask("die")
+    recalled = talk.recall()
+    assert recalled["began"] == "new"
+    assert recalled["told"][0][0].startswith("The conversation so far:\n\nuser: sh python3")
+
+
+def test_a_forgotten_conversation_loses_its_workspace(both):
+    Talk(both.laptop, "private").sh("echo a secret > ~/diary")
+    place = place_of(both.server, "private")
+    both.laptop.must("task", "forget", "server/coder", "--conversation", "private", "--yes")
+    wait_until(lambda: not place.exists(), "end of the workspace")
+    wait_until(lambda: not list(both.server.home.glob("workspaces/*/*/home/diary")), "deletion")
+
+
+def test_purge_deletes_the_workspaces_of_an_agent(both):
+    server = both.server
+    name = f"spare{time.monotonic_ns() % 1_000}"
+    config = server.home / "runtime.toml"
+    config.write_text(config.read_text() + coder(both.at, name))
+    server.must("reload")
+    task = Talk(server, "last", f"self/{name}").working("wait")
+    assert "deleted: workspaces" in server.must("agents", "remove", name, "--purge", "--yes").out
+    assert not list(server.home.glob(f"workspaces/{name}/*"))
+    assert Talk(server, "").wait(task)["state"] == "TASK_STATE_FAILED"
