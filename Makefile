@@ -13,9 +13,10 @@ A2A_0_3 := .venv-agents/a2a-0.3/.installed
 TLC := .venv-agents/tlc/.installed
 VERIFY_JS := .venv-agents/verify/.installed
 PROMTOOL := .venv-agents/promtool
-NATS_SERVER := .venv-agents/nats-server
 CADDY := .venv-agents/caddy
 NTFY := .venv-agents/ntfy
+NATS_OLDEST := .venv-agents/nats-server
+NATS_NEWEST := .venv-agents/nats-newest/nats-server
 FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 IMAGE := $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/akshi/microvm/manifest.json
@@ -238,11 +239,21 @@ $(PROMTOOL):
 	rm -r $(@D)/prometheus
 
 # Without it, the tests with a broker are skipped. Only the program: the package would start a server.
-nats-server: $(NATS_SERVER)
+# The tests use the newest that Debian has, and one story uses 2.9.10.
+nats-server: $(NATS_OLDEST) $(NATS_NEWEST)
 
-$(NATS_SERVER):
-	mkdir -p $@.package
-	apt-get update -qq && cd $@.package && apt-get download -qq nats-server
+$(NATS_OLDEST): SUITE := bookworm
+$(NATS_NEWEST): SUITE := unstable
+
+# apt reads that suite from this machine's mirror, with lists of its own, and checks Debian's signature.
+$(NATS_OLDEST) $(NATS_NEWEST): APT = apt-get -qq -o Dir::Etc::SourceList="$$PWD/sources.list" -o Dir::Etc::SourceParts=- \
+	-o Dir::State::Lists="$$PWD/lists" -o Dir::State::Status=/dev/null -o Dir::Cache="$$PWD" -o Acquire::Languages=none
+$(NATS_OLDEST) $(NATS_NEWEST):
+	rm -rf $@.package && mkdir -p $@.package/lists/partial
+	apt-get update -qq
+	mirror=$$(apt-get indextargets --format '$$(REPO_URI)' 'Label: Debian' | head -n 1) && \
+	echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $${mirror:?apt has no source of Debian} $(SUITE) main" > $@.package/sources.list
+	cd $@.package && $(APT) update && $(APT) download nats-server
 	dpkg-deb --extract $@.package/*.deb $@.package
 	cp $@.package/usr/sbin/nats-server $@
 	rm -r $@.package

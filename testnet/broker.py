@@ -6,7 +6,7 @@ import os
 import shutil
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -14,8 +14,9 @@ from typing import Final
 from akshi_mesh.errors import BadNews, UsageError
 from testnet.processes import POLL_S, READY_S, leash
 
-# Debian installs it in /usr/sbin; `make nats-server` unpacks it into the second place.
-_PLACES: Final = ("/usr/sbin", str(Path(__file__).parents[1] / ".venv-agents"))
+# `make nats-server` unpacks these two.
+OLDEST: Final = Path(__file__).parents[1] / ".venv-agents" / "nats-server"
+NEWEST: Final = OLDEST.parent / "nats-newest" / "nats-server"
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +30,8 @@ class BrokerProcess:
 
 def find_nats_server() -> str | None:
     """Return the path of the program, if this machine has it."""
-    return shutil.which("nats-server", path=os.pathsep.join((*os.get_exec_path(), *_PLACES)))
+    places = (NEWEST.parent, *os.get_exec_path(), "/usr/sbin", OLDEST.parent)
+    return shutil.which("nats-server", path=os.pathsep.join(map(str, places)))
 
 
 @contextlib.contextmanager
@@ -51,8 +53,13 @@ def running_broker(
 
 
 @contextlib.contextmanager
-def configured_broker(config: Path, *options: str | Path) -> Iterator[BrokerProcess]:
-    """Run nats-server with the file `config`, and its log beside it. Raises as `running_broker`."""
+def configured_broker(
+    config: Path, *options: str | Path, before: Sequence[str] = ()
+) -> Iterator[BrokerProcess]:
+    """Run nats-server with the file `config`, and its log beside it. Raises as `running_broker`.
+
+    `before` is a command that runs it, such as ``ip netns exec NAME``.
+    """
     program = find_nats_server()
     if program is None:
         hint = "apt install nats-server, brew install nats-server, or conda install nats-server"
@@ -60,7 +67,7 @@ def configured_broker(config: Path, *options: str | Path) -> Iterator[BrokerProc
     directory, log = config.parent, config.with_suffix(".log")
     with log.open("wb") as output:
         process = subprocess.Popen(
-            [*leash(), program, *options, "-c", config, "--ports_file_dir", directory],
+            [*leash(), *before, program, *options, "-c", config, "--ports_file_dir", directory],
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,

@@ -18,11 +18,11 @@ from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import subject_name
 from akshi_mesh.transport.nats_bridge import connect
-from testnet.broker import find_nats_server
+from testnet.broker import NEWEST
 
 # With all tools installed, as in CI, a missing server is a failure.
 needs_broker = pytest.mark.skipif(
-    find_nats_server() is None and not os.environ.get("AKSHI_TOOLCHAINS"),
+    not NEWEST.exists() and not os.environ.get("AKSHI_TOOLCHAINS"),
     reason="no nats-server: make nats-server",
 )
 

@@ -18,6 +18,7 @@ class BrokerAccess:
         login: a token, ``USER:PASSWORD`` or the text of a credentials file; empty for none.
         proxy_login: the value of Proxy-Authorization.
         hint: the remedy if the broker refuses the login or a subject; empty for the usual one.
+        takes_large: messages that are larger than a frame are not dropped.
     """
 
     url: BrokerUrl
@@ -26,3 +27,4 @@ class BrokerAccess:
     proxy: Url | None = None
     proxy_login: str | None = field(default=None, repr=False)
     hint: str = ""
+    takes_large: bool = False

@@ -40,11 +40,15 @@ class BrokerSession:
 
     Args:
         me: the name of this node in subjects.
+
+    Attributes:
+        on_denied: each gets the subject, in lower case, that the broker has refused.
     """
 
     def __init__(self, connection: BrokerConnection, me: str) -> None:
         self.url = connection.url
         self.payload_bytes_max = connection.payload_bytes_max
+        self.on_denied: list[Callable[[str], None]] = []
         self._connection = connection
         self._me = me
         self._numbers = itertools.count(LINKS + 1)
@@ -120,6 +124,8 @@ class BrokerSession:
         if handler := self._handlers.get(delivery.subscription):
             handler(delivery)
         elif delivery.status == DENIED:
+            for tell in self.on_denied:
+                tell(delivery.subject)
             is_inbox = delivery.subject == f"{self._inbox}.*".lower()
             for request in self._requests.values():
                 if is_inbox or request.subject == delivery.subject:

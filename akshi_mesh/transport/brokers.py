@@ -5,6 +5,7 @@
 A circuit carries the same handshake and the same records as TCP, so a broker learns only who talks,
 when and how much. All circuits of a connection end with it. If two brokers are servers of one
 cluster, each delivers each frame; a circuit listens only to the one on which it began.
+Of two nodes with one key, the later one stands by: it only watches the other (`copies.py`).
 
 Spec: docs/spec/broker.md.
 """
@@ -37,7 +38,8 @@ from akshi_mesh.transport.circuit import (
     UnreadBudget,
     subject_name,
 )
-from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached
+from akshi_mesh.transport.copies import CopyWatch, NodeRun
+from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached, key_shared
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
@@ -62,6 +64,7 @@ _Connect = Callable[[BrokerAccess, str], AbstractAsyncContextManager[BrokerConne
 @dataclass(slots=True, eq=False)
 class _Broker:
     url: BrokerUrl
+    copies: CopyWatch
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     tried: trio.Event = field(default_factory=trio.Event)  # the first attempt has ended
     connection: BrokerConnection | None = None
@@ -82,6 +85,7 @@ class Brokers:
 
     Args:
         me: the public key of this node.
+        run: tells this node from a copy of it.
         accept: holds the link of a peer that has dialled this node.
         start: runs a function in a task that outlives the connections.
 
@@ -92,6 +96,7 @@ class Brokers:
     def __init__(
         self,
         me: bytes,
+        run: NodeRun,
         authenticator: Authenticator,
         *,
         accept: Callable[[Connection], Awaitable[None]],
@@ -99,6 +104,7 @@ class Brokers:
     ) -> None:
         self.access: Callable[[BrokerUrl], BrokerAccess] = BrokerAccess
         self._me = subject_name(me)
+        self._run = run
         self._authenticator = authenticator
         self._accept = accept
         self._start = start
@@ -125,12 +131,24 @@ class Brokers:
         """Keep connections to exactly these brokers."""
         before, self._brokers = self._brokers, {}
         for url in dict.fromkeys(urls):
-            self._brokers[url] = broker = before.get(url) or _Broker(url)
+            self._brokers[url] = broker = before.get(url) or self._new(url)
             if before.pop(url, None) is None:
                 self._start(partial(self._keep, broker))
         for broker in before.values():
             broker.scope.cancel()
             broker.tried.set()
+
+    def _new(self, url: BrokerUrl) -> _Broker:
+        def found() -> None:
+            shared = key_shared("this node")
+            log.warning("node.key_shared", source=str(url), why=str(shared), hint=shared.hint)
+
+        return _Broker(url, CopyWatch(self._run, self._me, found=found))
+
+    def version(self, url: BrokerUrl) -> str:
+        """Return the version of nats-server at `url`; empty without a connection."""
+        broker = self._brokers.get(url)
+        return broker.connection.version if broker and broker.connection else ""
 
     async def wait_tried(self) -> None:
         """Wait until peers find this node at each broker that lets it in, or ARRIVAL_S pass."""
@@ -191,7 +209,7 @@ class Brokers:
             while True:
                 began = trio.current_time()
                 try:
-                    await self._serve(broker)
+                    await (self._stand_by if broker.copies.stands_by else self._serve)(broker)
                 except BrokerLost as lost:
                     broker.failure = lost
                     if self._lines.may_write(f"{broker.url} {lost}", trio.current_time()):
@@ -214,9 +232,10 @@ class Brokers:
             if self._lines.may_write(str(broker.url), trio.current_time()):
                 log.info("broker.up", url=str(broker.url))
             try:
+                self._start(partial(session.run, lambda _: broker.copies.run(connection.publish)))
                 for service in self._services:
                     self._start(partial(session.run, service))
-                while True:
+                while not broker.copies.stands_by:
                     for delivery in await connection.receive():
                         if delivery.subscription == LINKS:
                             self._take(broker, connection, delivery)
@@ -229,7 +248,22 @@ class Brokers:
                     if stream.broker is connection:
                         stream.close()
 
+    async def _stand_by(self, broker: _Broker) -> None:
+        """Take part in nothing at a broker until the earlier copy has gone. Raises BrokerLost."""
+        connect, copies = await load_client(), broker.copies
+        async with connect(self.access(broker.url), copies.subject) as connection:
+            watching = BrokerSession(connection, self._me)
+            self._start(partial(watching.run, lambda _: copies.run(connection.publish)))
+            try:
+                while copies.stands_by:  # this node hears its own probes, too
+                    for delivery in await connection.receive():
+                        _take_probe(broker, connection, delivery)
+            finally:
+                watching.end()
+        broker.failure = BrokerLost("not connected yet")
+
     def _take(self, broker: _Broker, connection: BrokerConnection, delivery: BrokerMessage) -> None:
+        _take_probe(broker, connection, delivery)
         if (stream := self._circuits.get(delivery.subject)) is not None:
             if stream.broker is connection:
                 stream.take(delivery)
@@ -244,7 +278,8 @@ class Brokers:
             stream = self._add(broker, connection, here, role=0)
             stream.take(delivery)
             self._start(partial(self._admit, stream))
-        else:  # such as a circuit from before this connection
+        else:  # such as a circuit from before this connection, or of a copy
+            broker.copies.suspect()
             connection.publish(here.back, b"")
 
     async def _admit(self, stream: CircuitStream) -> None:
@@ -266,7 +301,16 @@ class Brokers:
         return stream
 
 
+def _take_probe(broker: _Broker, connection: BrokerConnection, delivery: BrokerMessage) -> None:
+    if delivery.subject == broker.copies.subject and (answer := broker.copies.take(delivery.data)):
+        connection.publish(delivery.subject, answer)
+
+
 def _trouble(broker: _Broker) -> BrokerLost | None:
+    if broker.copies.stands_by or (broker.copies.has_copy and broker.connection):
+        shared = key_shared("this node")
+        who = "the other one" if broker.copies.stands_by else "this one"
+        return BrokerLost(f"{shared}; at {broker.url}, only {who} works", hint=shared.hint)
     if broker.connection is None:
         why = f"no connection to the broker {broker.url}: {broker.failure}"
         return BrokerLost(why, hint=broker.failure.hint)

@@ -60,11 +60,13 @@ class BrokerConnection(Protocol):
 
     Attributes:
         refusal: the broker's last words about a subject that it does not allow; mail apart.
+        version: that of nats-server, as it says; empty if it does not.
     """
 
     url: BrokerUrl
     payload_bytes_max: int
     refusal: str
+    version: str
 
     def publish(self, subject: str, data: bytes, reply: str = "") -> None:
         """Queue a message."""

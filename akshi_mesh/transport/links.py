@@ -38,6 +38,7 @@ from akshi_mesh.transport.base import (
 )
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.brokers import Brokers
+from akshi_mesh.transport.copies import NodeRun
 from akshi_mesh.transport.demand import IDLE, Demand
 from akshi_mesh.transport.dialer import Dialer, MakeTransport
 from akshi_mesh.transport.errors import (
@@ -186,7 +187,7 @@ class Links:
         )
         self._transports = {name: make(self.authenticator) for name, make in transports.items()}
         self._relay = self._make_relay(key.public_key, passes_on=passes_on)
-        self._dialer = self._make_dialer(key.public_key, random)
+        self._dialer = self._make_dialer(key, random, started_ms=wall_ms())
         self.brokers = self._dialer.brokers
         self._first_brokers: Sequence[BrokerUrl] = ()  # until `run` begins
         self._nursery: trio.Nursery | None = None
@@ -212,8 +213,9 @@ class Links:
             sponsor_of=self._sponsor_of,
         )
 
-    def _make_dialer(self, me: bytes, random: JitterSource) -> Dialer:
-        brokers = Brokers(me, self.authenticator, accept=self._accept, start=self._start)
+    def _make_dialer(self, key: SigningKey, random: JitterSource, *, started_ms: int) -> Dialer:
+        me, run = key.public_key, NodeRun(key.seed, started_ms=started_ms)
+        brokers = Brokers(me, run, self.authenticator, accept=self._accept, start=self._start)
         return Dialer(
             self._transports, self._relay, self.authenticator, self.neighbours, random, brokers
         )

@@ -21,14 +21,14 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import trio
-from nats.aio.client import Client
+from nats.aio.client import DEFAULT_MAX_PAYLOAD_SIZE, Client
 from nats.protocol.command import pub_cmd, sub_cmd, unsub_cmd
 from nats.protocol.parser import AWAITING_CONTROL_LINE
 
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.circuit import DENIED, FRAME_BYTES_MAX, BrokerMessage
 from akshi_mesh.transport.errors import BrokerLost, LoginRefused
-from akshi_mesh.transport.nats_wire import LINE_BYTES_MAX, NatsWire
+from akshi_mesh.transport.nats_wire import INFO_S, LINE_BYTES_MAX, LateInfo, NatsWire
 from identity.keys import SigningKey
 from sandbox.pacing.signal import Signal
 
@@ -44,8 +44,9 @@ _WHY_CHARS_MAX: Final = 200
 _LOOK: Final = "see that nats-server runs there, and that this machine can reach it"
 _SIGNATURE_CHARS: Final = 86  # of a JWT; dashes may follow it without a line end
 _DENIED_SUBJECT: Final = re.compile(r' to "([^"]+)"')
-_OF_MAIL: Final = ("_r_.akshi.mail.", "akshi.inbox.", "$js.")  # links work without these
+_OF_MAIL: Final = ("_r_.akshi.", "akshi.inbox.", "$js.")  # links work without these
 _STATUS: Final = re.compile(rb"NATS/1\.0 ([0-9]{3})")
+_VERSION: Final = re.compile(r"[0-9A-Za-z.+-]{1,40}")
 _SEED: Final = re.compile(r"SU[A-Z2-7]{56}")
 
 logging.getLogger("nats").addHandler(logging.NullHandler())  # the node reports each failure itself
@@ -58,13 +59,25 @@ async def connect(access: BrokerAccess, subject: str) -> AsyncIterator["NatsBrid
     Raises:
         BrokerLost: the broker cannot be reached, or refuses the login.
     """
-    bridge = NatsBridge(access, subject)
-    connected = await _open_socket(access)
     try:
-        await bridge.start(connected)
+        bridge = await _started(access, subject, info_s=INFO_S)
+    except LateInfo:
+        bridge = await _started(access, subject, info_s=None)
+    try:
         yield bridge
     finally:
         await bridge.stop()
+
+
+async def _started(access: BrokerAccess, subject: str, *, info_s: float | None) -> "NatsBridge":
+    bridge = NatsBridge(access, subject, info_s=info_s)
+    connected = await _open_socket(access)
+    try:
+        await bridge.start(connected)
+    except BaseException:
+        await bridge.stop()
+        raise
+    return bridge
 
 
 async def _open_socket(access: BrokerAccess) -> socket.socket:
@@ -84,10 +97,11 @@ async def _open_socket(access: BrokerAccess) -> socket.socket:
 class NatsBridge:
     """A `BrokerConnection`. Its public methods are for trio; the others run in its thread."""
 
-    def __init__(self, access: BrokerAccess, subject: str) -> None:
+    def __init__(self, access: BrokerAccess, subject: str, *, info_s: float | None) -> None:
         self.url = access.url
         self.payload_bytes_max = 0  # known after the login
-        self.refusal = ""
+        self.refusal = self.version = ""
+        self._info_s = info_s
         self._access = access
         self._subject = subject
         self._trio = trio.lowlevel.current_trio_token()
@@ -171,12 +185,13 @@ class NatsBridge:
 
     async def _serve(self, connected: socket.socket) -> None:
         self._wire = wire = await NatsWire.over(connected)
-        client = _Client(wire, self._put)
+        client = _Client(wire, self._put, takes_large=self._access.takes_large)
         try:
             async with asyncio.timeout(CONNECT_S):
-                await wire.open(self._access)
+                await wire.open(self._access, info_s=self._info_s)
                 await self._log_in(client)
-            self.payload_bytes_max = client.max_payload
+            self.version = client.version
+            self.payload_bytes_max = client.payload_bytes_max
             self._call_trio()
             await client.wait_lost()
         finally:
@@ -185,7 +200,6 @@ class NatsBridge:
 
     async def _log_in(self, client: "_Client") -> None:
         url = self._access.url
-        client.is_encrypted = url.scheme == "wss"
         await client.connect(
             f"nats://{url.address}",
             allow_reconnect=False,
@@ -196,11 +210,11 @@ class NatsBridge:
             tls=self._access.tls() if url.has_tls else None,
             **_login_options(self._access.login),
         )
-        if not isinstance(client.max_payload, int) or client.max_payload < PAYLOAD_BYTES_MIN:
-            raise BrokerLost(f"its max_payload is below {PAYLOAD_BYTES_MIN}", hint="raise it")
         await client.subscribe(self._subject)
         await asyncio.sleep(0)  # nats-py's flusher writes SUB; `flush` would write its PING first
-        await client.flush(CONNECT_S)
+        await client.flush(CONNECT_S)  # the limit of an account comes before this answer
+        if client.payload_bytes_max < PAYLOAD_BYTES_MIN:
+            raise BrokerLost(f"its max_payload is below {PAYLOAD_BYTES_MIN}", hint="raise it")
 
     async def _note_error(self, error: Exception) -> None:
         if "permissions violation" not in str(error):  # after that one, the connection stays
@@ -231,9 +245,13 @@ class NatsBridge:
 class _Client(Client):
     """nats-py on our wire. It follows no broker to other servers, and parses no headers."""
 
-    def __init__(self, wire: NatsWire, put: Callable[[BrokerMessage], None]) -> None:
+    def __init__(
+        self, wire: NatsWire, put: Callable[[BrokerMessage], None], *, takes_large: bool
+    ) -> None:
         super().__init__()
-        self.is_encrypted = False
+        self.version = ""
+        self.payload_bytes_max = DEFAULT_MAX_PAYLOAD_SIZE
+        self._message_bytes_max = PAYLOAD_BYTES_MAX if takes_large else FRAME_BYTES_MAX
         self._wire = wire
         self._put = put
         wire.check = self._check_buffer
@@ -252,15 +270,19 @@ class _Client(Client):
             raise ConnectionAbortedError("it sends a message that is too long")
 
     async def _connect_to_server(self, _server: Any) -> None:
-        self._transport, self._transport_encrypted = self._wire, self.is_encrypted
+        self._transport, self._transport_encrypted = self._wire, self._wire.is_encrypted
 
-    async def _process_info(self, *_args: Any, **_options: Any) -> None:
-        """Ignore the other servers that the broker names."""
+    async def _process_info(self, info: dict[str, Any], *_args: Any, **_options: Any) -> None:
+        """Take the version and the limit, and ignore the other servers that the broker names."""
+        if isinstance(version := info.get("version"), str) and _VERSION.fullmatch(version):
+            self.version = version
+        limit = info.get("max_payload", self.payload_bytes_max)
+        self.payload_bytes_max = limit if isinstance(limit, int) else 0
 
     async def _process_msg(
         self, sid: int, subject: bytes, reply: bytes, data: bytes, headers: bytes
     ) -> None:
-        if len(data) <= FRAME_BYTES_MAX:
+        if len(data) <= self._message_bytes_max:
             status = int(found[1]) if headers and (found := _STATUS.match(headers)) else 0
             to, back = subject.decode("latin-1"), reply.decode("latin-1")
             self._put(BrokerMessage(to, data, status, back, sid))
@@ -293,7 +315,8 @@ def _explained(failure: BaseException, access: BrokerAccess) -> BrokerLost:
         hint = "if your own authority has signed it, start the node with SSL_CERT_FILE=ca.pem"
         return BrokerLost(f"its certificate is not valid: {failure.verify_message}", hint=hint)
     if isinstance(failure, TimeoutError):
-        return BrokerLost(f"no answer within {CONNECT_S} s", hint=_LOOK)
+        hint = _LOOK if access.url.has_tls else f"{_LOOK}; if that port begins with TLS, use tls://"
+        return BrokerLost(f"no answer within {CONNECT_S} s", hint=hint)
     why = _text(failure)
     if re.search("authorization|authentication(?! timeout)", why, re.IGNORECASE):
         hint = f"akshi-node secrets set broker --agent broker --endpoint {access.url.origin}"

@@ -24,6 +24,11 @@ UNSENT_BYTES_MAX: Final = 32 << 20  # beyond this, the broker does not read, and
 # this share of a processor, after a burst.
 SHARE: Final = 0.5
 BURST_S: Final = 0.25
+INFO_S: Final = 0.5  # a server that is silent so long waits for TLS; it does that for 2 s
+
+
+class LateInfo(BrokerLost):
+    """The server has answered the start of TLS with something else: it was only slow."""
 
 
 class NatsWire(Transport):
@@ -31,10 +36,12 @@ class NatsWire(Transport):
 
     Attributes:
         check: called before each read; it raises OSError to end the connection.
+        is_encrypted: `open` has begun TLS with the broker.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.check: Callable[[], None] = lambda: None
+        self.is_encrypted = False
         self._reader = reader
         self._writer = writer
         self._websocket: WSConnection | None = None
@@ -47,8 +54,11 @@ class NatsWire(Transport):
         """Return the wire over a socket, which it owns from now on."""
         return cls(*await asyncio.open_connection(sock=connected))
 
-    async def open(self, access: BrokerAccess) -> None:
-        """Add the layers up to the broker's first line. For tls://, nats-py adds TLS after it."""
+    async def open(self, access: BrokerAccess, *, info_s: float | None) -> None:
+        """Add the layers up to the broker's first line.
+
+        For tls://, nats-py adds TLS after that line. If none begins within `info_s`, TLS is first.
+        """
         url = access.url
         if access.proxy is not None:
             if access.proxy.scheme == "https":
@@ -56,8 +66,23 @@ class NatsWire(Transport):
             await self._tunnel(str(url.address), access.proxy_login)
         if url.scheme == "wss":
             await self._writer.start_tls(access.tls(), server_hostname=url.address.host)
+            self.is_encrypted = True
         if url.is_websocket:
             await self._upgrade(str(url.address), url.path or "/")
+        elif url.has_tls:
+            try:
+                self._unread = await asyncio.wait_for(self._reader.read(CHUNK_BYTES), info_s)
+            except TimeoutError:
+                await self._start_tls_first(access)
+
+    async def _start_tls_first(self, access: BrokerAccess) -> None:
+        try:
+            await self._writer.start_tls(access.tls(), server_hostname=access.url.address.host)
+        except ssl.SSLCertVerificationError:
+            raise
+        except OSError as failure:
+            raise LateInfo("it does not begin with TLS") from failure
+        self.is_encrypted = True
 
     async def _tunnel(self, end: str, login: str | None) -> None:
         """Ask the proxy to connect to `end`. RFC 9110 §9.3.6."""

@@ -31,6 +31,7 @@ from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import DENIED, subject_name
 from akshi_mesh.transport.errors import LoginRefused, MailRefused
+from akshi_mesh.transport.kept_lists import LISTS
 from identity.files import load_node_key
 from identity.keys import SigningKey
 from testnet.fleet import enrol, running_fleet
@@ -120,6 +121,7 @@ async def test_a_member_publishes_only_in_its_own_name(fleet):
             assert not await may_publish(session, subject.format(other))
         for subject in ("akshi.fleet.revoked", f"akshi.inbox.{other}.a", "$SYS.REQ.CLAIMS.UPDATE"):
             assert not await may_publish(session, subject)
+        assert not await may_publish(session, f"{LISTS}.{me}")
 
 
 async def test_a_member_reaches_only_its_own_mailbox_and_may_send_no_request_about_the_stream(
@@ -140,7 +142,11 @@ async def test_a_member_reaches_only_its_own_mailbox_and_may_send_no_request_abo
         ):
             for api in ("$JS.API", API):
                 assert not await may_publish(session, f"{api}.{request}")
-        assert not await may_publish(session, f"$JS.ACK.{STREAM}.{other}.1.1.1.1.0")
+        for form in ("{}.{}.1.1.1.1.0", "_.hash.{}.{}.1.1.1.1.0"):
+            assert await may_publish(session, "$JS.ACK." + form.format(STREAM, me))
+            assert not await may_publish(session, "$JS.ACK." + form.format(STREAM, other))
+        for mixed in (f"{other}.{STREAM}.{me}.1.1.0", f"{me}.{STREAM}.{other}.1.1.1.1.0"):
+            assert not await may_publish(session, f"$JS.ACK.{STREAM}.{mixed}")
     async with logged_in(fleet, victim.login, victim.key.public_key) as session:
         letter = await fetch(session, f"{API}.CONSUMER.MSG.NEXT.{STREAM}.{other}")
         assert letter.data == b"a letter"

@@ -23,6 +23,7 @@ from typing import Any, Final
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.circuit import subject_name
 from akshi_mesh.transport.jetstream import ACKS, API, FLEET_API, LETTERS, STREAM
+from akshi_mesh.transport.kept_lists import GET_LIST, LISTS, LISTS_STREAM
 from identity.errors import BadSignature
 from identity.keys import SEED_BYTES, SignedFormat, SigningKey, verify
 
@@ -33,6 +34,7 @@ PAYLOAD_BYTES_MAX: Final = 1 << 17
 _DERIVED: Final = b"akshi broker key"  # the 16 bytes of BLAKE2b's personalisation
 _NO_POOL: Final = "_none"  # not a tag; servers differ in what they make of a missing value
 _UNLIMITED: Final = dict.fromkeys(("subs", "data", "payload"), -1)
+_MUTED: Final = "akshi.muted.$1"  # nobody listens there
 _ME: Final = "{{name()}}"
 TEMPLATE: Final = {
     "pub": {
@@ -43,6 +45,7 @@ TEMPLATE: Final = {
             f"akshi.registrar.*.{_ME}",
             f"akshi.fleet.ask.{_ME}",
             *jetstream.permissions(_ME, api=FLEET_API),
+            f"{FLEET_API}.{GET_LIST}.*",
         ]
     },
     "sub": {
@@ -57,12 +60,15 @@ TEMPLATE: Final = {
     "payload": PAYLOAD_BYTES_MAX,
 }
 _REQUESTS: Final = (
-    *(f"STREAM.{act}.{STREAM}" for act in ("INFO", "CREATE")),
+    *(f"STREAM.{act}.{STREAM}" for act in ("INFO", "CREATE", "UPDATE", "PURGE")),
+    *(f"STREAM.{act}.{LISTS_STREAM}" for act in ("INFO", "CREATE")),
+    f"{GET_LIST}.*",
     *(f"CONSUMER.{act}.{STREAM}.*" for act in ("DURABLE.CREATE", "DELETE", "INFO", "MSG.NEXT")),
 )
 # Each import of the fleet's account, with its subject in the mail account.
 _IMPORTS: Final = {
     f"{LETTERS}.*.*": f"{LETTERS}.*.*",
+    f"{LISTS}.*": f"{LISTS}.*",
     f"{ACKS}.>": f"{ACKS}.>",
     **{f"{FLEET_API}.{request}": f"{API}.{request}" for request in _REQUESTS},
     # Nobody listens there. Without this, nats-server connects even this account to JetStream.
@@ -138,8 +144,16 @@ class BrokerAccounts:
         }
         return _signed(self._operator, OPERATOR, self.mail_name, now_s, nats)
 
-    def account_jwt(self, revoked: Mapping[bytes, int], now_s: int) -> str:
-        """Return the fleet's account; `revoked` has the end of each revoked login's last JWT."""
+    def account_jwt(
+        self, revoked: Mapping[bytes, int], now_s: int, *, muted: Iterable[bytes] = ()
+    ) -> str:
+        """Return the fleet's account.
+
+        Args:
+            revoked: the end of each revoked login's last JWT.
+            now_s: the time of issue.
+            muted: the nodes whose letters go nowhere.
+        """
         limits = dict.fromkeys(("conn", "imports"), -1)
         scope = {"kind": "user_scope", "key": nkey(self._scoped.public_key, ACCOUNT)}
         nats = {
@@ -152,19 +166,29 @@ class BrokerAccounts:
             ],
             "signing_keys": [scope | {"role": "member", "template": TEMPLATE}],
             "revocations": {nkey(login, USER): until_s for login, until_s in revoked.items()},
+            "mappings": {
+                f"{LETTERS}.*.{subject_name(node)}": [{"subject": _MUTED, "weight": 100}]
+                for node in muted
+            },
         }
         return _signed(self._operator, OPERATOR, self.account_name, now_s, nats)
 
     def revoked_in(self, account_jwt: bytes) -> dict[bytes, int]:
         """Return the revoked logins of an account from `account_jwt`; none if it is not one."""
-        signed, _, signature = account_jwt.rpartition(b".")
+        revoked = self._settings_in(account_jwt).get("revocations", {})
+        return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
+
+    def is_current_mail(self, jwt: bytes) -> bool:
+        """Return True if `jwt` is the mail account as `mail_jwt` makes it."""
+        return self._settings_in(jwt) == self._settings_in(self.mail_jwt(1).encode())
+
+    def _settings_in(self, jwt: bytes) -> dict[str, Any]:
+        signed, _, signature = jwt.rpartition(b".")
         try:
             verify(self._operator.public_key, signed, base64.urlsafe_b64decode(signature + b"=="))
         except (BadSignature, binascii.Error):
             return {}
-        nats = json.loads(base64.urlsafe_b64decode(signed.partition(b".")[2] + b"=="))["nats"]
-        revoked = nats.get("revocations", {})
-        return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
+        return dict(json.loads(base64.urlsafe_b64decode(signed.partition(b".")[2] + b"=="))["nats"])
 
     def member_jwt(self, node: bytes, login: bytes, tags: Iterable[str], now_s: int) -> str:
         """Return the JWT that confines `login` to the subjects of `node` and of its pools."""

@@ -5,14 +5,17 @@ and a failure is tried again. So the broker may start later than the registrar, 
 """
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final, NoReturn
 
 import structlog
 import trio
 
+from akshi_mesh.features.fleet import mail_shares
+from akshi_mesh.features.fleet.founding import FOLDER
 from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.messages import PAGE_MAX
 from akshi_mesh.features.fleet.registrar import Registrar
@@ -22,7 +25,9 @@ from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost, MailRefused
-from akshi_mesh.transport.jetstream import FLEET_API
+from akshi_mesh.transport.jetstream import API, FLEET_API
+from akshi_mesh.transport.kept_lists import store_list
+from identity.keys import Did
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 
@@ -33,6 +38,7 @@ PAUSE_MAX_S: Final = 15.0
 MAILBOX_S: Final = 3.0  # for which a join waits for its mailbox
 ACCOUNT_S: Final = 3.0  # for a server to answer about the account
 _OK: Final = 200
+_STATUS_MAX: Final = 599  # the codes of JetStream lie above
 
 
 class BrokerChore:
@@ -40,10 +46,11 @@ class BrokerChore:
 
     Attributes:
         trouble: why the last attempt has failed; empty if it has not.
+        hint: the remedy, if JetStream has named a cause.
     """
 
     def __init__(self, event: str, work: Callable[[], Awaitable[None]]) -> None:
-        self.trouble = ""
+        self.trouble = self.hint = ""
         self._event = event
         self._work = work
         self._due = Signal()
@@ -76,6 +83,8 @@ class BrokerChore:
                     trouble = ""
                 except (BrokerLost, MailRefused) as failure:
                     trouble = str(failure)
+                    is_named = isinstance(failure, MailRefused) and failure.code > _STATUS_MAX
+                    self.hint = (is_named and failure.hint) or ""
                     if trouble != before:
                         log.warning(self._event, why=trouble)
             self.trouble = trouble
@@ -84,7 +93,11 @@ class BrokerChore:
 
 
 class RegistrarBroker:
-    """The registrar's work at the broker. It does nothing unless the broker is the fleet's own."""
+    """The registrar's work at the broker. At a stock broker, it only stores the revocations.
+
+    Attributes:
+        muted: until when each member that has filled the mail may post nothing.
+    """
 
     def __init__(
         self,
@@ -94,15 +107,33 @@ class RegistrarBroker:
     ) -> None:
         self.account = BrokerChore("fleet.account_not_sent", self._send_account)
         self.mailboxes = BrokerChore("fleet.mailboxes_not_made", self._match_mailboxes)
+        self.lists = BrokerChore("fleet.list_not_stored", self._store_list)
+        self.muted: dict[bytes, int] = {}
         self._host = host
         self._any_registrar = registrar
         self._sessions = sessions
+        self._connected = Signal()
         self._has_read_account = False
         self._removed_until_ms = 0
 
     def make_due(self) -> None:
         self.account.make_due()
         self.mailboxes.make_due()
+        self.lists.make_due()
+        self._connected.notify()
+
+    def problems(self) -> Iterator[tuple[str, str]]:
+        """Yield what is wrong at the broker, each with its remedy."""
+        start = f"run nats-server with its file from {self._host.home.path / FOLDER}"
+        if trouble := self.account.trouble or self.lists.trouble:
+            yield f"revocations do not reach the broker: {trouble}", self.lists.hint or start
+        if trouble := self.mailboxes.trouble:
+            yield f"mailboxes are not made: {trouble}", self.mailboxes.hint or start
+        if (registrar := self._registrar()) is not None:
+            for row in filter(None, map(registrar.roll.get, self.muted)):
+                if row.state == "member":
+                    why = f"{row.name} has filled the broker's mail, and may post none for an hour"
+                    yield why, "if it is hostile: akshi-node fleet revoke NODE"
 
     async def make_mailbox(self, member: bytes) -> None:
         """Make the mailbox of a new member now, or else later."""
@@ -146,6 +177,51 @@ class RegistrarBroker:
                 await jetstream.make_mailbox(session, row.key, replicas=replicas, api=FLEET_API)
             after = rows[-1].key
 
+    async def _store_list(self) -> None:
+        registrar = self._any_registrar()
+        if registrar is None or not registrar.enrolment.contact.brokers:
+            return
+        contact, servers = registrar.enrolment.contact, registrar.enrolment.servers
+        newest = self._host.members.revocations(contact.fleet)
+        store = partial(store_list, fleet=contact.fleet, signed=newest.raw if newest else b"")
+        if servers:
+            await store(self._session(registrar), replicas=servers, api=FLEET_API)
+        elif newest is not None:
+            for session in self._sessions():
+                if session.url in contact.brokers:
+                    with suppress(MailRefused):  # it may have no JetStream
+                        await store(session, replicas=1, api=API)
+
+    async def keep_shares(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Look at the stream while this node is a registrar, until cancelled."""
+        task_status.started()
+        while True:
+            await self._connected.wait()
+            while (registrar := self._registrar()) is not None:
+                with contained("fleet.mail_not_counted"), suppress(BrokerLost, MailRefused):
+                    await self._keep_shares(registrar)
+                await trio.sleep(mail_shares.LOOK_S)
+
+    async def _keep_shares(self, registrar: Registrar) -> None:
+        now_ms, session = self._host.now_ms(), self._session(registrar)
+        for member in [one for one, until_ms in self.muted.items() if until_ms <= now_ms]:
+            del self.muted[member]
+            self.account.make_due()
+        if not await mail_shares.is_half_full(session):
+            return
+        login = registrar.accounts.registrar_login()
+        access = replace(self._host.access(session.url), login=login, takes_large=True)
+        async with own_session(access, self._host.me) as wide:
+            filler = await mail_shares.find_filler(wide, but=self._host.me)
+        if filler is not None:
+            log.warning("fleet.mail_filled", did=str(Did(filler)))
+            if len(self.muted) < mail_shares.MUTED_MAX:
+                self.muted[filler] = now_ms + mail_shares.MUTED_MS
+                await self.account.wait_tried()
+            await mail_shares.delete_letters(session, filler)
+
     async def _send_account(self) -> None:
         """Send the account to the first server that takes it; that one tells the others."""
         if (registrar := self._registrar()) is None:
@@ -170,17 +246,28 @@ class RegistrarBroker:
         accounts = registrar.accounts
         access = replace(self._host.access(url), login=accounts.registrar_login(of_system=True))
         async with own_session(access, self._host.me) as session:
-            if not self._has_read_account:
-                subject = f"$SYS.REQ.ACCOUNT.{accounts.account_name}.CLAIMS.LOOKUP"
-                stored = await session.request(subject, within_s=ACCOUNT_S)
-                registrar.follow_broker(accounts.revoked_in(stored.data))
             now_s = self._host.now_ms() // 1_000
-            jwt = accounts.account_jwt(registrar.roll.revoked_logins(now_s), now_s).encode()
-            if len(jwt) > session.payload_bytes_max:
-                raise BrokerLost("the revocations exceed its max_payload")
-            answer = await session.request("$SYS.REQ.CLAIMS.UPDATE", jwt, within_s=ACCOUNT_S)
-        with suppress(ValueError, LookupError, TypeError, RecursionError):
-            if json.loads(answer.data)["data"]["code"] == _OK:
-                self._has_read_account = True
-                return
-        raise BrokerLost("it does not take the fleet's account; is it run with the fleet's file?")
+            if not self._has_read_account:
+                stored = await _look_up(session, accounts.account_name)
+                registrar.follow_broker(accounts.revoked_in(stored))
+            # The file of a broker may be from an older release, whose account exports less.
+            if not accounts.is_current_mail(await _look_up(session, accounts.mail_name)):
+                await _update(session, accounts.mail_jwt(now_s))
+            revoked = registrar.roll.revoked_logins(now_s)
+            await _update(session, accounts.account_jwt(revoked, now_s, muted=self.muted))
+        self._has_read_account = True
+
+
+async def _look_up(session: BrokerSession, account: str) -> bytes:
+    subject = f"$SYS.REQ.ACCOUNT.{account}.CLAIMS.LOOKUP"
+    return (await session.request(subject, within_s=ACCOUNT_S)).data
+
+
+async def _update(session: BrokerSession, jwt: str) -> None:
+    if len(jwt) > session.payload_bytes_max:
+        raise BrokerLost("the revocations exceed its max_payload")
+    answer = await session.request("$SYS.REQ.CLAIMS.UPDATE", jwt.encode(), within_s=ACCOUNT_S)
+    with suppress(ValueError, LookupError, TypeError, RecursionError):
+        if json.loads(answer.data)["data"]["code"] == _OK:
+            return
+    raise BrokerLost("it does not take the fleet's account; is it run with the fleet's file?")

@@ -12,7 +12,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
 from akshi_mesh.features.fleet import proposal, roll
-from akshi_mesh.features.fleet.founding import FOLDER, FleetPlan, found_fleet
+from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
 from akshi_mesh.features.fleet.line import FleetLine, Proposal
 from akshi_mesh.features.fleet.lookups import MemberLookups
@@ -230,7 +230,9 @@ class FleetService:
     async def _wait_broker(self, *, within_s: float) -> str:
         """Wait until the broker has the revocations; return why it has not."""
         with trio.move_on_after(within_s):
-            return await self.broker.account.wait_tried() if self.broker else ""
+            if (broker := self.broker) is None:
+                return ""
+            return await broker.account.wait_tried() or await broker.lists.wait_tried()
         return "the broker does not answer"
 
     def findings(self) -> list[Finding]:
@@ -261,11 +263,7 @@ class FleetService:
             why = "this node uses no broker of its fleet"
             yield why, f'add "{status.brokers[0]}" to [mesh] brokers, then: akshi-node reload'
         elif self.broker is not None and status.members:
-            start = f"run nats-server with its file from {self._host.home.path / FOLDER}"
-            if self.broker.account.trouble:
-                yield f"revocations do not reach the broker: {self.broker.account.trouble}", start
-            if self.broker.mailboxes.trouble:
-                yield f"mailboxes are not made: {self.broker.mailboxes.trouble}", start
+            yield from self.broker.problems()
 
     def warnings(self) -> Iterator[str]:
         for finding in self.findings():
@@ -336,7 +334,8 @@ def build(node: "NodeContext") -> FleetService:
     node.hooks.members.fill(lambda: lookups)
     node.links.authenticator.ask_registrar.fill(server.answer)
     node.links.brokers.serve(server.serve)
-    node.runs += broker.account.run, broker.mailboxes.run, server.run
+    node.runs += broker.account.run, broker.mailboxes.run, broker.lists.run
+    node.runs += broker.keep_shares, server.run
     node.listening += service.keep_renewed, lookups.find_addresses
     node.warnings.append(service.warnings)
     return service

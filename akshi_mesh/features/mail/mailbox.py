@@ -31,7 +31,8 @@ PAUSE_MAX_S: Final = 10.0
 LOOK_S: Final = 0.2  # between two questions whether the mailbox is empty
 FRESH_S: Final = 1.0  # for which an empty mailbox counts as read
 PATIENCE_S: Final = 30.0  # after a suspension, a network and a new connection take up to 20 s
-_ACK: Final = "$JS.ACK."
+_ACK: Final = f"{jetstream.ACKS}."
+_UPGRADE: Final = "upgrade the fleet's registrar, and start it; there: akshi-node doctor"
 
 
 class Mailbox:
@@ -46,6 +47,7 @@ class Mailbox:
 
     Attributes:
         trouble: why there is no mail here, or None.
+        denial: why letters do not arrive or do not leave the mailbox, or None.
         tried: set once `trouble` is known.
     """
 
@@ -61,6 +63,7 @@ class Mailbox:
     ) -> None:
         self.session = session
         self.trouble: MailRefused | None = MailRefused("the broker has not answered yet")
+        self.denial: MailRefused | None = None
         self.tried = trio.Event()
         self._me = me
         self._take = take
@@ -81,6 +84,7 @@ class Mailbox:
 
         inbox, share = self.session.new_inbox(), LoopShare()
         backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        self.session.on_denied.append(self._denied)
         self.session.subscribe(inbox, arrived)
         while True:
             await self._find()
@@ -119,6 +123,16 @@ class Mailbox:
                 raise
             self._may_ask = False
 
+    def _denied(self, subject: str) -> None:
+        if subject.startswith(_ACK.lower()):
+            act = "acknowledge letters, so they come again and again"
+        elif ".consumer.msg.next." in subject:
+            act = "fetch letters"
+        else:
+            return
+        hint = _UPGRADE if self._api == jetstream.FLEET_API else jetstream.GIVE_SUBJECTS
+        self.denial = MailRefused(f"this login may not {act}", hint=hint)
+
     async def _find(self) -> None:
         try:
             await self._find_or_make()
@@ -152,7 +166,7 @@ class Mailbox:
             if refusal.code != DENIED:
                 raise
             self._may_make = False
-        hint = "in a fleet, the registrar makes it; elsewhere, see docs/spec/mail.md"
+        hint = "in a fleet, the registrar makes it: ask `doctor` there; else see docs/spec/mail.md"
         raise MailRefused("this node has no mailbox, and may not make one", hint=hint)
 
     async def _pull(
@@ -172,6 +186,7 @@ class Mailbox:
                 is_last = message.reply.endswith(".0")  # its last part counts those that wait
                 with share.charged():
                     if await self._take(message, is_last):
+                        self.denial = None  # until the broker says so again
                         self.session.publish(message.reply, b"")
                 await share.settle()
 

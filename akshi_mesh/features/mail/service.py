@@ -87,7 +87,7 @@ class MailService:
         found = []
         for mailbox in self._connected():
             await mailbox.tried.wait()
-            trouble = mailbox.trouble
+            trouble = mailbox.trouble or mailbox.denial
             hint = (trouble and trouble.hint) or ""
             found.append(MailboxInfo(str(mailbox.session.url), str(trouble or ""), hint))
         return MailStatus(tuple(found), len(self.poster.unposted))

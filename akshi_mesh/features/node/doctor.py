@@ -374,7 +374,7 @@ def _brokers(session: Session) -> "Iterator[Finding]":
         yield _bad("broker", str(failure), failure.hint)
         return
     for one in found:
-        yield _bad("broker", one.why, one.hint) if one.why else _passed("broker", one.url)
+        yield _bad("broker", one.why, one.hint) if one.why else network_checks.broker_finding(one)
 
 
 def _mail(session: Session) -> "Iterator[Finding]":

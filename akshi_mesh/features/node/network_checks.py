@@ -1,5 +1,6 @@
 """The checks of `doctor` for the addresses at which a node listens."""
 
+import ipaddress
 import socket
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
@@ -9,9 +10,11 @@ from akshi_mesh.process.late_address import is_missing
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding, NodeStatus
     from akshi_mesh.config.model import Config
+    from akshi_mesh.features.peers.operations import BrokerInfo
 
 _ONLY_HERE: Final = ", which only this machine reaches"
 _ANOTHER: Final = "akshi-node run --listen HOST:PORT --keep"
+_NEWER_BROKER: Final = "install nats-server 2.11.14, 2.12.5 or newer; see docs/howto/anywhere.md"
 
 
 def port_finding(host: str, port: int) -> "Finding":
@@ -67,6 +70,23 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
         why = f"this machine has no address {host}, so nobody reaches the node there"
         remedy = "start the network that has this address, or write another one in runtime.toml"
         yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
+
+
+def broker_finding(broker: "BrokerInfo") -> "Finding":
+    """Return the version of a connected broker. An unsafe one is a fault unless it is private."""
+    from akshi_mesh.transport.broker_url import BrokerUrl
+
+    why = broker.url + (broker.version and f", nats-server {broker.version}")
+    if broker.is_unsafe:
+        why += ", which is unsafe on a public port"
+        address = BrokerUrl.parse(broker.url).address
+        try:
+            may_be_public = ipaddress.ip_address(address.host).is_global
+        except ValueError:
+            may_be_public = not address.is_local
+        if may_be_public:
+            return {"what": "broker", "ok": False, "why": why, "remedy": _NEWER_BROKER}
+    return {"what": "broker", "ok": True, "why": why, "remedy": ""}
 
 
 def _is_only_here(status: "NodeStatus") -> bool:

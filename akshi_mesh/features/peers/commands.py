@@ -42,7 +42,8 @@ def _print_accepted(accepted: operations.AcceptedPeer) -> None:
 
 
 def _broker_row(broker: BrokerInfo) -> Sequence[str]:
-    return (broker.url, "; ".join(filter(None, (broker.why, broker.hint))) or "connected")
+    state = "; ".join(filter(None, (broker.why, broker.hint))) or "connected"
+    return (broker.url, state, broker.version and f"nats-server {broker.version}")
 
 
 def _row(peer: PendingPeer) -> Sequence[str]:

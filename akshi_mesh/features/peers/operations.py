@@ -40,11 +40,18 @@ class AcceptedPeer:
 
 @dataclass(frozen=True, slots=True)
 class BrokerInfo:
-    """A broker of this node; `why` and `hint` are empty if it works."""
+    """A broker of this node; `why` and `hint` are empty if it works.
+
+    Attributes:
+        version: that of nats-server; empty without a connection.
+        is_unsafe: anybody can end this version at a WebSocket port, or a port for leaf nodes.
+    """
 
     url: str
     why: str
     hint: str
+    version: str = ""
+    is_unsafe: bool = False
 
 
 operations = Operations("peers")

@@ -18,6 +18,7 @@ from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.features.peers.brokers import use_brokers
 from akshi_mesh.features.peers.demand import link_for_tasks
 from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer
+from akshi_mesh.features.peers.server_version import is_unsafe
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.broker_url import BrokerUrl
@@ -60,13 +61,17 @@ class PeersService:
     _: KW_ONLY
     wall_ms: Callable[[], int]
     broker_troubles: Callable[[], Mapping[BrokerUrl, BrokerLost | None]] = dict
+    broker_version: Callable[[BrokerUrl], str] = lambda _url: ""
 
     def brokers(self) -> list[BrokerInfo]:
         """Return the state of each broker."""
-        return [
-            BrokerInfo(str(url), str(trouble or ""), (trouble and trouble.hint) or "")
-            for url, trouble in self.broker_troubles().items()
-        ]
+        found = []
+        for url, trouble in self.broker_troubles().items():
+            hint, version = (trouble and trouble.hint) or "", self.broker_version(url)
+            found.append(
+                BrokerInfo(str(url), str(trouble or ""), hint, version, is_unsafe(version))
+            )
+        return found
 
     def knocked(self, peer: bytes, source: str) -> None:
         """Remember that the untrusted `peer` has tried to connect. The transport limits the calls.
@@ -179,7 +184,11 @@ class PeersService:
 def build(node: NodeContext) -> PeersService:
     """Construct the service of a running node."""
     service = PeersService(
-        node.database, node.trust, wall_ms=wall_ms, broker_troubles=node.links.brokers.troubles
+        node.database,
+        node.trust,
+        wall_ms=wall_ms,
+        broker_troubles=node.links.brokers.troubles,
+        broker_version=node.links.brokers.version,
     )
     node.links.authenticator.on_stranger.fill(service.knocked)
     # Listen after the core does, so that a removed peer loses its link first.

@@ -431,6 +431,7 @@ def _join_fleets(node: NodeContext, trust: TrustManager, effects: TrustEffects) 
         trust,
         send=node.router.send,
         is_too_old=lambda peer: node.mesh.support.lacks(peer, Feature.FLEETS),
+        is_of_fleet=lambda url: bool(node.hooks.members().broker_login(url)),
     )
     node.links.authenticator.members.fill(lambda: fleets)
     node.links.may_dial.fill(trust.may_dial)

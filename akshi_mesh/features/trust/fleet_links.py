@@ -3,7 +3,8 @@
     handshake    each end shows its chain (`transport/authenticator.py`)
     new link     each end says which list it has; whoever has a newer one sends it
     new chain    it goes to all links         new list    to all links that have an older one
-    broker       the registrar publishes each list; a node that connects asks for what it missed
+    broker       the registrar publishes each list; a node that connects asks for what it missed:
+                 the registrar, or else the broker, which keeps the newest list
 
 A chain and a list prove themselves, so it does not matter who brings them.
 Spec: docs/spec/fleet.md §4 and §5.
@@ -21,7 +22,10 @@ import trio
 from akshi_mesh.features.trust.members import MemberBook
 from akshi_mesh.features.trust.permissions import TrustManager
 from akshi_mesh.transport.broker_session import BrokerSession
+from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import BrokerMessage, subject_name
+from akshi_mesh.transport.jetstream import API, FLEET_API
+from akshi_mesh.transport.kept_lists import fetch_list
 from identity.cbor import OPTIONAL, Between, Length, Record
 from identity.errors import IdentityError
 from identity.keys import PUBLIC_KEY_BYTES, Did
@@ -40,6 +44,7 @@ ASK_EVERY_S: Final = 600.0  # a cluster may lose a message while its servers are
 ASK_AGAIN_S: Final = 2.0  # after no answer; it doubles up to ASK_AGAIN_S_MAX
 ASK_AGAIN_S_MAX: Final = 60.0
 CATCH_UP_S: Final = 3.0  # for the answer of a registrar, while mail waits for it
+HEAD_START_S: Final = 0.3  # of a silent registrar, before the broker is asked, too
 LISTS_PER_S_MAX: Final = 100  # answers of a registrar, at most 6 MB; who gets none asks again
 _NO_LIST: Final = (0, 0)
 
@@ -91,6 +96,7 @@ class FleetLinks:
         trust: has the fleets, and the book of members.
         send: queues a message; False if the link is full.
         is_too_old: returns True if a peer is known to be of a release without fleets.
+        is_of_fleet: returns True if a broker has the accounts of this node's fleet.
     """
 
     def __init__(
@@ -100,12 +106,14 @@ class FleetLinks:
         *,
         send: Callable[[bytes, int, bytes], bool],
         is_too_old: Callable[[bytes], bool],
+        is_of_fleet: Callable[[BrokerUrl], bool],
     ) -> None:
         self._me = me
         self._trust = trust
         self._book: MemberBook = trust.members
         self._send = send
         self._is_too_old = is_too_old
+        self._is_of_fleet = is_of_fleet
         self._peers: dict[bytes, _Peer] = {}
         self._sessions: set[BrokerSession] = set()
         self._changed = Signal()  # the fleets, or this node's membership
@@ -231,7 +239,7 @@ class FleetLinks:
                 nursery.cancel_scope.cancel()
 
     async def catch_up(self, session: BrokerSession) -> None:
-        """Ask the registrars at a broker for their lists, and wait briefly for the answers."""
+        """Ask at a broker for the lists of all fleets, and wait briefly for the answers."""
         with trio.move_on_after(CATCH_UP_S):
             async with trio.open_nursery() as nursery:
                 for fleet in self._trust.store.fleets.keys() - {self._registers()}:
@@ -268,12 +276,28 @@ class FleetLinks:
                 await trio.sleep(backoff.pause_s(failures))
 
     async def _ask_once(self, session: BrokerSession, fleet: bytes) -> bool:
-        """Ask for the list of `fleet`; return False if no answer comes."""
-        subject = f"{ASK}.{subject_name(self._me)}"
-        answer = await session.request(subject, self._rank_of(fleet).encode())
-        if not answer.status:
-            self._heard(answer)
-        return not answer.status
+        """Ask for the list of `fleet`; return False if neither registrar nor broker gives it."""
+        is_away = trio.Event()
+
+        async def ask_registrar() -> None:
+            subject = f"{ASK}.{subject_name(self._me)}"
+            answer = await session.request(subject, self._rank_of(fleet).encode())
+            if not answer.status:
+                self._heard(answer)
+                nursery.cancel_scope.cancel()
+            is_away.set()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(ask_registrar)
+            with trio.move_on_after(HEAD_START_S):
+                await is_away.wait()
+            api = FLEET_API if self._is_of_fleet(session.url) else API
+            kept = await fetch_list(session, fleet, api=api)
+            self._heard(BrokerMessage("", kept))
+            ours = self._book.revocations(fleet)
+            if ours is not None and ours.raw == kept and self._is_of_fleet(session.url):
+                nursery.cancel_scope.cancel()  # elsewhere, anybody may have stored an old one
+        return nursery.cancel_scope.cancel_called
 
     def _heard(self, message: BrokerMessage) -> None:
         with suppress(IdentityError):  # at a broker without accounts, anybody may write here

@@ -13,6 +13,7 @@ from akshi_mesh.transport import brokers
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import ABSENT, DIALLER, BrokerMessage, LinkSubject, subject_name
+from akshi_mesh.transport.copies import CopyWatch, NodeRun
 from akshi_mesh.transport.errors import MalformedAddress, NoAddressAnswers, Unanswered
 from akshi_mesh.transport.wire import SYNC
 from tests.akshi_mesh.transport.world import Node, at, start_virtual, trusting
@@ -34,7 +35,10 @@ class MemoryBroker:
         if self.login_s:
             await trio.sleep(self.login_s)
         self.connections.append(MemoryConnection(self, access.url, subject.removesuffix("*.*")))
-        yield self.connections[-1]
+        try:
+            yield (connection := self.connections[-1])
+        finally:
+            self.connections.remove(connection)
 
     def deliver(self, delivery: BrokerMessage) -> bool:
         found = [one for one in self.connections if delivery.subject.startswith(one.prefix)]
@@ -211,6 +215,45 @@ async def test_a_direct_address_replaces_the_broker(
     alice.addresses.suggest(bob.pk, at(bob), source="test")
     await trio.sleep(15)
     assert (alice.links.neighbours(), bob.links.neighbours()) == ([bob.pk], [alice.pk])
+
+
+async def test_the_later_of_two_copies_stands_by_until_the_other_has_gone(
+    nursery: trio.Nursery, autojump_clock: MockClock, broker: MemoryBroker
+) -> None:
+    alice, bob = await linked(nursery)
+    copy = Node(bob.number, bob.trusted, wall_ms=bob.wall_ms + 1)
+    await start_virtual(nursery, [copy])
+    copy.links.use_brokers([URL])
+    await trio.sleep(100)
+    alice.links.send(bob.pk, SYNC, b"once")
+    await trio.sleep(1)
+    assert (bodies(bob), bodies(copy), copy.links.brokers.sessions) == ([b"once"], [], [])
+    assert "only this one works" in str(bob.links.brokers.troubles()[URL])
+    assert "only the other one works" in str(copy.links.brokers.troubles()[URL])
+    bob.links.use_brokers([])
+    await trio.sleep(20)
+    assert copy.links.brokers.troubles() == {URL: None}
+    await copy.sink.wait_up()
+
+
+async def test_no_replayed_changed_or_invented_answer_makes_a_node_stand_by(autojump_clock) -> None:
+    def watch(seed: bytes, started_ms: int) -> CopyWatch:
+        return CopyWatch(NodeRun(seed, started_ms=started_ms), "ME", found=lambda: None)
+
+    earlier, former, node = (watch(bytes(32), started_ms) for started_ms in (1, 2, 3))
+    probes, chance = [], random.Random(1)
+    for one in (former, node):
+        with trio.move_on_after(1):
+            await one.run(lambda _subject, data: probes.append(data))
+    recorded, fresh = map(earlier.take, probes)
+    stranger = NodeRun(b"x" * 32, started_ms=0)
+    wrong = [recorded, *probes, stranger.sealed(fresh[:-16])]
+    wrong += [fresh[:at] + bytes([fresh[at] ^ 1]) + fresh[at + 1 :] for at in range(len(fresh))]
+    for data in (*wrong, *(chance.randbytes(size) for size in range(100))):
+        node.take(data)
+    assert not node.has_copy
+    node.take(fresh)
+    assert node.stands_by
 
 
 class Crowd:

@@ -50,6 +50,26 @@ async def test_tls_and_websocket_check_the_certificate_and_the_password(tmp_path
                 await there_and_back(BrokerAccess(url, untrusting))
 
 
+@needs_broker
+async def test_tls_may_come_before_the_first_line(tmp_path: Path) -> None:
+    tls = tls_settings(tmp_path, "127.0.0.1").replace("{", "{ handshake_first: true,")
+    trusting = partial(ssl.create_default_context, cafile=tmp_path / "cert.pem")
+    with running_broker(tmp_path, tls) as nats:
+        await there_and_back(BrokerAccess(BrokerUrl.parse(nats.url), trusting))
+        with pytest.raises(BrokerLost, match="certificate is not valid"):
+            await there_and_back(BrokerAccess(BrokerUrl.parse(nats.url), untrusting))
+
+
+@needs_broker
+async def test_a_server_that_seemed_to_wait_for_tls_gets_a_second_connection(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nats_bridge, "INFO_S", 0)
+    trusting = partial(ssl.create_default_context, cafile=tmp_path / "cert.pem")
+    with running_broker(tmp_path, tls_settings(tmp_path, "127.0.0.1")) as nats:
+        await there_and_back(BrokerAccess(BrokerUrl.parse(nats.url), trusting))
+
+
 def untrusting() -> ssl.SSLContext:
     return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 

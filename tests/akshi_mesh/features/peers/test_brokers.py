@@ -4,7 +4,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.features.node.network_checks import broker_finding
 from akshi_mesh.features.peers import brokers
+from akshi_mesh.features.peers.operations import BrokerInfo
+from akshi_mesh.features.peers.server_version import is_unsafe
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 
@@ -24,3 +27,17 @@ def test_a_node_that_knows_of_its_revocation_names_it(monkeypatch, revoked, hint
     )
     brokers.use_brokers(node)
     assert hint in node.links.brokers.access(BrokerUrl.parse("nats://broker.example")).hint
+
+
+@pytest.mark.parametrize(
+    ("host", "version", "ok"),
+    [
+        ("broker.example", "2.10.27", False),
+        ("broker.example", "2.12.4", False),
+        ("broker.example", "2.11.14", True),
+        ("192.168.1.2", "2.9.10", True),
+    ],
+)
+def test_doctor_fails_for_an_unsafe_server_that_may_be_public(host, version, ok):
+    found = broker_finding(BrokerInfo(f"tls://{host}:4222", "", "", version, is_unsafe(version)))
+    assert (found["ok"], f"nats-server {version}" in found["why"]) == (ok, True)

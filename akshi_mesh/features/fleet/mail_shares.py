@@ -1,0 +1,63 @@
+"""Keep one member from filling the mail of all.
+
+JetStream limits a subject, which is one pair of nodes, but not a sender. So the registrar looks:
+while the stream is more than half full, the member with the most letters loses them, and may post
+none for a while. No task is lost, since a letter is never the only copy.
+"""
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any, Final
+
+from akshi_mesh.transport import jetstream
+from akshi_mesh.transport.broker_session import BrokerSession
+from akshi_mesh.transport.circuit import FRAME_BYTES_MAX, key_of_name, subject_name
+from akshi_mesh.transport.jetstream import FLEET_API, LETTERS, STREAM, STREAM_BYTES_MAX
+
+LOOK_S: Final = 5.0
+MUTED_MS: Final = 3_600_000
+MUTED_MAX: Final = (
+    256  # each is a line of the fleet's account; a further one only loses its letters
+)
+SHARE: Final = 4  # a sender counts if its letters could fill this part of the stream
+LISTING_BYTES_MAX: Final = 8 << 20  # 60,000 pairs
+_INFO: Final = f"{FLEET_API}.STREAM.INFO.{STREAM}"
+
+
+async def is_half_full(session: BrokerSession) -> bool:
+    """Return True if the letters take more than half of their room. Raises MailRefused."""
+    info = await jetstream.ask(session, _INFO)
+    return 2 * _number(info.get("state"), "bytes") > _room_bytes(info)
+
+
+async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
+    """Return the sender with the most letters, if they exceed its share. Raises MailRefused.
+
+    The session must take large messages.
+    """
+    asking = {"subjects_filter": f"{LETTERS}.*.*"}
+    info = await jetstream.ask(session, _INFO, asking, bytes_max=LISTING_BYTES_MAX)
+    pairs = state.get("subjects") if isinstance(state := info.get("state"), dict) else None
+    letters = Counter[str]()
+    for subject in pairs if isinstance(pairs, dict) else ():
+        letters[subject.rpartition(".")[2]] += _number(pairs, subject)
+    del letters[subject_name(but)]
+    for name, count in letters.most_common(1):
+        if SHARE * count * FRAME_BYTES_MAX >= _room_bytes(info):
+            return key_of_name(name)
+    return None
+
+
+async def delete_letters(session: BrokerSession, sender: bytes) -> None:
+    """Delete all letters of `sender`. Raises MailRefused."""
+    letters = {"filter": f"{LETTERS}.*.{subject_name(sender)}"}
+    await jetstream.ask(session, f"{FLEET_API}.STREAM.PURGE.{STREAM}", letters)
+
+
+def _room_bytes(info: Mapping[str, Any]) -> int:
+    return max(0, _number(info.get("config"), "max_bytes")) or STREAM_BYTES_MAX
+
+
+def _number(fields: object, name: str) -> int:
+    value = fields.get(name) if isinstance(fields, dict) else None
+    return value if isinstance(value, int) else 0

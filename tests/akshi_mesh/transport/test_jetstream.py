@@ -1,0 +1,67 @@
+"""Streams and mailboxes at a real nats-server whose accounts have limits."""
+
+import pytest
+
+from akshi_mesh.transport import jetstream
+from akshi_mesh.transport.errors import MailRefused
+from akshi_mesh.transport.jetstream import API, STREAM
+from testnet.broker import running_broker
+from tests.brokers import needs_broker, session_at
+
+pytestmark = needs_broker
+KEYS = [bytes([number]) * 32 for number in range(3)]
+
+
+def account(limits: str) -> str:
+    return f"accounts {{ A {{ users: [{{user: a, password: a}}], {limits} }} }}\nno_auth_user: a"
+
+
+async def config_of(session) -> dict:
+    return (await jetstream.ask(session, f"{API}.STREAM.INFO.{STREAM}"))["config"]
+
+
+@pytest.mark.parametrize(
+    ("limits", "room_bytes"),
+    [
+        ("max_file: 512M", -1),
+        ("max_file: 512M, max_bytes_required: true", 1 << 28),
+        ("max_file: 3MB, max_mem: 1MB, max_bytes_required: true", 1 << 21),
+        ("disk_max_stream_bytes: 512M", 1 << 28),
+    ],
+)
+async def test_the_stream_fits_a_small_account(tmp_path, limits, room_bytes):
+    with running_broker(tmp_path, account(f"jetstream {{ {limits} }}")) as nats:
+        async with session_at(nats.url, KEYS[0]) as session:
+            await jetstream.make_mailbox(session, KEYS[0])
+            await jetstream.ask(session, jetstream.letter_subject(KEYS[0], sender=KEYS[1]), b"hi")
+            assert (await config_of(session))["max_bytes"] == room_bytes
+
+
+async def test_an_accounts_own_limit_of_mailboxes_holds_and_is_named(tmp_path):
+    with running_broker(tmp_path, account("jetstream { max_consumers: 2 }")) as nats:
+        async with session_at(nats.url, KEYS[0]) as session:
+            for key in KEYS[:2]:
+                await jetstream.make_mailbox(session, key)
+            with pytest.raises(MailRefused, match="maximum consumers") as refusal:
+                await jetstream.make_mailbox(session, KEYS[2])
+            assert "raise max_consumers" in refusal.value.hint
+
+
+@pytest.mark.parametrize("made_with", [None, -1], ids=["new", "by an earlier release"])
+async def test_a_stream_has_more_mailboxes_than_the_servers_default(
+    tmp_path, monkeypatch, made_with
+):
+    with running_broker(tmp_path, "jetstream { limits { default_max_consumers: 2 } }") as nats:
+        async with session_at(nats.url, KEYS[0]) as session:
+            with monkeypatch.context() as earlier:
+                earlier.setattr(jetstream, "MAILBOXES_MAX", made_with or jetstream.MAILBOXES_MAX)
+                await jetstream.make_stream(session)
+            for key in KEYS:
+                await jetstream.make_mailbox(session, key)
+            assert (await config_of(session))["max_consumers"] == 1_000_000
+
+
+async def test_a_session_keeps_to_the_payload_of_its_account(tmp_path):
+    with running_broker(tmp_path, account("limits { max_payload: 32K }")) as nats:
+        async with session_at(nats.url, KEYS[0]) as session:
+            assert session.payload_bytes_max == 32_000

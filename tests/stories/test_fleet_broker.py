@@ -1,0 +1,108 @@
+"""A fleet at its broker: a copied member, a revocation without the registrar, and full mail."""
+
+import shutil
+
+import pytest
+import trio
+
+from akshi_mesh.features.fleet.accounts import BrokerAccounts
+from akshi_mesh.transport import jetstream
+from akshi_mesh.transport.errors import MailRefused
+from akshi_mesh.transport.jetstream import FLEET_API, STREAM
+from identity.files import load_node_key
+from identity.keys import Did
+from testnet import broker
+from testnet.fleet import running_fleet
+from tests.attacks.test_member_at_broker import logged_in, member
+from tests.brokers import needs_broker
+from tests.forks import ForkedNode
+from tests.promises import world
+from tests.promises.world import Node, wait_until
+from tests.stories.test_mail import send, wait_for
+
+pytestmark = [pytest.mark.slow, needs_broker]
+CONFIG = {"bob": world.agent("echo", "echo")}
+
+
+def task_ids(node: Node) -> list[str]:
+    return [one["id"] for one in node.must("task", "list", "--json").objects]
+
+
+@pytest.mark.parametrize(("kind", "program"), [("accounts", "OLDEST"), ("stock", "NEWEST")])
+def test_a_starting_node_gets_a_revocation_from_the_broker(monkeypatch, kind, program):
+    monkeypatch.setattr(broker, "NEWEST", getattr(broker, program))
+    members = {"ann": ["ci"], "eve": ["ci"], "bob": []}
+    with (
+        world.directory() as path,
+        running_fleet(path, members, config=CONFIG, broker=kind, node_class=ForkedNode) as fleet,
+    ):
+        ann, eve, bob = (Node(fleet.nodes[name]) for name in members)
+        is_old = "nats-server 2.9.10, which is unsafe" in bob.type("doctor").out
+        assert is_old == (program == "OLDEST")
+        fleet.allow("a2a:echo", tag="ci")
+        bob.process.stop()
+        for sender in (eve, ann):
+            task_id = send(sender, "bob/echo", "hello")
+            wait_for(sender, task_id, delivery="posted")
+            sender.process.stop()
+        assert "broker" not in Node(fleet.registrar).must("fleet", "revoke", "eve").err
+        fleet.registrar.stop()
+        bob.start(listen="off")
+        wait_for(bob, task_id, final=True)
+        assert task_ids(bob) == [task_id]
+
+
+def test_of_two_copies_of_a_member_one_works_and_both_say_so():
+    members = {"ann": ["ci"], "bob": ["gpu"]}
+    with (
+        world.directory() as path,
+        running_fleet(path, members, config=CONFIG, node_class=ForkedNode) as fleet,
+    ):
+        ann, bob = (Node(fleet.nodes[name]) for name in members)
+        fleet.allow("a2a:echo", tag="ci")
+        bob.process.stop()
+        shutil.copytree(bob.home, path / "copy", ignore=shutil.ignore_patterns("run"))
+        copy = Node(ForkedNode.create("copy", path / "copy", bob.process.config.read_text()))
+        bob.start(listen="off")
+        try:
+            copy.start(listen="off")
+            sent = [send(ann, target, "hi") for target in ("bob/echo", "@gpu/echo") * 5]
+            for task_id in sent:
+                wait_for(ann, task_id, text="hi")
+            assert (sorted(task_ids(bob)), task_ids(copy)) == (sorted(sent), [])
+            assert "only the other one works" in str(copy.must("status"))
+            wait_until(lambda: "only this one works" in bob.type("doctor").out, "the warning")
+        finally:
+            copy.process.stop()
+
+
+def test_a_member_that_fills_the_mail_loses_its_letters_and_others_keep_theirs():
+    with world.directory() as path, running_fleet(path, {}, node_class=ForkedNode) as fleet:
+        trio.run(fill_and_post, fleet)
+        assert "has filled the broker's mail" in Node(fleet.registrar).type("doctor").out
+
+
+async def fill_and_post(fleet):
+    eve, ann, away = [(await member(fleet))[0] for _ in range(3)]
+    key, info = load_node_key(fleet.registrar.home.path, None), f"{FLEET_API}.STREAM.INFO.{STREAM}"
+    login = BrokerAccounts(key, Did.parse(fleet.did).public_key).registrar_login()
+
+    async def post(sender, size):
+        me = sender.key.public_key
+        async with logged_in(fleet, sender.login, me) as session:
+            subject = jetstream.letter_subject(away.key.public_key, sender=me)
+            await jetstream.ask(session, subject, bytes(size))
+
+    async with logged_in(fleet, login, key.public_key) as owner:
+        small = (await jetstream.ask(owner, info))["config"] | {"max_bytes": 1 << 19}
+        await jetstream.ask(owner, f"{FLEET_API}.STREAM.UPDATE.{STREAM}", small)
+        await post(ann, 100)
+        for _ in range(5):
+            await post(eve, 60_000)
+        with trio.fail_after(60):
+            while (await jetstream.ask(owner, info))["state"]["messages"] != 1:
+                await trio.sleep(0.2)
+        with pytest.raises(MailRefused):
+            await post(eve, 100)
+        await post(ann, 60_000)
+        assert (await jetstream.ask(owner, info))["state"]["messages"] == 2
