@@ -4,12 +4,13 @@
       READY ───────────────────────▶         once, when the component is loaded and the jail closed
             ◀─────────────────────── RUN     one task
       CALL ────────────────────────▶         for each host call of the guest:
-            ◀─────────────────────── ANSWER  always the next frame after a CALL
+            ◀─────────────────────── ANSWER  for which the worker waits
       DONE or FAULT ───────────────▶         then the next RUN
 
 A *started* CALL gets no ANSWER at once, and the guest goes on. When the answer to a later
 `task.next` is the number of that call, the node sends two frames: first the ANSWER to the started
-call, then that to `task.next`. So it writes only while the worker reads.
+call, then that to `task.next`. In a replay, answers to later calls come first, too
+(`sandbox.agents.frames`). So the node writes only while the worker reads.
 
 A compile child sends CHUNK … CHUNK DONE, or FAULT. One frame is a little-endian u32 length, one
 byte of type, the body. Frames carry no permissions: the node knows which agent a channel belongs

@@ -7,6 +7,7 @@ A call that waits long is stored as a mark, with the time at which it was first 
 sees a mark: a later attempt makes the call anew, and its answer replaces the mark.
 """
 
+import itertools
 import math
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -14,8 +15,8 @@ from dataclasses import dataclass
 from typing import Final, Self
 
 from sandbox.errors import SandboxError
-from sandbox.gate import AGAIN, BEGUN, Request, whole
-from sandbox.hostcall import STARTED_MAX
+from sandbox.gate import AGAIN, BEGUN, Kept, Request, read_kept, whole
+from sandbox.hostcall import STARTED_MAX, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
 
 STORED_AT_ONCE: Final = 64  # answers; 0.5 ms
@@ -56,23 +57,40 @@ class AnswerMemory:
         self._task_id = task_id
         self._new_from = math.inf  # no earlier attempt got beyond this call
         self._marked: set[int] = set()
+        self._ahead: dict[int, RememberedAnswer] = {}  # read by `whole_from`, until `recall`
         self._unstored: list[tuple[int, bytes, bytes]] = []
         self._unstored_before: int | None = None  # their number when the transaction began
         self._written = 0  # of them, in the open transaction
         self._transaction: AbstractContextManager[None] | None = None
         self._read: dict[int, str] = {}  # answers of which only the hash is stored
         self._read_chars = 0
+        self._is_read_stored = False  # in the transaction of `storing`
 
     @property
     def is_stored(self) -> bool:
         """True if no answer waits in memory."""
         return not self._unstored
 
+    def may_have(self, number: int) -> bool:
+        """Return False if no earlier attempt has got as far as this call."""
+        return number <= self._new_from
+
+    def whole_from(self, first: int) -> Iterator[Answer]:
+        """Yield the stored answers from call `first` on, up to one that a replay must perform."""
+        for number in itertools.count(first):
+            found = self._store.recall(self._task_id, number)
+            if found is None or found.answer[:1] not in (b"o", b"f"):
+                return
+            self._ahead[number], answer = found, read_kept(found.answer)
+            assert not isinstance(answer, Kept), "it is no hash"
+            yield Answer(number, answer)
+
     def recall(self, request: Request, *, is_started: bool) -> RememberedAnswer | WaitMark | None:
         """Return what an earlier attempt has stored under the number of `request`, or None."""
-        if request.number > self._new_from:
+        number = request.number
+        if not self.may_have(number):
             return None
-        found = self._store.recall(self._task_id, request.number)
+        found = self._ahead.pop(number, None) or self._store.recall(self._task_id, number)
         if found is None:
             # Only started calls leave gaps, so nothing follows another missing one.
             self._new_from = self._new_from if is_started else request.number
@@ -125,6 +143,7 @@ class AnswerMemory:
     def storing(self, marks: list[tuple[Request, WaitMark]]) -> Iterator[None]:
         """Store all waiting answers and these marks, in one transaction with the block."""
         self.begin(durable=False)
+        self._is_read_stored = False
         try:
             self._write_unstored()
             for request, mark in marks:
@@ -133,6 +152,8 @@ class AnswerMemory:
             self.commit()
         finally:
             self.roll_back()
+        if self._is_read_stored:
+            self._read.clear()
         self._marked.update(request.number for request, _ in marks)
 
     def note_read(self, number: int, answer: str) -> None:
@@ -145,6 +166,7 @@ class AnswerMemory:
         """Replace hashes by their answers within `storing`: files and rows may change for days."""
         for number, answer in self._read.items():
             self._store.conclude(self._task_id, number, whole(answer))
+        self._is_read_stored = True
 
     def begin(self, *, durable: bool) -> None:
         self._unstored_before, self._written = len(self._unstored), 0

@@ -34,6 +34,7 @@ import trio
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.answers import WaitMark
+from sandbox.agents.frames import first_few
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
@@ -284,9 +285,22 @@ class Attempt:
             is_for_person=all(one.is_for_person for one in waits),
         )
 
-    def rest(self, waiting: WaitTerms) -> None:
-        """Store the answers so far, and since when the open calls wait. Raises PortRefused."""
+    def stored_from(self, number: int) -> list[AnswerFrame]:
+        """Return the first few answers that earlier attempts have stored, from `number` on."""
+        if not self._answers.may_have(number):
+            return []
+        with self.agent_context.share, contextlib.suppress(PortRefused):  # the call then says why
+            return first_few(self._answers.whole_from(number))
+        return []
+
+    def rest(self, waiting: WaitTerms, *, stores_read: bool = False) -> None:
+        """Store the answers so far, and since when the open calls wait. Raises PortRefused.
+
+        With `stores_read`, files and rows are stored as for a parked task.
+        """
         with self.context.storing(list(self.context.calls.values())):
+            if stores_read:
+                self._answers.store_read()
             if self._ports.parking is not None:
                 self._ports.parking.rest(self.task.id, is_for_person=waiting.is_for_person)
         self._is_resting = self._ports.parking is not None

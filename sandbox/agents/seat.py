@@ -11,12 +11,13 @@
        ▼
     parked     is a row, and its next attempt is a replay
 
-A task with many calls behind it stays at `waits` for longer, the more it has computed: each new
-process repeats all of that, so its steps would cost the square of their number.
+A task that has made many calls or has computed long is *kept* at `waits`, the longer the more it
+has computed: each new process repeats that, so its steps would cost the square of their number.
 
 Three things hold a task back. With `workers` in its configuration, it keeps its slot. Without, the
 first use of the agent's database or journal takes the agent's *turn*, which one task has at a time.
-A task gives up both only for an open-ended wait. A task with staged SQL keeps its turn and process.
+A task gives up both only for an open-ended wait; if it is kept, its turn only when another asks for
+it. A task with staged SQL keeps its turn and process.
 
 Native programs cannot be replayed, so they keep their process. Their worker decides whether a task
 that waits gives up its slot, and the task does not take it again.
@@ -24,6 +25,7 @@ that waits gives up its slot, and the task does not take it again.
 
 import math
 import os
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -34,20 +36,23 @@ import trio
 from identity.trust import Capability
 from sandbox.agent_spec import WORKERS_MAX, AgentSpec
 from sandbox.agents.attempt import Attempt, WorkerSession
+from sandbox.agents.frames import FrameLog
 from sandbox.agents.pool import Lease, WorkerPool
-from sandbox.capabilities.base import LONG_WAIT_MS
-from sandbox.errors import ActFailed, Nondeterministic, PortRefused, WorkerLost
-from sandbox.hostcall import Answer, Call, Frame
+from sandbox.capabilities.base import LONG_WAIT_MS, WaitTerms
+from sandbox.errors import ActFailed, PortRefused, WorkerLost
+from sandbox.hostcall import Frame
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 
 LINGER_S = LONG_WAIT_MS / 1_000
 # Of all tasks of a node; beyond this, one that waits gives up its own. Each takes three files.
 PROCESSES_MAX = 192
-FRAMES_BYTES_MAX: Final = 4 << 20  # of one task; with more, it keeps its process until it is parked
-_FRAME_BYTES: Final = 128  # of the objects around an answer
-REPLAYED_CALLS_MAX: Final = 32  # with more, a task keeps its process for longer
+KEPT_MAX = 64  # of these processes, so that most are left for tasks that wait for seconds
+# With more calls or more CPU time, a task is kept.
+REPLAYED_CALLS_MAX: Final = 32
+REPLAYED_S_MAX: Final = 1.0
 KEEP_FACTOR: Final = 500  # then a replay takes at most 0.2 % of the wait before it
+KEEP_S_MIN: Final = 120.0  # for a task that looks at something once a minute
 KEEP_S_MAX: Final = 3_600.0
 # A task that finds the turn taken keeps its slot for this long: the other is mostly just ending.
 TURN_PATIENCE_S: Final = 0.05
@@ -78,6 +83,11 @@ class Places:
         self._others: dict[bytes, trio.Event] = {}
         self._given = trio.Event()  # of all tasks that did not have to wait
         self._given.set()
+        self.on_wanted: Callable[[], None] = lambda: None  # called when a task has to wait
+
+    @property
+    def is_wanted(self) -> bool:
+        return bool(self._urgent or self._others)
 
     def holds(self, task_id: bytes) -> bool:
         return task_id in self._holders
@@ -94,6 +104,7 @@ class Places:
             self._holders[task_id] = self._given
             return self._given
         given = (self._urgent if is_urgent else self._others)[task_id] = trio.Event()
+        self.on_wanted()
         return given
 
     def give_back(self, task_id: bytes) -> None:
@@ -146,8 +157,7 @@ class Seat:
         self.process = lease.worker  # the last one
         self._pool, self._slots, self._turn = pool, slots, turn
         self._lease_again, self._on_overlap = lease_again, on_overlap
-        self._frames: list[Frame | int] | None = None if self._spec.command else []
-        self._frames_bytes = self._calls = 0
+        self._frames = FrameLog(None if self._spec.command else attempt.stored_from)
         self._is_killed = False
         self._is_behind = False  # it gave up its process, and no new one has got all frames
         self._since_s = trio.current_time()
@@ -199,6 +209,7 @@ class Seat:
         """Give back the process, after the session has ended."""
         if self._slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
+        self._node.kept.discard(self._id)
         self._give_back(is_whole=self.session.is_whole and self.session.ending is None)
 
     # --- for the calls of the task ----------------------------------------------------------------
@@ -216,6 +227,7 @@ class Seat:
                     self.waits()
                     await context.waited(given.wait())
         context.has_turn = True
+        self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
         """Begin to give up what the task holds, because its guest waits for a call."""
@@ -236,28 +248,41 @@ class Seat:
 
     async def _linger(self, scope: trio.CancelScope) -> None:
         now_s = trio.current_time()
-        late_s, kept_s = now_s + LINGER_S, now_s + self._keep_s
+        late_s, kept_s = now_s + LINGER_S, now_s + self._keep_s()
+        if kept_s > now_s and not scope.cancel_called:
+            self._node.kept.add(self._id)
         # If the disk refuses, the task waits in memory.
         with scope, suppress(PortRefused):
             while not scope.cancel_called:
                 self._changed.clear()
                 now_s = trio.current_time()
-                is_kept = now_s < kept_s and not self._is_crowded
-                if await self._give_up(scope, is_late=now_s >= late_s, is_kept=is_kept):
+                if now_s >= kept_s or self._is_crowded or self._sleeps_beyond(kept_s - now_s):
+                    self._node.kept.discard(self._id)
+                if await self._give_up(scope, is_late=now_s >= late_s):
                     return
                 next_s = min((at for at in (late_s, kept_s) if at > now_s), default=math.inf)
                 with trio.move_on_at(next_s):
                     await self._changed.wait()
 
-    @property
     def _keep_s(self) -> float:
-        """The time for which keeping the process costs less than a replay."""
-        is_costly = self._calls > REPLAYED_CALLS_MAX
-        return min(KEEP_FACTOR * self.computed_s, KEEP_S_MAX) if is_costly else 0.0
+        """Return the time for which keeping the process costs less than a replay."""
+        is_costly = self._frames.calls > REPLAYED_CALLS_MAX or (
+            self.computed_s > REPLAYED_S_MAX and _cpu_s(self.pid) > REPLAYED_S_MAX
+        )
+        if not is_costly or len(self._node.kept) >= KEPT_MAX:
+            return 0.0
+        return min(max(KEEP_FACTOR * self.computed_s, KEEP_S_MIN), KEEP_S_MAX)
 
-    async def _give_up(self, scope: trio.CancelScope, *, is_late: bool, is_kept: bool) -> bool:
+    def _sleeps_beyond(self, seconds: float) -> bool:
+        """Return True if nothing can end the guest's wait within this time."""
+        waiting, calls = self._attempt.waiting(), self._attempt.context.calls.values()
+        if waiting is None or waiting.keys:
+            return False
+        return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
+
+    async def _give_up(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
         """Give up what the wait is long enough for; return True if the task is parked."""
-        attempt = self._attempt
+        attempt, is_kept = self._attempt, self._id in self._node.kept
         waiting = attempt.waiting()
         is_long = is_late or (waiting is not None and waiting.is_long)
         if self._may_suspend and not is_kept and (is_long or self._is_crowded):
@@ -272,16 +297,24 @@ class Seat:
             or attempt.context.is_abandoned
         ):
             return False
-        may_leave = waiting.is_open_ended or (is_late and not (is_kept or self.blocks_others))
-        if may_leave and not attempt.has_staged_sql and attempt.park(waiting):
+        may_leave = self._may_leave(waiting, is_late=is_late)
+        is_in_the_way = self._spec.keeps_slots or (
+            self._turn.holds(self._id) and self._turn.is_wanted
+        )
+        if may_leave and (is_in_the_way or not is_kept) and attempt.park(waiting):
             self.session.park()
             return True
-        attempt.rest(waiting)
+        attempt.rest(waiting, stores_read=may_leave)
         return False
+
+    def _may_leave(self, waiting: WaitTerms, *, is_late: bool) -> bool:
+        """Return True if the task may be parked, unless it is kept."""
+        is_due = waiting.is_open_ended or (is_late and not self.blocks_others)
+        return is_due and not self._attempt.has_staged_sql
 
     @property
     def _may_suspend(self) -> bool:
-        return self._frames is not None and not self._attempt.has_staged_sql
+        return self._frames.can_repeat and not self._attempt.has_staged_sql
 
     @property
     def _is_crowded(self) -> bool:
@@ -304,6 +337,7 @@ class Seat:
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None
+            self._node.kept.discard(self._id)
 
     async def _go_on(self) -> None:
         """Get a slot and a process for the answer. Raises WorkerLost, Nondeterministic."""
@@ -323,7 +357,6 @@ class Seat:
             raise WorkerLost(why="the task has ended while it had no process")
 
     async def _replace_process(self) -> None:
-        assert self._frames is not None, "only then a task gives up its process"
         lease = await self._lease_again()
         if lease is None:
             raise WorkerLost(why="no process could be started for its answer")
@@ -331,12 +364,7 @@ class Seat:
         self._node.processes += 1
         if self._is_killed:
             lease.worker.kill()
-        for frame in self._frames:
-            if not isinstance(frame, int):
-                await lease.worker.send(frame)
-            elif _digest(made := await lease.worker.receive()) != frame:
-                number = made.number if isinstance(made, Call) else 0
-                raise Nondeterministic(number, why="it did something else in a new process")
+        await self._frames.repeat(lease.worker)
         self._is_behind = False
 
     # --- the worker -------------------------------------------------------------------------------
@@ -348,20 +376,18 @@ class Seat:
     async def send(self, frame: Frame) -> None:
         if self._lease is None or not (self._spec.command or self._slots.holds(self._id)):
             await self._go_on()
-        if self._frames is not None:
-            self._frames.append(frame)
-            text = frame.result if isinstance(frame, Answer) else ""
-            self._frames_bytes += _FRAME_BYTES + (len(text) if isinstance(text, str) else 0)
-            if self._frames_bytes > FRAMES_BYTES_MAX:
-                self._frames = None
-        await self.process.send(frame)
+        if self._is_killed and self._program is None:  # it may have made further calls ahead
+            raise WorkerLost(why="it was killed")
+        try:
+            await self._frames.send(self.process, frame)
+        except PortRefused as refused:
+            if not self._attempt.context.is_abandoned:
+                raise
+            self.session.expire()
+            raise WorkerLost(why=refused.fault.why) from refused
 
     async def receive(self) -> Frame:
-        frame = await self.process.receive()
-        self._calls += 1
-        if self._frames is not None:
-            self._frames.append(_digest(frame))
-        return frame
+        return await self._frames.receive(self.process)
 
     def kill(self) -> None:
         self._is_killed = True
@@ -375,8 +401,9 @@ class Seat:
         """Do nothing: `leave` gives the process to the pool."""
 
 
-def _digest(frame: Frame) -> int:
-    """Return a number for a call. A guest that finds two calls with the same fools itself."""
-    if isinstance(frame, Call):
-        return hash((frame.number, frame.function, frame.arguments, frame.is_started))
-    return 0
+def _cpu_s(pid: int) -> float:
+    """Return the CPU time of a process, which a busy machine does not lengthen; 0 if it is gone."""
+    try:
+        return time.clock_gettime(~pid << 3 | 2) if pid else 0.0  # as clock_getcpuclockid(3)
+    except OSError:
+        return 0.0

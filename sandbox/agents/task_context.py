@@ -229,6 +229,7 @@ class HostContext:
         self.stopped: str | None = None
         self.deadlines = Deadlines()
         self.processes = 0  # that tasks have
+        self.kept: set[bytes] = set()  # waiting tasks that keep theirs, since a replay costs more
         self._watchers: dict[bytes, set[Callable[[], None]]] = {}
 
     @contextmanager

@@ -31,7 +31,7 @@ class GuestCalls:
         self._task = task
         self._count = 0
         self._started: set[int] = set()  # until they are taken
-        self._arrived: dict[int, str | Fault] = {}
+        self._arrived: dict[int, str | Fault] = {}  # also those that a replay gets ahead
         self._named: set[int] = set()  # by `task.next`
 
     def answer(self, function: str, arguments: tuple[Argument, ...]) -> str | Fault:
@@ -50,9 +50,10 @@ class GuestCalls:
             return sent
         answer = self._wait_answer(sent)
         if function == "task.next" and isinstance(answer, str) and answer:
-            if not answer.isdecimal() or int(answer) not in self._arrived:
+            named = int(answer) if answer.isdecimal() else -1
+            if named not in self._started or named not in self._arrived:
                 raise ProtocolBroken("node", why=f"no answer to call {answer[:20]}")
-            self._named.add(int(answer))
+            self._named.add(named)
         return answer
 
     def _start(self, function: str, listed: str) -> str | Fault:
@@ -88,15 +89,14 @@ class GuestCalls:
         return call.number
 
     def _wait_answer(self, number: int) -> str | Fault:
-        while True:
+        while number not in self._arrived:
             match self._channel.receive():
-                case Answer(answered, result) if answered == number:
-                    return result
-                case Answer(answered, result) if answered in self._started:
+                case Answer(answered, result) if answered >= number or answered in self._started:
                     self._arrived[answered] = result
                 case frame:
                     why = f"{type(frame).__name__} instead of answer {number}"
                     raise ProtocolBroken("node", why=why)
+        return self._arrived.pop(number)
 
 
 def _read_arguments(listed: str, kinds: str) -> tuple[Argument, ...] | None:

@@ -167,6 +167,8 @@ def node(url, shelf):
             + f'[agents.endpoints]\nallowed = ["private GET {url}"]\n'
             + "[agents.approval]\nhttp_fetch = false\nfilesystem = false\n"
         )
+        # With `workers`, a task that asks is parked at once, however many calls it has made.
+        config += config.replace('"clerk"', '"single"') + "[agents.limits]\nworkers = 1\n"
         with world.running(node := world.node(directory, "host", config)):
             node.wait_agents_ready()
             yield node
@@ -176,8 +178,8 @@ def call(node, *arguments, **named):
     return node.process.client.call(*arguments, **named)
 
 
-def sent(node, case):
-    return call(node, tasks.send, "self/clerk", case)["id"]
+def sent(node, case, agent="clerk"):
+    return call(node, tasks.send, f"self/{agent}", case)["id"]
 
 
 def result(node, task_id):
@@ -186,9 +188,9 @@ def result(node, task_id):
     return task["text"] or task["why"]
 
 
-def wait_question(node, task_id):
+def wait_question(node, task_id, agent="clerk"):
     wait_until(lambda: "INPUT" in call(node, tasks.get, task_id)["state"].upper(), "a question")
-    wait_until(lambda: call(node, agents.show, "clerk")["tasks_parked"], "a parked task")
+    wait_until(lambda: call(node, agents.show, agent)["tasks_parked"], "a parked task")
 
 
 def test_each_limit_holds_and_a_replay_gives_the_same(node):
@@ -231,10 +233,10 @@ def test_a_parked_question_runs_out_and_then_takes_no_reply(node):
 )
 def test_a_parked_task_keeps_a_file_that_changes_or_names_it(node, shelf, mib, said):
     (shelf / "a.log").write_bytes(b"x" * (mib << 20))
-    task_id = sent(node, "large_file")
-    wait_question(node, task_id)
+    task_id = sent(node, "large_file", "single")
+    wait_question(node, task_id, "single")
     call(node, tasks.reply, task_id, "/shelf/a.log", wait_s=WAIT_S)
-    wait_question(node, task_id)
+    wait_question(node, task_id, "single")
     (shelf / "a.log").write_bytes(b"y")
     call(node, tasks.reply, task_id, "yes", wait_s=WAIT_S)
     assert re.search(said, result(node, task_id))

@@ -1,0 +1,188 @@
+"""A long task keeps its process, and a replay gets its answers ahead, with all checks."""
+
+import pytest
+import trio
+
+from sandbox.agents import frames, seat
+from sandbox.errors import Fault, FaultCode
+from sandbox.hostcall import Answer
+from sandbox.ports import AttemptInterrupted, AttemptParked
+from tests.sandbox.agents.test_waiting import (  # noqa: F401
+    DAY_MS,
+    FOREVER,
+    Process,
+    World,
+    get,
+    slow_web,
+)
+
+MANY = seat.REPLAYED_CALLS_MAX + 8
+MINUTE_MS = 60_000
+
+
+async def draws(process, count=MANY):
+    return [await process.call("task.random", 8) for _ in range(count)]
+
+
+def looking(looks, beginnings, first=("task.now",)):
+    async def guest(process, number):
+        beginnings.append(number)
+        await process.call(*first)
+        await draws(process)
+        for _ in range(looks):
+            await process.call("task.wait", MINUTE_MS)
+        return "done"
+
+    return guest
+
+
+@pytest.fixture
+def waited_for(monkeypatch):
+    """The calls whose answers had not arrived when they were made."""
+    numbers, take = [], Process.take
+
+    async def noting(process, number):
+        if number not in process._arrived:
+            numbers.append(number)
+        return await take(process, number)
+
+    monkeypatch.setattr(Process, "take", noting)
+    return numbers
+
+
+async def test_one_look_a_minute_needs_one_process(autojump_clock, nursery):
+    beginnings = []
+    world = await World(nursery, looking(200, beginnings)).begin()
+    assert await world.run(1) == (["done"], 200 * 60)
+    assert (beginnings, world.host.kept) == ([1], set())
+
+
+async def test_a_node_keeps_few_processes_and_parks_the_other_tasks(
+    autojump_clock, nursery, monkeypatch
+):
+    monkeypatch.setattr(seat, "KEPT_MAX", 2)
+    world = await World(nursery, looking(1, [])).begin()
+    assert (await world.run(*range(5)))[0] == ["done"] * 2 + [AttemptParked()] * 3
+
+
+async def test_a_task_that_sleeps_for_a_day_is_parked_at_once(autojump_clock, nursery):
+    async def guest(process, _number):
+        await draws(process)
+        return await process.call("task.wait", DAY_MS)
+
+    world = await World(nursery, guest).begin()
+    assert await world.run(1) == ([AttemptParked()], 0)
+
+
+async def test_a_kept_task_is_parked_when_another_wants_its_turn(autojump_clock, nursery):
+    world = await World(nursery, looking(1, [], ("journal.read", "", 1))).begin()
+    assert await world.run(1, 2) == ([AttemptParked(), "done"], 60)
+
+
+async def test_a_kept_task_has_its_files_after_a_restart(
+    autojump_clock, nursery, tmp_path, monkeypatch
+):
+    async def at_once(_self, function):
+        return function()
+
+    async def stop():
+        await trio.sleep(1)
+        world.supervisor.stop_now()
+
+    monkeypatch.setattr("sandbox.agents.open_call.OpenHostCall.in_thread", at_once)
+    (tmp_path / "note").write_text("old" * 1_000)
+    guest = looking(1, [], ("filesystem.read-file", f"/{tmp_path.name}/note"))
+    world = await World(nursery, guest).begin(filesystem_allowed=(str(tmp_path),))
+    world.kill_all = lambda: None
+    nursery.start_soon(stop)
+    assert await world.run(1) == ([AttemptInterrupted("the node stops")], 1)
+    (tmp_path / "note").write_text("new" * 1_000)
+    again = await World(nursery, guest, world.node).begin(filesystem_allowed=(str(tmp_path),))
+    assert (await again.run(1))[0] == ["done"]
+
+
+async def parked_after(nursery, steps):
+    """Return the world of a task that has taken `steps`, and whose sleep behind them is over."""
+
+    async def guest(process, _number):
+        seen = await steps(process)
+        await process.call("task.wait", DAY_MS)
+        await process.call("task.progress", "woken")
+        return repr(seen)
+
+    world = await World(nursery, guest).begin()
+    assert (await world.run(1))[0] == [AttemptParked()]
+    await trio.sleep(DAY_MS / 1_000)
+    return world
+
+
+async def test_a_replay_waits_for_few_answers(autojump_clock, nursery, waited_for, slow_web):  # noqa: F811
+    seen = []
+
+    async def steps(process):
+        seen.append(await draws(process, 100))
+        for seconds in (2, 1):
+            process.start(*get(seconds))
+        for _ in range(2):
+            seen[-1].append(await process.take(int(await process.call("task.next", FOREVER))))
+        seen[-1] += await draws(process, 100)
+        return seen[-1]
+
+    world = await parked_after(nursery, steps)
+    waited_for.clear()
+    assert (await world.run(1))[0] == [repr(seen[0])]
+    assert waited_for == [*range(0, 204, frames.AHEAD_MAX + 1), 204, 205]
+    assert slow_web == ["2", "1"]
+
+
+async def test_a_new_process_of_a_waiting_task_waits_for_few_answers(
+    autojump_clock, nursery, waited_for
+):
+    async def guest(process, _number):
+        seen.append(await draws(process, 10))
+        process.start(*get(1))
+        await process.take(int(await process.call("task.next", FOREVER)))
+        await process.call(*get(20))
+        return "done"
+
+    seen = []
+    world = await World(nursery, guest).begin()
+    assert await world.run(1) == (["done"], 21)
+    assert seen[0] == seen[1]
+    assert waited_for[-3:] == [12, 0, 12]
+
+
+async def test_a_guest_that_runs_ahead_with_another_call_does_nothing(autojump_clock, nursery):
+    sizes = [8, 9]
+
+    async def steps(process):
+        await draws(process, 5)
+        await process.call("task.random", sizes.pop())
+        await draws(process, 5)
+
+    world = await parked_after(nursery, steps)
+    (outcome,), _ = await world.run(1)
+    assert (outcome.code, world.node.state.progress) == ("nondeterministic", [])
+
+
+@pytest.mark.parametrize("what", ["label", "stop"])
+async def test_a_guest_that_is_ahead_of_a_refusal_does_nothing(
+    autojump_clock, nursery, monkeypatch, what
+):
+    def labelled(call, answer):
+        if call.number == 3 and what == "stop":
+            world.supervisor.agent(call.task.agent).stop("by its owner")
+        elif call.number == 3:
+            return Fault(FaultCode.UNKNOWN, "its label cannot be stored")
+        return answer
+
+    world = await parked_after(nursery, draws)
+    monkeypatch.setattr("sandbox.agents.open_call.OpenHostCall.labelled", labelled)
+    (outcome,), _ = await world.run(1)
+    assert outcome.code == {"label": "unknown", "stop": "agent-stopped"}[what]
+    assert world.node.state.progress == []
+
+
+def test_few_large_answers_are_sent_ahead():
+    answers = (Answer(number, "x" * (frames.AHEAD_BYTES // 2)) for number in range(9))
+    assert len(frames.first_few(answers)) == 2
