@@ -40,7 +40,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     with ExitStack() as running:
         promises: Sequence[Promise] = PROMISES
         if options.peers:
-            promises = real_work.promises(real_work.Rig(running, options.long or 1.0))
+            rig = real_work.Rig(running, options.long or 1.0, options.only or ())
+            promises = real_work.promises(rig)
         elif options.long:
             promises = (
                 *distance.promises(options.long),

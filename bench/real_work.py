@@ -14,21 +14,25 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from pathlib import Path
 from typing import NamedTuple
 
 from akshi_mesh.client import Client
+from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
+from bench import sleeps
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import process_tree, pss_mb, temporary_directory, tree_cpu_s, tree_sum
 from bench.peers import contest, model
+from bench.peers.orders import TEXT
 from sandbox.runtimes.python.source import LIBRARIES
 from testnet.processes import NodeProcess, Testnet
+from testnet.processes import agent as example_agent
 
 AGENTS = Path(__file__).with_name("agents")
-PYTHON_AGENTS = ("prompter", "gatherer", "streamer", "asker", "plain", "importer")
+PYTHON_AGENTS = ("prompter", "gatherer", "streamer", "asker", "plain", "importer", "stepper")
 NATIVE_AGENTS = ("native_prompter", "native_gatherer")
 REAL_LIBRARIES = ("requests==2.34.2", "beautifulsoup4")
 WAIT = "wait 2"
@@ -36,6 +40,7 @@ SENDERS = 8  # threads; with more, the client would measure itself
 WAIT_S = 300.0
 IDLE_S = 10.0
 SHORT_TASKS = 50
+ECHO_TURNS = 8  # of `SHORT_TASKS` for each of the two agents
 
 
 class _Many(NamedTuple):
@@ -55,16 +60,26 @@ class _Waiting(NamedTuple):
 class Rig:
     """Two nodes with the agents of `bench/agents`, and the other contestants."""
 
-    def __init__(self, running: ExitStack, scale: float) -> None:
+    def __init__(self, running: ExitStack, scale: float, only: Sequence[str] = ()) -> None:
         self.scale = scale
         url = os.environ[model.URL_VARIABLE] = running.enter_context(_model())
         folder = running.enter_context(temporary_directory())
         here = NodeProcess.create("here", folder / "here", "")
-        there = NodeProcess.create("there", folder / "there", _config(folder / "agents", url))
+        routes = '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
+        routes += f'base_url = "{url}"\n'
+        there = NodeProcess.create("there", folder / "there", routes + _agents(folder / "agents"))
         running.enter_context(Testnet([here, there]).running())
         there.client.call(trust.add, here.did, caps=["inference"])
         assert there.process is not None, "it runs"
+        assert here.process is not None, "it runs"
         self._home, self._pid, self.client = here.home, there.process.pid, here.client
+        self._sender_pid = here.process.pid
+        for name in (*PYTHON_AGENTS, "echo"):  # so that no agent starts during a measurement
+            while there.client.call(agents.show, name)["state"] == "starting":
+                time.sleep(0.1)
+        self.sleeps: Callable[[], Sample] | None = None
+        if not only or "sleeps_100" in only:
+            self.sleeps = running.enter_context(sleeps.under_way(routes, int(100 * scale)))
         self.many = cache(self._many)
         self.of_others = cache(self._of_others)
 
@@ -79,6 +94,22 @@ class Rig:
         """Return the CPU time of a task that returns its text, on the node of the agent."""
         self.client.ask(f"there/{agent}", "hello")
         return self._cpu_s_of(lambda: self.client.ask(f"there/{agent}", "hello"), SHORT_TASKS)
+
+    def echoes(self) -> Sample:
+        """Measure the CPU time of an echo in Python, with both nodes; yardstick: one in Zig."""
+        pids, took_s = (self._sender_pid, self._pid), {"plain": 0.0, "echo": 0.0}
+        turns = max(1, round(ECHO_TURNS * self.scale))
+        for name in [*took_s] * turns:
+            ask = partial(self.client.ask, f"there/{name}", TEXT)
+            ask()
+            took_s[name] += self._cpu_s_of(ask, SHORT_TASKS, pids) / turns
+        return Sample(1e3 * took_s["plain"], 1e3 * took_s["echo"])
+
+    def questions_cpu_s(self, count: int, times: int) -> float:
+        """Return the CPU time of a task that asks its model and its sender `count` times."""
+        ask = partial(self.client.ask, "there/stepper", on_question=lambda _: "yes")
+        ask("ask 1")
+        return self._cpu_s_of(partial(ask, f"ask {count}"), times)
 
     def first_token(self) -> Sample:
         """Measure when the first piece of an answer of 4 s arrives; yardstick: its end."""
@@ -140,12 +171,14 @@ class Rig:
             shares = pool.map(share, (range(first, count, SENDERS) for first in range(SENDERS)))
             return [one for ids in shares for one in ids]
 
-    def _cpu_s_of(self, work: Callable[[], object], times: int) -> float:
-        before_s = tree_cpu_s(self._pid)
+    def _cpu_s_of(self, work: Callable[[], object], times: int, pids: Sequence[int] = ()) -> float:
+        """Return the CPU time of `work` in these nodes; by default, in that of the agents."""
+        pids = pids or [self._pid]
+        before_s = sum(map(tree_cpu_s, pids))
         for _ in range(times):
             work()
         time.sleep(0.2)  # the time of a process counts for its parent when it is reaped
-        return (tree_cpu_s(self._pid) - before_s) / times
+        return (sum(map(tree_cpu_s, pids)) - before_s) / times
 
 
 def promises(rig: Rig) -> tuple[Promise, ...]:
@@ -158,6 +191,16 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
 
     def dbos(count: int) -> Callable[[], Sample]:
         return lambda: Sample(rig.of_others("dbos", count), rig.of_others("a2a", count))
+
+    def beside_dbos() -> Sample:
+        return Sample(yardstick=rig.of_others("dbos", 1_000), value=rig.many("prompter", 1_000)[0])
+
+    def questions() -> Sample:
+        return Sample(rig.questions_cpu_s(150, 1), rig.questions_cpu_s(15, 3))
+
+    def slept() -> Sample:
+        assert rig.sleeps is not None, "its key was asked for"
+        return rig.sleeps()
 
     def gathered(agent: str) -> Callable[[], Sample]:
         return lambda: Sample(rig.timed(agent, "10"), rig.timed(agent, "1"))
@@ -173,16 +216,20 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
         Promise("tasks_200_dbos", "s", NO_GOAL, NO_GOAL, dbos(200)),
         Promise("tasks_1000", "s", 3, 2.5, many("prompter", 1_000)),
         Promise("tasks_1000_dbos", "s", NO_GOAL, NO_GOAL, dbos(1_000)),
+        Promise("tasks_1000_vs_dbos", "s", 0.85, 0.5, beside_dbos),
         Promise("tasks_1000_mb", "MB", 1_500, 500, lambda: Sample(rig.many("prompter", 1_000)[1])),
         Promise("native_tasks_200", "s", 2.5, 1.3, many("native_prompter", 200)),
         Promise("gathered_10", "s", 1.5, 1.1, gathered("gatherer")),
         Promise("native_gathered_10", "s", 1.5, 1.1, gathered("native_gatherer")),
         Promise("cpu_with_imports", "ms", 1.5, 1.1, imports),
+        Promise("python_echo_cpu", "ms", 2.5, 1.5, rig.echoes),
+        Promise("questions_150", "s", 15, 10, questions),
         Promise("first_token", "s", 0.1, 0.03, rig.first_token),
         Promise("waiting_more_mb", "MB", 10, 2, lambda: Sample(rig.waiting.more_mb)),
         Promise("waiting_processes", "", 0, 0, lambda: Sample(rig.waiting.more_processes)),
         Promise("waiting_idle_cores", "", 0.01, 0.002, lambda: Sample(rig.waiting.idle_cores)),
         Promise("waking_cpu", "ms", 3, 1.5, waking),
+        Promise("sleeps_100", "s", 15, 10, slept),  # last: it takes 500 s from the start
     )
 
 
@@ -194,9 +241,9 @@ def _model() -> Iterator[str]:
         yield server.stdout.readline().decode().strip()
 
 
-def _config(folder: Path, url: str) -> str:
-    """Copy each agent into a folder of its own, and return the runtime.toml of their node."""
-    text = f'[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\nbase_url = "{url}"\n'
+def _agents(folder: Path) -> str:
+    """Copy each agent into a folder of its own, and return their part of runtime.toml."""
+    text = example_agent("echo")
     for name in (*PYTHON_AGENTS, *NATIVE_AGENTS):
         (folder / name).mkdir(parents=True)
         source = folder / name / "agent.py"
