@@ -6,18 +6,16 @@ after the guest has stopped.
 """
 
 import re
-from collections.abc import Callable
 from typing import Final
 
 import wasmtime
 from wasmtime import WasmtimeError, component
-from wasmtime.component import _enter
 
 from sandbox.errors import Fault, FaultCode
 from sandbox.formats.component import CORE_MAGIC
 from sandbox.hostcall import TEXT_BYTES_MAX, AttemptLimits, Faulted, FaultKind, GuestReturned, Run
 from sandbox.rules.headway import Headway
-from sandbox.worker import contract, settings
+from sandbox.worker import border, contract, settings
 from sandbox.worker.calls import Argument, GuestCalls
 from sandbox.worker.channel import Channel
 from sandbox.worker.compose import complete
@@ -57,6 +55,7 @@ class WasmEngine:
         self.engine = wasmtime.Engine(configuration)
         self._linker = component.Linker(self.engine)
         self._attempt: _GuestRun | None = None
+        self._imports: list[object] = []  # wasmtime has only their addresses
         with self._linker.root() as root:
             # This interface has only types; guests import it but call nothing.
             with root.add_instance(contract.import_name("types")):
@@ -64,9 +63,8 @@ class WasmEngine:
             for interface in (*contract.INTERFACES, "end"):
                 with root.add_instance(contract.import_name(interface)) as linked:
                     for name in contract.SIGNATURES:
-                        owner, _, member = name.partition(".")
-                        if owner == interface:
-                            linked.add_func(member, self._import(name))
+                        if name.partition(".")[0] == interface:
+                            self._imports.append(border.link(linked, name, self._answer))
 
     def load(self, compiled: bytes, channel: Channel) -> "Guest":
         """Return a guest from compiled code.
@@ -94,23 +92,17 @@ class WasmEngine:
         contract.check(compiled, self.engine)
         return bytes(compiled.serialize())
 
-    def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> object:
+    def run(self, attempt: "_GuestRun", loaded: component.Component, task: str) -> tuple[bool, str]:
         """Instantiate the component in the attempt's store, and call its `run`."""
         self._attempt = attempt
-        # Clear the exception of an earlier conversion, which does not belong to this attempt.
-        _enter.LAST_EXCEPTION = None
         instance = self._linker.instantiate(attempt.store, loaded)
         function = instance.get_func(attempt.store, "run")
         assert function is not None, "the contract was checked when it was loaded"
-        return function(attempt.store, task)
+        return border.call_run(function, attempt.store, task)
 
-    def _import(self, name: str) -> Callable[..., object]:
-        def linked(_store: object, *arguments: Argument) -> object:
-            attempt = self._attempt
-            assert attempt is not None, "a guest without an attempt"
-            return attempt.call(name, arguments)
-
-        return linked
+    def _answer(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
+        assert self._attempt is not None, "a guest without an attempt"
+        return self._attempt.call(name, arguments)
 
 
 class _GuestRun:
@@ -134,11 +126,11 @@ class _GuestRun:
         self.warned = ""  # the last warning in its log, which often explains a trap
         self._calls = calls
 
-    def call(self, name: str, arguments: tuple[Argument, ...]) -> object:
+    def call(self, name: str, arguments: tuple[Argument, ...]) -> str | Fault:
         """Send one host call and return its answer. Never raises, because wasm is the caller."""
         try:
             if self.ended is not None:  # a guest without fuel runs on to its next branch
-                return _record(Fault(FaultCode.CANCELLED, "the task has ended"))
+                return Fault(FaultCode.CANCELLED, "the task has ended")
             if name in contract.END_FUNCTIONS:
                 (text,) = arguments
                 assert isinstance(text, str), "the contract was checked"
@@ -154,11 +146,11 @@ class _GuestRun:
             if is_alive and self._headway and self._headway.is_made(name, arguments, result):
                 self._fuel_before = self.fuel_used
                 self.store.set_fuel(self._fuel)
-            return result if isinstance(result, str) else _record(result)
+            return result
         except BaseException as failure:  # raised by Guest.run
             self.failure = failure
             self.store.set_fuel(0)
-            return _record(Fault(FaultCode.UNAVAILABLE, "the worker is ending"))
+            return Fault(FaultCode.UNAVAILABLE, "the worker is ending")
 
     @property
     def fuel_used(self) -> int:
@@ -216,9 +208,7 @@ class Guest:
         if attempt.failure is not None:
             raise attempt.failure
         if attempt.ended is None:
-            assert isinstance(result, component.Variant), "both arms are text, so it is tagged"
-            assert isinstance(result.payload, str)
-            attempt.ended = GuestReturned(result.tag == "ok", result.payload, attempt.fuel_used)
+            attempt.ended = GuestReturned(*result, attempt.fuel_used)
         text, most = attempt.ended.text, self._text_bytes_max
         if most is not None and (len(text) > most or len(text.encode()) > most):
             return Faulted(FaultKind.TOO_LONG, "the answer is over 1 MiB")
@@ -251,9 +241,3 @@ def _fault(error: WasmtimeError | MemoryError, *, fuel_left: int) -> Faulted:
 def _last_line(error: WasmtimeError) -> str:
     lines = [line.strip() for line in str(error).splitlines() if line.strip()]
     return lines[-1].removeprefix("wasm trap: ") if lines else "no reason given"
-
-
-def _record(fault: Fault) -> component.Record:
-    record = component.Record()
-    vars(record).update(code=str(fault.code), why=fault.why)
-    return record

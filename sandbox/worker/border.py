@@ -1,0 +1,114 @@
+"""Pass texts and numbers between wasmtime's C interface and Python.
+
+wasmtime-py looks up the type of each value anew, and makes a ctypes class for each length of a
+text. That is most of a host call, and in a fork it copies 150 pages. Our contract has few types,
+which `contract.check` has proven for each import and for `run`. Only faults take the long way.
+"""
+
+import ctypes
+from collections.abc import Callable
+from ctypes import byref
+from typing import Any, Final
+
+import wasmtime
+from wasmtime import WasmtimeError, component
+from wasmtime import _ffi as ffi
+from wasmtime.component import _enter
+
+from sandbox.errors import Fault
+
+_STRING: Final = ffi.WASMTIME_COMPONENT_STRING.value
+_RESULT: Final = ffi.WASMTIME_COMPONENT_RESULT.value
+_NO_FINALIZER: Final = ctypes.CFUNCTYPE(None, ctypes.c_void_p)()
+
+Answerer = Callable[[str, tuple[str | int, ...]], str | Fault]
+
+
+def link(instance: component.LinkerInstance, name: str, answer: Answerer) -> object:
+    """Let `answer` serve the import `name`, such as "task.log"; keep the result while it may."""
+
+    def called(
+        _data: object, context: Any, kind: Any, values: Any, count: int, results: Any, _one: int
+    ) -> Any:
+        try:
+            result = answer(name, tuple(_taken(values[at]) for at in range(count)))
+            if isinstance(result, str):
+                _write_ok(results[0], result)
+                return 0
+        except Exception as failure:  # such as a text too long for the memory
+            return _enter.catch_exceptions(context, _raiser(failure))
+        return _enter.catch_exceptions(context, _fault_writer(kind, results, result))
+
+    callback = ffi.wasmtime_component_func_callback_t(called)
+    member = name.partition(".")[2].encode()
+    error = ffi.wasmtime_component_linker_instance_add_func(
+        instance.ptr(), member, len(member), callback, None, _NO_FINALIZER
+    )
+    if error:
+        raise WasmtimeError._from_ptr(error)
+    return callback
+
+
+def call_run(function: component.Func, store: wasmtime.Store, text: str) -> tuple[bool, str]:
+    """Call a guest's `run`; return whether it has succeeded, and its text.
+
+    Raises:
+        WasmtimeError: the guest has trapped.
+        MemoryError: a text is too long.
+    """
+    argument, returned = _string(text), ffi.wasmtime_component_val_t()
+    # Clear the exception of an earlier conversion, which does not belong to this call.
+    _enter.LAST_EXCEPTION = None
+    try:
+        _enter.enter_wasm(
+            lambda: ffi.wasmtime_component_func_call(
+                byref(function._func), store._context(), byref(argument), 1, byref(returned), 1
+            )
+        )
+        result = returned.of.result
+        return result.is_ok, str(_taken(result.val[0]))
+    finally:
+        ffi.wasmtime_component_val_delete(byref(argument))
+        ffi.wasmtime_component_val_delete(byref(returned))
+
+
+def _taken(value: Any) -> str | int:
+    """Return a text or a number, and free the copy of the text that wasmtime has made."""
+    if value.kind != _STRING:
+        return int(value.of.u32)
+    string = value.of.string
+    text = ctypes.string_at(string.data, string.size).decode()
+    ffi.wasm_byte_vec_delete(byref(string))
+    return text
+
+
+def _string(text: str) -> Any:
+    value, data = ffi.wasmtime_component_val_t(_STRING), text.encode()
+    string = value.of.string
+    ffi.wasm_byte_vec_new_uninitialized(byref(string), len(data))
+    ctypes.memmove(string.data, data, len(data))
+    return value
+
+
+def _write_ok(value: Any, text: str) -> None:
+    payload = ffi.wasmtime_component_val_new(byref(_string(text)))
+    result = value.of.result
+    value.kind, result.is_ok, result.val = _RESULT, True, payload
+
+
+def _fault_writer(kind: Any, results: Any, fault: Fault) -> Callable[[Any], None]:
+    def write(store: Any) -> None:
+        record = component.Record()
+        vars(record).update(code=str(fault.code), why=fault.why)
+        with component.FuncType._from_ptr(kind, owner=store) as function:
+            assert function.result is not None, "the contract was checked"
+            function.result.convert_to_c(store, record, results)
+
+    return write
+
+
+def _raiser(failure: Exception) -> Callable[[Any], None]:
+    def raise_(_store: Any) -> None:
+        raise failure
+
+    return raise_
