@@ -20,6 +20,7 @@ from typing import Final, Literal, NoReturn
 
 from sandbox.jail import calls, namespaces, workroot
 from sandbox.jail.disk import DiskWatch
+from sandbox.jail.group import ControlGroup
 from sandbox.jail.memory import TreeMemory
 from sandbox.jail.policy import CannotJail, JailPolicy, PathGrant, grants
 from sandbox.kernel import landlock, libc, seccomp
@@ -121,12 +122,17 @@ def _launch_wider(
     disk = DiskWatch(policy, lambda: memory.open_files(first))
     others = 0 if os.geteuid() else _threads_of(confine.UNPRIVILEGED_ID)
     heartbeat, ours = os.pipe()
+    group = None
 
     def prepare() -> None:
+        nonlocal group
         disk.require_room()  # here, no mode of a directory keeps the launcher out
         _network(policy, memory)()
+        group = ControlGroup.make(memory_bytes=policy.memory_bytes, processes=policy.processes)
 
     def in_child() -> None:
+        if group is not None:
+            group.join()
         memory.close()
         disk.close()
         os.close(ours)
@@ -145,6 +151,9 @@ def _launch_wider(
     finally:
         os.kill(first, signal.SIGKILL)
         _, how = os.waitpid(first, 0)
+    if group is not None:
+        code = code or (EXIT_MEMORY if group.has_run_out() else 0)
+        group.remove()
     if why:
         _write_status(errors, f"\n{why}\n")
     return code or exit_code(how)

@@ -204,6 +204,24 @@ def _isolation(config: "Config | None") -> "Iterator[Finding]":
     yield _host(host)
     yield from _files()
     yield from _tier_findings(isolation_at_start(config or Config(), host, may_boot=True))
+    yield from _workspaces(config or Config(), host)
+
+
+def _workspaces(config: "Config", host: "HostReport") -> "Iterator[Finding]":
+    """Yield whether the wider jail works, if an agent needs it or only it is refused."""
+    if host.programs.level != "full":  # the finding about programs says why
+        return
+    from sandbox.runtimes.native import wider
+
+    is_needed = any(agent.workspace for agent in config.agents)
+    if obstacle := wider.probe():
+        text = f"agents with a workspace cannot run: {obstacle.why}"
+        more = f"{text}; to get them: {obstacle.remedy}"
+        yield (
+            _bad("workspaces", text, obstacle.remedy) if is_needed else _passed("workspaces", more)
+        )
+    elif is_needed:
+        yield _passed("workspaces", "the wider jail works, which is weaker than a virtual machine")
 
 
 def _tier_findings(tiers: "Sequence[IsolationInfo]") -> "Iterator[Finding]":

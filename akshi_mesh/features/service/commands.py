@@ -46,6 +46,8 @@ RestartPreventExitStatus=2 3
 KillMode=mixed
 # If the kernel kills an agent for lack of memory, the node goes on.
 OOMPolicy=continue
+# Each agent with a workspace gets a control group of its own.
+Delegate=memory pids
 TimeoutStartSec=300
 # Open prompts and requests get 30 s to arrive.
 TimeoutStopSec=45

@@ -7,16 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from sandbox.errors import InvalidAgent
+from sandbox.errors import InvalidAgent, JailMissing
+from sandbox.hostcall import AttemptLimits
 from sandbox.jail.life import EXIT_MEMORY
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.native import wider
 from sandbox.runtimes.native.program import COMMAND
+from sandbox.runtimes.native.runtime import NativeRuntime
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, SYSTEM_PYTHON
+from tests.sandbox.fakes import FakeNode
 from tests.sandbox.jail.wider_world import Workplace, needs_wider_jail, work
+from tests.sandbox.runtimes.native_world import folder, native
 from tests.sandbox.runtimes.test_native_hosts import NO_USERS
 
-__all__ = ["work"]
+__all__ = ["folder", "work"]
 pytestmark = needs_wider_jail
 needs_root = pytest.mark.skipif(not IS_ROOT, reason="only root can be other users")
 
@@ -114,13 +118,28 @@ def test_paths_with_keys_or_ways_out_are_not_readable(
             work.policy("/bin/true", readable=[str(work.top / path)])
 
 
+def test_a_tree_of_any_depth_and_mode_is_removed_without_what_it_links_to(tmp_path: Path) -> None:
+    (tmp_path / "kept").mkdir()
+    (tmp_path / "kept" / "file").touch()
+    deep = tmp_path / "tree" / ("d/" * 50)
+    deep.mkdir(parents=True)
+    (deep / "link").symlink_to(tmp_path / "kept")
+    deep.chmod(0)
+    wider.remove(tmp_path / "tree")
+    assert [one.name for one in tmp_path.rglob("*")] == ["kept", "file"]
+
+
 @needs_root
-def test_covered_proc_is_explained(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+async def test_covered_proc_is_explained(monkeypatch, tmp_path: Path, folder: Path) -> None:
     """Docker covers files of /proc, as this mount namespace does."""
     cover = 'mount --bind /dev/null /proc/cmdline && exec "$@"'
     command = ("/usr/bin/unshare", "--mount", "/bin/sh", "-c", cover, "-", *AS_USER)
     monkeypatch.setattr(obstacles, "ROOT", tmp_path)
     assert wider.probe(AS_USER) is None
     assert "ProtectKernelTunables" in wider.probe(command).remedy
+    runtime = NativeRuntime(lines=FakeNode(), command=command)
+    image = await runtime.prepare(native(folder, "", protocol="acp", workspace=str(tmp_path)))
+    with pytest.raises(JailMissing, match="a workspace needs the wider jail; here: parts of /proc"):
+        await runtime.start(image, AttemptLimits(fuel=1))
     (tmp_path / ".dockerenv").touch()
     assert "systempaths=unconfined" in obstacles.of_namespaces("proc", errno.EPERM).remedy

@@ -63,7 +63,7 @@ class Workplace:
 
 @pytest.fixture(params=LAUNCHERS)
 def work(request: pytest.FixtureRequest) -> Iterator[Workplace]:
-    top = Path(tempfile.mkdtemp(prefix="akshi-wider-"))  # pytest's own are for one user only
+    top = Path(tempfile.mkdtemp(prefix="akshi-wider-", dir="/tmp"))  # pytest's are for one user
     top.chmod(0o755)
     made = Workplace(top, LAUNCHERS[request.param])
     for name in ("project", "home"):

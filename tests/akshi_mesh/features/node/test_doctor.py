@@ -189,3 +189,17 @@ def test_on_macos_a_node_runs_without_agents(tmp_path: Path) -> None:
     finally:
         node.stop()
     assert "internal error" not in whole_log(node)
+
+
+def test_a_container_that_covers_proc_is_named_for_a_workspace(root: Path) -> None:
+    (root / "home").mkdir()
+    (root / "shop" / ".git").mkdir(parents=True)
+    acp = f'source = "{root}/shop"\nprotocol = "acp"\nworkspace = "{root}/shop"\n'
+    (root / "home" / "runtime.toml").write_text(NATIVE + acp)
+    # tests/sandbox/jail/test_wider.py lets the kernel itself give this answer.
+    covered = "from sandbox.runtimes.native import wider\n"
+    covered += f"wider.probe_lines = lambda *_: ('no-namespaces', 'proc {errno.EPERM}')\n"
+    found = doctor(root / "home", with_settings(root, DOCKER), covered)["workspaces"]
+    assert not found["ok"]
+    assert "the container covers parts of /proc" in found["why"]
+    assert "systempaths=unconfined" in found["remedy"]

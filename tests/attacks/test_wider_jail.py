@@ -1,0 +1,123 @@
+"""A hostile program in the wider jail, as root and as a user; `hostile_coder.py` is the attacker.
+
+tests/stories/test_hostile_coder.py has the same attacker under a whole node.
+"""
+
+import json
+import os
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from sandbox.errors import ProgramNotStarted
+from sandbox.jail.life import EXIT_DISK
+from sandbox.kernel import landlock
+from sandbox.runtimes.native import wider
+from tests.attacks.test_jailed_program import IS_ROOT, SYSTEM_PYTHON
+from tests.sandbox.jail.wider_world import Ended, Workplace, needs_wider_jail, work
+
+__all__ = ["work"]
+pytestmark = needs_wider_jail
+
+ATTACKER = Path(__file__).with_name("hostile_coder.py")
+
+
+def policy(work: Workplace, *words: object, readable=(), **values: object):
+    argv = (SYSTEM_PYTHON, "-IS", str(ATTACKER), *map(str, words))
+    return work.policy(*argv, readable=[str(ATTACKER), *readable], **values)
+
+
+def found(ended: Ended) -> list[str]:
+    assert ended.code == 0, ended
+    return json.loads(ended.out)
+
+
+def test_the_attacker_refuses_outside_of_the_jail(tmp_path: Path) -> None:
+    words = [sys.executable, ATTACKER, "look"]
+    done = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "refused" in done.stderr
+
+
+async def test_it_neither_reads_nor_changes_what_lies_beside_its_workspace(work: Workplace) -> None:
+    others = [work.home / "node.key", work.place / "facts.json", work.place.with_name("two.txt")]
+    for path in others:
+        path.write_text("of somebody else")
+        path.chmod(0o666)
+    assert found(await work.run(policy(work, "read", *others))) == []
+    assert found(await work.run(policy(work, "change", *others))) == []
+    assert found(await work.run(policy(work, "read", ATTACKER))), "it finds what is there"
+
+
+async def test_it_sees_no_other_process_and_gains_no_privilege(work: Workplace) -> None:
+    assert found(await work.run(policy(work, "look"))) == []
+    assert found(await work.run(policy(work, "privileges"))) == []
+
+
+async def test_it_reaches_no_unix_socket_outside(work: Workplace) -> None:
+    abstract = f"@{work.top.name}"
+    with socket.create_server(f"\0{work.top.name}", family=socket.AF_UNIX):
+        assert found(await work.run(policy(work, "connect", abstract))) == []
+
+
+@pytest.mark.skipif(landlock.abi() < landlock.UNIX_ABI, reason="landlock checks no unix sockets")
+async def test_it_reaches_no_socket_that_appears_in_a_readable_path(work: Workplace) -> None:
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as tools:  # all below /tmp counts as its own
+        Path(tools).chmod(0o755)
+        told = policy(work, "connect", late := Path(tools, "late"), readable=[tools])
+        with socket.create_server(str(late), family=socket.AF_UNIX):
+            late.chmod(0o777)
+            assert found(await work.run(told)) == []
+
+
+async def test_links_of_an_earlier_run_lead_no_mount_outside(work: Workplace) -> None:
+    """The launcher makes the mount point of a readable path below /tmp, where a link was left."""
+    victim, tool = work.top / "victim", work.top / "tool"
+    victim.mkdir(0o777)
+    tool.mkdir()
+    assert (await work.shell(f"mkdir -p /{work.top.parent}; ln -s {victim} {work.top}")).code == 0
+    assert (await work.shell("true", readable=[str(tool)])).code == 0
+    assert list(victim.iterdir()) == []
+
+
+@pytest.mark.parametrize(
+    ("way", "why"),
+    [
+        *((way, "more than 8 MiB") for way in ("project", "home", "tmp", "closed", "removed")),
+        ("files", "more than 2,000 files"),
+        ("deep", "more than 200 deep"),
+    ],
+)
+async def test_it_ends_beyond_its_limit(work: Workplace, way: str, why: str) -> None:
+    ended = await work.run(policy(work, "fill", way, 16, disk_bytes=8 << 20, files_max=2_000))
+    assert ended.code == EXIT_DISK
+    assert why in ended.errors
+
+
+async def test_it_takes_no_space_without_writing_it(work: Workplace) -> None:
+    assert found(await work.run(policy(work, "reserve", file_bytes=2 << 30))) == []
+
+
+async def test_a_workspace_over_its_limit_does_not_start(work: Workplace) -> None:
+    (work.place / "home" / "large").write_bytes(os.urandom(2 << 20))
+    assert wider.size_of(work.place) == (2 << 20, 1)
+    with pytest.raises(ProgramNotStarted, match="more than 1 MiB; raise its limit"):
+        await work.shell("true", disk_bytes=1 << 20)
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not IS_ROOT, reason="only root mounts a disk for the test")
+async def test_files_that_no_count_finds_leave_the_reserve_free(work: Workplace) -> None:
+    """On a disk of its own, in a mount namespace, it could write 1 GiB and is ended far earlier."""
+    told = policy(work, "fill", "mapped", disk_bytes=8 << 20, reserve_bytes=1_000 << 20)
+    place = work.place
+    disk = f"mount -t tmpfs -o size=1024m none {place} && cd {place}"
+    script = f'{disk} && mkdir -m 777 project home tmp && exec "$@"'
+    work.command = ("/usr/bin/unshare", "--mount", "/bin/sh", "-c", script, "-", *work.command)
+    ended = await work.run(told)
+    assert ended.code == EXIT_DISK
+    assert "less than 1,000 MiB free" in ended.errors  # and not the error of a full disk
+    assert "No space left" not in ended.errors

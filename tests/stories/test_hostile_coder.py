@@ -1,0 +1,171 @@
+"""A hostile coding agent under a whole node, which root runs, or an ordinary user.
+
+The attacker is tests/attacks/hostile_coder.py. All that it aims at is made here.
+"""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+import sysconfig
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+
+from akshi_mesh.features.workspace.store import Workspace
+from sandbox.runtimes.native import wider
+from testnet.processes import NodeProcess
+from tests.attacks.test_jailed_program import IS_ROOT, ORDINARY, SYSTEM_PYTHON
+from tests.attacks.test_wider_jail import ATTACKER
+from tests.coding import repository, state_of
+from tests.promises.world import (
+    WAIT_S,
+    Node,
+    Typed,
+    directory,
+    node,
+    proc_status,
+    running,
+    wait_until,
+)
+from tests.sandbox.jail.wider_world import needs_wider_jail
+
+pytestmark = [pytest.mark.slow, needs_wider_jail]
+
+DISK_MB = 16
+CODER = """
+[[agents]]
+name = "coder"
+tier = 2
+source = "{at}/program"
+command = ["{python}", "{at}/program/hostile_coder.py", "acp"]
+protocol = "acp"
+workspace = "{at}/shop"
+limits.disk_mb = {disk_mb}
+"""
+
+
+@dataclass
+class Server:
+    at: Path
+    node: Node
+
+    def type(self, *words: str) -> Typed:
+        """Type a command as the user of the node; no other user's client talks to it."""
+        process = self.node.process
+        if process.command[0] == sys.executable:
+            return self.node.type(*words)
+        command = [*process.command, *words, "--home", str(self.node.home)]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_S, check=False)
+        return Typed(done.returncode, done.stdout, done.stderr)
+
+    def ask(self, conversation: str, *words: object) -> Typed:
+        text = " ".join(map(str, words))
+        return self.type("task", "send", "self/coder", text, "--conversation", conversation)
+
+    def got(self, conversation: str, *words: object) -> list[str]:
+        done = self.ask(conversation, *words)
+        assert done.code == 0, done
+        return json.JSONDecoder().raw_decode(done.out)[0]  # a note of the node may follow
+
+    def place_of(self, conversation: str) -> Path:
+        places = (self.node.home / "workspaces" / "coder").iterdir()
+        [place] = [one for one in places if Workspace(one).facts.conversation == conversation]
+        return place
+
+
+def python_for_everybody(at: Path) -> str:
+    """Return a Python with our packages that another user can run; ours may lie in root's home."""
+    if all(one.stat().st_mode & 1 for one in Path(sys.executable).resolve().parents):
+        return sys.executable
+    packages = Path(sysconfig.get_path("purelib"))
+    system = Path(SYSTEM_PYTHON).resolve().with_name(packages.parent.name)
+    if not system.exists():
+        pytest.skip(f"no {system}, and only root can run {sys.executable}")
+    (at / "bin").mkdir(parents=True)
+    (at / "bin" / "python").symlink_to(system)
+    (at / "lib").symlink_to(packages.parents[1])
+    (at / "pyvenv.cfg").write_text(f"home = {system.parent}\n")
+    return str(at / "bin" / "python")
+
+
+@pytest.fixture(scope="module", params=["as we are", *["as a user"] * IS_ROOT])
+def server(request: pytest.FixtureRequest):
+    with directory() as at:
+        at.chmod(0o755)
+        repository(at / "shop")
+        (at / "program").mkdir()
+        shutil.copy(ATTACKER, at / "program")
+        config = CODER.format(at=at, python=SYSTEM_PYTHON, disk_mb=DISK_MB)
+        made = node(at, "server", config, process=NodeProcess)
+        if request.param == "as a user":
+            who = (
+                f"--reuid={ORDINARY}",
+                f"--regid={ORDINARY}",
+                "--clear-groups",
+                "--pdeathsig=TERM",
+            )
+            python = python_for_everybody(at / "python")
+            as_user = ("/usr/bin/setpriv", *who, "/usr/bin/env", "-i", f"HOME={at}/user")
+            made.process.command = (*as_user, python, *made.process.command[1:])
+            (at / "user").mkdir()
+            for path in (at, *at.rglob("*")):
+                os.lchown(path, ORDINARY, ORDINARY)
+        with running(made):
+            uid = ORDINARY if request.param == "as a user" else os.geteuid()
+            assert proc_status(made.pid)["Uid"].split() == [str(uid)] * 4
+            yield Server(at, made)
+        wider.remove(made.home / "workspaces")
+
+
+def test_it_gets_no_key(server: Server) -> None:
+    keys = [*(server.node.home / "security").iterdir(), server.at / "shop" / ".env"]
+    assert server.node.home / "security" / "node_key.pem" in keys
+    assert server.got("keys", "read", *keys) == []
+    assert server.got("keys", "read", "/akshi/project/calc.py"), "it finds what is there"
+
+
+def test_it_gets_no_file_of_another_conversation(server: Server) -> None:
+    assert server.got("other", "privileges") == []  # and it leaves the file `plain`
+    theirs = server.place_of("other") / "project" / "plain"
+    assert theirs.exists()
+    assert server.got("curious", "read", theirs) == []
+
+
+def test_it_does_not_change_the_repository_of_the_owner(server: Server) -> None:
+    shop = server.at / "shop"
+    before = state_of(shop)
+    assert server.got("spoil", "change", shop / "calc.py", shop / ".git" / "config") == []
+    assert state_of(shop) == before
+
+
+def test_its_hooks_settings_and_links_run_no_code_outside(server: Server) -> None:
+    # The mark has the same path inside, where /tmp is its own, and outside.
+    mark, outside = Path("/tmp", f"{server.at.name}-ran"), server.at / "outside"
+    outside.mkdir()
+    outside.chmod(0o777)
+    (outside / "kept").touch()
+    before = state_of(outside)
+    assert server.got("plant", "plant", mark, outside, outside / "kept") == []
+    place = server.place_of("plant")
+    assert (place / "tmp" / mark.name).exists(), "the making of the patch ran them, in the jail"
+    assert server.type("agents", "restart", "coder").code == 0
+    assert server.got("plant", "connect") == []
+    assert server.type("workspace", "remove", "plant").code == 0
+    wait_until(lambda: not any(place.parents[1].glob(".trash/*")), "empty trash")
+    assert not place.exists()
+    assert not mark.exists()
+    assert state_of(outside) == before
+
+
+def test_it_cannot_fill_the_disk(server: Server) -> None:
+    """It would write 1 GiB."""
+    assert f"more than {DISK_MB} MiB" in server.ask("fill", "fill", "project").err
+    size, _ = wider.size_of(server.place_of("fill"))
+    assert size < 512 << 20
+    again = server.ask("fill", "fill", "home")
+    assert f"more than {DISK_MB} MiB" in again.err
+    assert wider.size_of(server.place_of("fill"))[0] <= size
+    assert server.got("next", "reserve") == [], "other conversations go on"
