@@ -24,7 +24,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables model microvm test-microvm clean
+.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract model microvm test-microvm clean
 
 setup install: $(RUNTIME) ## install what a node needs into .venv
 
@@ -144,7 +144,7 @@ mutation: $(DEV) ## break that code, and require that a test fails
 
 # The tools without which some tests are skipped. One after the other: only one apt can run at a time.
 tools: ## install compilers, browser, broker and model for the tests
-	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables java model
+	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract java model
 
 agents: $(AGENTS) rust ## rebuild the example agents, and compare their bytes
 	.venv-agents/bin/python -m examples.build --check
@@ -285,6 +285,10 @@ $(NTFY):
 # Without it, the test with routers in network namespaces is skipped.
 nftables:
 	@command -v nft >/dev/null || $(call from_debian,nftables,tests behind NAT)
+
+# Without it, the test with a scanned page is skipped.
+tesseract:
+	@command -v tesseract >/dev/null || $(call from_debian,tesseract-ocr,tests of scans)
 
 # Without it, the test with a real language model is skipped. 950 MB, most of it for the server.
 model: $(DEV)

@@ -38,7 +38,7 @@ world it {
 WASI = {f"sandbox/wasi/{part}.wasm": part for part in wasi_parts.SOURCES}
 SDK_PYTHON = tuple(
     f"sandbox/sdk/{file}.py"
-    for file in ("akshi", "akshi_assistant", "akshi_schema", "akshi_values")
+    for file in ("akshi", "akshi_assistant", "akshi_attachments", "akshi_schema", "akshi_values")
 )
 # No names, no debug information, one feature set, a small stack that is first in
 # memory: a guest that overflows it hits address 0 and traps.

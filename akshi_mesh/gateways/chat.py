@@ -102,7 +102,7 @@ class AgentChat:
             self._caller,
             operations.send,
             self._target,
-            parts=parts,
+            parts=await self._with_earlier_documents(parts),
             context_id=context_id,
             message_id=message_id,
             metadata={"system": transcript.system} if transcript.system else None,
@@ -121,13 +121,22 @@ class AgentChat:
             parts.append(await self._blob([text.encode(errors="replace")], "text"))
         elif text or not files:
             parts.append({"text": text})
-        for file in files:
-            part = dict(file)
-            if len(part.get("raw", "")) > INLINE_BYTES_MAX // len(files):
-                pieces = await _decoded(part.pop("raw"))
-                part |= await self._blob(pieces, "raw")
-            parts.append(part)
-        return parts
+        return parts + [await self._file(file, INLINE_BYTES_MAX // len(files)) for file in files]
+
+    async def _with_earlier_documents(self, parts: list[Json]) -> list[Json]:
+        """Return `parts` and the documents that a further question may be about."""
+        earlier = []
+        for file in self._transcript.earlier_documents[: max(0, NAMED_MAX - len(parts))]:
+            with suppress(MalformedInput):  # its own turn was refused, and this one must not be
+                earlier.append(await self._file(file, 0))  # the history needs the envelope's room
+        return parts + earlier
+
+    async def _file(self, file: Json, inline_bytes_max: int) -> Json:
+        part = dict(file)
+        if len(part.get("raw", "")) > inline_bytes_max:
+            pieces = await _decoded(part.pop("raw"))
+            part |= await self._blob(pieces, "raw")
+        return part
 
     async def _blob(self, pieces: list[bytes], kind: str) -> Json:
         cut = [

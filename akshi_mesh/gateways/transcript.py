@@ -1,7 +1,7 @@
 """Read what a chat program sends to an agent, in any of the three APIs of models.
 
 No provider gets such a request, so the rules of providers do not hold. Only the new messages of the
-user can be refused; of the earlier ones, the agent gets the texts.
+user can be refused; of the earlier ones, the agent gets the texts and the documents.
 """
 
 import base64
@@ -19,6 +19,7 @@ from sandbox.models.protocol import EMPTY, Json, list_of, refuse_keys, table_of
 EARLIER_CHARS_MAX: Final = 8_000  # of one message of the history
 SYSTEM_CHARS_MAX: Final = 4_000
 HISTORY_MAX: Final = 200
+EARLIER_DOCUMENTS_MAX: Final = 4
 _ROLES: Final = {"user": "ROLE_USER", "assistant": "ROLE_AGENT"}
 _DIGITS: Final = 24  # of a hash in an id
 _TEXTS: Final = ("text", "input_text", "output_text", "refusal")
@@ -84,6 +85,16 @@ class Transcript:
             }
             for number, one in enumerate(self.earlier[-HISTORY_MAX:])
         ]
+
+    @property
+    def earlier_documents(self) -> list[Json]:
+        """The latest files of the user's earlier messages, marked as such; not images or sounds."""
+        files = [file for one in self.earlier if one.role == "user" for file in one.files]
+        return [
+            {**file, "metadata": {"akshi": {"earlier": True}}}
+            for file in files
+            if "raw" in file and not file["mediaType"].startswith(("image/", "audio/", "video/"))
+        ][-EARLIER_DOCUMENTS_MAX:]
 
     @property
     def is_programs_own(self) -> bool:

@@ -59,6 +59,9 @@ class ConversationPort(Protocol):
     def history(self, task_id: bytes, limit: int) -> str:
         """Return a JSON array of the last A2A Messages before the task."""
 
+    def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
+        """Return the latest earlier task of the same conversation with `text` in a message."""
+
     def keep_history(self, task_id: bytes) -> None:
         """Count the task as a conversation that goes on, even if it has no context id."""
 

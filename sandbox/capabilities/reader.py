@@ -23,7 +23,7 @@ from sandbox.capabilities.base import (
 )
 from sandbox.capabilities.filesystem import FilePiece, GuestPath, PathCall, ReadFile
 from sandbox.capabilities.http_fetch import read_fetch
-from sandbox.errors import ActFailed, FaultCode, MalformedInput
+from sandbox.errors import ActFailed, FaultCode, MalformedInput, PortRefused
 from sandbox.formats import guest_json, json_cbor
 from sandbox.rules.secrets import Mask
 
@@ -87,12 +87,12 @@ class ReadFileText(PathCall):
 
 @dataclass(frozen=True, slots=True)
 class ReadPartText(CallWithoutTarget):
-    """Return the text of a file part: of a blob that the task holds, or else of `data`."""
+    """Return the text of a file part: of a blob of the task or its conversation, or of `data`."""
 
     name = "task.read-text"
     capability = None
     effect = Effect.READ
-    flow = no_flow  # the task has the part, and so the label of the message that brought it
+    flow = no_flow  # the task has the part, and so the label of its message or its history
     is_read_again = True
     json_bytes_max = 2 * REQUEST_BYTES_MAX
 
@@ -121,6 +121,7 @@ class ReadPartText(CallWithoutTarget):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         blob, blobs = self.blob, context.ports.blobs
+        holder = context.task.id if blob is None else _holder(context, blob)
 
         async def read(offset: int, length: int) -> FilePiece:
             context.charge(BLOCK_MS)
@@ -129,11 +130,24 @@ class ReadPartText(CallWithoutTarget):
                 return FilePiece(self.data[offset : offset + length], len(self.data), 0, stamp)
             if blobs is None:
                 raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
-            data = blobs.read(context.task.id, blob.cid, offset=offset, count=length)
+            data = blobs.read(holder, blob.cid, offset=offset, count=length)
             return FilePiece(data, blob.size, 0, blob.cid)
 
         source = DocumentSource(self.filename, self.media_type, read)
         return await _text(context, source, self.start, _mask(context))
+
+
+def _holder(context: CallContext, blob: BlobRef) -> bytes:
+    """Return the task itself if it holds `blob`; else the earlier one that has brought it."""
+    blobs, conversations, own = context.ports.blobs, context.ports.conversations, context.task.id
+    if blobs is None or conversations is None:
+        return own
+    try:
+        blobs.read(own, blob.cid, offset=0, count=1)
+    except PortRefused:
+        context.charge(BLOCK_MS)
+        return conversations.earlier_task_with(own, blob.cid) or own
+    return own
 
 
 def _read_request(request: object, path: str, *keys: str) -> tuple[dict[str, str], int]:

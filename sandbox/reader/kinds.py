@@ -93,9 +93,9 @@ def _blocks(file: IO[bytes], kind: str, name: str, depth: int) -> Iterator[Block
     if kind in ("other", "unsupported"):
         raise NotReadable("this kind of file is not read", "save it as PDF, docx or text")
     if kind == "pdf":  # within a mail
-        from sandbox.reader.pdf import Pdf
+        from sandbox.reader.pdf import PdfFile
 
-        pdf = Pdf(file, has_ocr=False)
+        pdf = PdfFile(file, has_ocr=False)
         yield from (one for number in range(pdf.pages) for one in pdf.read(number + 1))
     elif kind in ("xls", *_ZIPPED):
         yield from _office_blocks(file, kind)

@@ -30,7 +30,7 @@ _PICTURE: Final = "the text in a picture or a scan is not read"
 _WORD: Final = re.compile(r"\w+")
 
 
-class Pdf:
+class PdfFile:
     """An open PDF. Raises NotReadable.
 
     Attributes:

@@ -1,6 +1,7 @@
 """Mend the letters that PDFium finds on a page, and tell when they cannot be trusted."""
 
 import re
+import sys
 import unicodedata
 from itertools import pairwise
 from typing import Any, Final
@@ -12,12 +13,16 @@ _ACCENTS: Final = {  # each sign with its combining form
     **{"`": "\u0300", "ˆ": "\u0302", "^": "\u0302", "~": "\u0303", "ˇ": "\u030c"},
 }
 _ACCENT: Final = re.compile("[¨´˜¸˘˚˝¯˙˛`ˆ^~ˇ]")
-_RUN_ON: Final = re.compile(r"[A-Za-zÀ-ɏͰ-ӿ0-9]{13,}")  # a word that may be several
-_GAP_EMS: Final = 0.15  # a blank has 0.22 or more, and kerning less than 0.1
+_LEFTWARDS: Final = re.compile(
+    "[\u05d0-\u05f2\u0620-\u065f\u066e-\u06d3\ufb1d-\ufdff\ufe70-\ufefc]+"
+)
+_SCATTERED: Final = re.compile(r"(?<!\S)[^\W\d]{1,4}(?: [^\W\d]{1,5}(?![^\W\d])){3,40}")
+_SPACED_EMS: Final = 0.2  # the widest spacing of letters that is told from a blank
 _LIGATURES: Final = re.compile("[\ufb00-\ufdff\ufe70-\ufefc\u2e80-\u2fdf]+")  # and radicals
 _LEADER: Final = re.compile(r"(?:\. ?){5,}")  # of a table of contents: a token for each dot
 _HYPHEN: Final = re.compile(r"\ufffe(?=[A-ZÄÖÜ0-9])")  # at the end of a line, in "Baden-Baden"
 _NO_LETTER: Final = re.compile("[\0-\x08\x0e-\x1f\ue000-\uf8ff\ufffd]")
+_HYPHEN_CODE: Final = 2
 _SAMPLES: Final = 48
 _UNKNOWN_SHARE: Final = 0.15  # formulas have up to 0.06 of such signs
 
@@ -25,17 +30,29 @@ _UNKNOWN_SHARE: Final = 0.15  # formulas have up to 0.06 of such signs
 def text_of(letters: Any) -> str:
     """Return the text of a page."""
     text: str = letters.get_text_range(errors="replace")
-    changes: dict[int, str] = {}  # by the place in the text
-    is_aligned = len(text) == letters.count_chars()
-    if is_aligned:
-        for accent in _ACCENT.finditer(text):
-            changes |= _placed_accent(letters, text, accent.start())
-        for word in _RUN_ON.finditer(text):
-            changes |= {at: f" {text[at]}" for at in _gaps(letters, *word.span())}
+    if len(text) != letters.count_chars():  # the places in the text must be those on the page
+        text = "".join(_letter(letters, at) for at in range(letters.count_chars()))
+    changes: dict[int, str] = {}
+    for accent in _ACCENT.finditer(text):
+        changes |= _placed_accent(letters, text, accent.start())
+    for word in _LEFTWARDS.finditer(text):
+        if _is_backwards(letters, *word.span()):
+            changes |= dict(enumerate(word[0][::-1], word.start()))
+    for run in _SCATTERED.finditer(text):
+        if sum(len(one) == 1 for one in run[0].split()) > 1:
+            changes |= dict.fromkeys(_false_blanks(letters, text, *run.span()), "")
     if changes:
         text = "".join(changes.get(at, letter) for at, letter in enumerate(text))
+    text = text.encode("utf-16", "surrogatepass").decode("utf-16", "replace")
     text = _LIGATURES.sub(lambda found: unicodedata.normalize("NFKC", found[0]), text)
     return _LEADER.sub(" ", _HYPHEN.sub("-", text)).replace("\ufffe", "")
+
+
+def _letter(letters: Any, at: int) -> str:
+    code = raw.FPDFText_GetUnicode(letters, at)
+    if code == _HYPHEN_CODE and raw.FPDFText_IsHyphen(letters, at):
+        return "\ufffe"
+    return chr(code) if code <= sys.maxunicode else "\ufffd"
 
 
 def _placed_accent(letters: Any, text: str, at: int) -> dict[int, str]:
@@ -55,16 +72,23 @@ def _placed_accent(letters: Any, text: str, at: int) -> dict[int, str]:
     return {}
 
 
-def _gaps(letters: Any, start: int, end: int) -> list[int]:
-    """Return the places in a long word before which the page has the gap of a blank.
+def _is_backwards(letters: Any, start: int, end: int) -> bool:
+    """Return whether an Arabic or Hebrew word begins at its left, as in some PDFs of browsers."""
+    first, last = (letters.get_charbox(at, loose=True)[0] for at in (start, end - 1))
+    return bool(first < last and raw.FPDFText_GetCharAngle(letters, start) == 0)
 
-    PDFium measures gaps by the font's blank, and a font without one has another letter there.
-    """
-    boxes = [letters.get_charbox(at, loose=True) for at in range(start, end)]
+
+def _false_blanks(letters: Any, text: str, start: int, end: int) -> list[int]:
+    """Return the places of the blanks that PDFium has put between the letters of a spaced word."""
+    places = [at for at in range(start, end) if text[at] != " "]
+    boxes = [letters.get_charbox(at, loose=True) for at in places]
     height = boxes[0][3] - boxes[0][1]
     gaps = [after[0] - before[2] for before, after in pairwise(boxes)]
-    usual = max(0.0, sorted(gaps)[len(gaps) // 2])  # of spaced letters
-    return [at for at, gap in enumerate(gaps, start + 1) if gap - usual > _GAP_EMS * height > 0]
+    usual = sorted(gaps)[len(gaps) // 2]
+    if not _SPACED_EMS / 5 * height < usual < _SPACED_EMS * height:
+        return []
+    blanks = (at + 1 for at, gap in zip(places, gaps, strict=False) if gap < usual + height / 10)
+    return [at for at in blanks if raw.FPDFText_IsGenerated(letters, at) == 1]
 
 
 def doubt_about(letters: Any, text: str) -> str:

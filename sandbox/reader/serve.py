@@ -26,13 +26,14 @@ from sandbox.reader.frames import (
 from sandbox.reader.outline import Finding, NotReadable, Remark, TextSection
 
 if TYPE_CHECKING:
-    from sandbox.reader.pdf import Pdf
+    from sandbox.reader.pdf import PdfFile
 
 STEP_CPU_S: Final = 30.0  # to open a file, or to read a page; an ordinary one takes milliseconds
 ANSWER_BYTES: Final = 192 << 10  # no page or section begins after these
 PAGES_MAX: Final = 200  # of one answer
 RECOGNISED_MAX: Final = 2  # of them, by tesseract
 _BLOCKS_KEPT: Final = 64
+_NO_TEXT: Final = Remark("no text is found in it", "open it in its program, and save it again")
 
 
 def main() -> NoReturn:
@@ -121,7 +122,7 @@ class Reading:
     def __init__(self, file: IO[bytes], order: ReadOrder, node: Any) -> None:
         self._node, self._stamp, self._at = node, order[:4], order.start
         self._kind = kinds.kind_of(file, order.name, order.media_type)
-        self._pdf: Pdf | None = None
+        self._pdf: PdfFile | None = None
         findings: Iterator[Finding] = iter(())
         if self._kind != "pdf":
             findings = kinds.findings_in(file, self._kind, order.name)
@@ -129,7 +130,7 @@ class Reading:
             from sandbox.reader import pdf
 
             try:
-                self._pdf = pdf.Pdf(file)
+                self._pdf = pdf.PdfFile(file)
             except NotReadable as unreadable:
                 findings = iter([unreadable.remark])
         self._findings = islice(findings, order.start, None)
@@ -156,6 +157,8 @@ class Reading:
             if size >= ANSWER_BYTES:
                 break
         has_more = self._ahead is not None if pdf is None else self._at < pdf.pages
+        if order.size and not (order.start or has_more or size):
+            remarks.append(_NO_TEXT)
         about = {"kind": self._kind, "pages": pdf.pages if pdf else 0}
         head = json.dumps(about | {"next": str(self._at) if has_more else None})[:-1].encode()
         notes = b",".join(map(_json, remarks))
@@ -167,7 +170,7 @@ class Reading:
             self._at += 1
             yield [found]
 
-    def _pages(self, pdf: "Pdf", order: ReadOrder) -> Iterator[list[Finding]]:
+    def _pages(self, pdf: "PdfFile", order: ReadOrder) -> Iterator[list[Finding]]:
         from sandbox.reader.pdf import BROKEN_PAGE
 
         recognised_max = pdf.recognised + RECOGNISED_MAX

@@ -44,6 +44,7 @@ from akshi_values import (
     ToolAnswer,
     ToolCall,
     Value,
+    is_file,
     joined,
 )
 from componentize_py_types import Err
@@ -257,7 +258,7 @@ class files:
         """
         if isinstance(file, str):
             url, asked = f"{_READER}/file", {"path": file}
-        elif "raw" in file or file.get("url", "").startswith("akshi-blob:"):
+        elif is_file(file):
             keys = ("raw", "url", "filename", "mediaType")
             url, asked = f"{_READER}/part", {key: file[key] for key in keys if file.get(key)}
         else:

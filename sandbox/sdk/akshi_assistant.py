@@ -7,7 +7,6 @@ model does wrong is told to it in plain words. So a run ends in one of three way
 with `Unfinished` at a limit or a refusal, or with the `Fault` of a model that cannot be asked.
 """
 
-import hashlib
 import importlib.util
 import inspect
 import json
@@ -20,6 +19,8 @@ from functools import partial
 from typing import Any, get_type_hints
 
 import akshi
+from akshi_attachments import RULES as _FILE_RULES
+from akshi_attachments import Attachments, marked
 from akshi_schema import object_schema, problem_in, schema_of, value_of
 from akshi_values import (
     IMAGE_TYPES,
@@ -34,6 +35,8 @@ from akshi_values import (
     ToolAnswer,
     ToolCall,
     image_in,
+    is_earlier,
+    is_file,
     text_in,
 )
 
@@ -189,7 +192,16 @@ def agent_tool(target: str, about: str) -> Tool:
 
 def ask_user(question: str) -> str:
     """Ask the person who gave you the task, if you cannot go on without it. Returns the reply."""
-    return _text_in(akshi.task.ask(question))
+    reply = akshi.task.ask(question)
+    attachments = Attachments(reply.parts)
+    _tell(attachments.notice)
+    return f"{attachments.text}{_text_in(reply)}"
+
+
+def _tell(notice: str) -> None:
+    """Tell the sender of the task what is not read, where no answer can say it."""
+    if notice:
+        akshi.task.progress(" ".join(notice.split())[:KEPT_CHARS_MAX])
 
 
 def _shown(answer: ToolAnswer | Ended) -> Shown:
@@ -280,6 +292,9 @@ class Assistant:
     def run(self, task: Task | str) -> Any:
         """Return the answer to a task; or to a text, without history and without streaming.
 
+        The model gets the text of attached files. What it does not get is named below an answer
+        that is a text, else as progress.
+
         Raises:
             Unfinished: a limit was reached, or the model refused; the message says which.
             Fault: the node refused to ask the model, or the task was cancelled.
@@ -288,16 +303,23 @@ class Assistant:
         asked = _message_of(task.parts) if isinstance(task, Task) else _user(task)
         run = _Run(self, [{"role": "system", "content": self._instructions}])
         run.streams = self._streams and isinstance(task, Task)
+        history = []
         if self._memory:
             run.remember(_remembered(self._memory, principal))
         elif self._reads_history and isinstance(task, Task):
-            run.remember(_exchanges(task.history))
-        run.messages.append(asked)
+            run.remember(_exchanges(history := task.history))
+        attachments = Attachments(task.parts if isinstance(task, Task) else [], history)
+        run.ask(asked, attachments)
         answer, text = run.answer()
         if self._memory:
             kept = {"from": principal, "task": asked["content"], "answer": text}
             _keep(self._memory, kept)
-        return answer
+        if self._returns is not str:
+            _tell(attachments.notice)
+            return answer
+        if run.streams:
+            akshi.task.write(attachments.notice)
+        return answer + attachments.notice
 
 
 def _keep(tag: str, exchange: Json) -> None:
@@ -319,6 +341,8 @@ class _Run:
         self.streams = False
         self._remembered = 0  # messages of earlier runs, after the instructions
         self._assistant = assistant
+        self._attachments = Attachments([])
+        self._asked, self._words = _user(""), ""  # the message of the task, and its own text
         self._tools: dict[str, Tool] = {}
         for source in assistant._tools:
             for tool in [source] if isinstance(source, Tool) else source.tools():
@@ -337,6 +361,14 @@ class _Run:
     def remember(self, messages: list[Json]) -> None:
         self.messages += messages
         self._remembered = len(messages)
+
+    def ask(self, message: Json, attachments: Attachments) -> None:
+        """Add the message of the task, behind the text of its files."""
+        self._attachments, self._words = attachments, message["content"]
+        self._asked = message | {"content": attachments.text + self._words}
+        self.messages.append(self._asked)
+        if attachments.text:
+            self.messages[0]["content"] += f"\n\n{_FILE_RULES}"
 
     def answer(self) -> tuple[Any, str]:
         """Return the answer as the type that was asked for, and as text."""
@@ -415,7 +447,7 @@ class _Run:
                     raise
 
     def _shorten(self) -> bool:
-        """Forget the images of tools, half of earlier runs, or half of the longest result."""
+        """Forget the images of tools, half of earlier runs, or half of a result or a file."""
         if self._drop_images(0):  # many models take none
             return True
         if self._remembered:
@@ -426,7 +458,9 @@ class _Run:
         results = [message for message in self.messages if message["role"] == "tool"]
         longest = max(results, key=lambda one: len(one["content"]), default=None)
         if longest is None or len(longest["content"]) < SHORT_CHARS:
-            return False
+            is_shorter: bool = self._attachments.shorten()
+            self._asked["content"] = self._attachments.text + self._words
+            return is_shorter
         head, _, text = longest["content"].partition("\n")
         end = text.rfind("\n</outside ")
         half = (end if end > 0 else len(text)) // 2
@@ -534,11 +568,10 @@ def _attempt(name: str, call: Callable[[], Result]) -> Result:
 
 
 def _marked(source: str, text: str) -> str:
-    """Return a text from outside between marks that it cannot forge: they hold its own hash."""
+    """Return the result of a tool between marks, cut if it is too long."""
     if len(text) > RESULT_CHARS_MAX:
         text = f"{text[:RESULT_CHARS_MAX]}\n({len(text) - RESULT_CHARS_MAX} more characters)"
-    mark = hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()[:16]
-    return f"<outside {mark} from={source}>\n{text or '(nothing)'}\n</outside {mark}>"
+    return str(marked(source, text))
 
 
 def _remembered(tag: str, principal: str) -> list[Json]:
@@ -592,15 +625,16 @@ def _message_of(parts: Parts) -> Json:
     """Return the parts of a task as one message, with its images."""
     texts, images = [], []
     for part in parts:
-        is_file = "raw" in part or part.get("url", "").startswith("akshi-blob:")
-        if is_file and part.get("mediaType") in IMAGE_TYPES:
+        if is_earlier(part):
+            continue
+        if is_file(part) and part.get("mediaType") in IMAGE_TYPES:
             images.append(akshi.files.image(part))
         elif "text" in part:
             texts.append(part["text"])
         elif "data" in part:
             texts.append(_text_of(part["data"]))
         else:
-            texts.append(f"({_named(part)}, not shown)")
+            texts.append(f"(attached: {_named(part)})")
     message = _user("\n".join(texts))
     return message | {"images": images} if images else message
 

@@ -36,11 +36,17 @@ class _WithParts:
     @property
     def files(self) -> Parts:
         """The parts that `akshi.files.read` reads."""
-        return [
-            one
-            for one in self.parts
-            if "raw" in one or one.get("url", "").startswith("akshi-blob:")
-        ]
+        return [one for one in self.parts if is_file(one) and not is_earlier(one)]
+
+
+def is_file(part: Json) -> bool:
+    """Return whether a part has the content of a file, or names a blob."""
+    return "raw" in part or str(part.get("url", "")).startswith("akshi-blob:")
+
+
+def is_earlier(part: Json) -> bool:
+    """Return whether a chat program has repeated this file from an earlier message."""
+    return part.get("metadata") == {"akshi": {"earlier": True}}
 
 
 @dataclass(frozen=True, init=False)

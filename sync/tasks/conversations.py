@@ -256,6 +256,15 @@ class ConversationTable:
         )
         return [StoredMessage(*row) for row in reversed(rows)]
 
+    def task_with(self, key: bytes, text: str) -> bytes | None:
+        """Return the task of the last message that has `text` in it, or None."""
+        task_id: bytes | None = self._db.value(
+            "SELECT task_id FROM conversation_messages WHERE key = ? AND instr(message, ?)"
+            " ORDER BY number DESC LIMIT 1",
+            (key, text),
+        )
+        return task_id
+
     def has_task(self, key: bytes, task_id: bytes) -> bool:
         sql = "SELECT 1 FROM conversation_messages WHERE key = ? AND task_id = ? LIMIT 1"
         return self._db.value(sql, (key, task_id)) is not None

@@ -207,6 +207,13 @@ class Asking(_Half):
         kept = self._store.conversations.messages(self._conversation(task).key, limit)
         return [one.message for one in kept]
 
+    def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
+        """Return the latest task before this one in its conversation with `text` in a message."""
+        task = self._store.received.get(task_id)
+        if task is None or task.finished_ms is not None:
+            return None
+        return self._store.conversations.task_with(self._conversation(task).key, text)
+
     def note_reader(self, task_id: bytes) -> None:
         """Count a task without a context id as a conversation that is likely to go on."""
         self._readers.add(task_id)

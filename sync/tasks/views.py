@@ -173,6 +173,10 @@ class TaskViews:
         """Return the last A2A Messages of the conversation before a task that runs here."""
         return self._receiver.asking.history(task_id, limit)
 
+    def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
+        """Return the latest earlier task of the same conversation with `text` in a message."""
+        return self._receiver.asking.earlier_task_with(task_id, text)
+
     def preview(self, task_id: bytes, *, after: int) -> str:
         """Return what the agent of a sent task has written, behind `after` characters."""
         return self._previews.text(task_id, after=after)

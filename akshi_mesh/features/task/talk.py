@@ -149,6 +149,10 @@ class ConversationAdapter:
     def history(self, task_id: bytes, limit: int) -> str:
         return f"[{','.join(self.mesh.tasks.views.history(task_id, limit))}]"
 
+    @refuse_without_storage()
+    def earlier_task_with(self, task_id: bytes, text: str) -> bytes | None:
+        return self.mesh.tasks.views.earlier_task_with(task_id, text)
+
     def keep_history(self, task_id: bytes) -> None:
         self.mesh.tasks.note_history_read(task_id)
 

@@ -127,8 +127,8 @@ async def test_a_page_that_ends_the_process_takes_no_other_along(tmp_path, monke
     before_start(
         monkeypatch,
         "from sandbox.reader import kinds, pdf, serve\n"
-        "serve.STEP_CPU_S, read = 0.2, pdf.Pdf.read\n"
-        "pdf.Pdf.read = lambda self, page: sum(iter(int, 1)) if page == 2 else read(self, page)\n"
+        "serve.STEP_CPU_S, read = 0.2, pdf.PdfFile.read\n"
+        "pdf.PdfFile.read = lambda self, at: sum(iter(int, 1)) if at == 2 else read(self, at)\n"
         "kinds.csv_blocks = lambda text: [bytes(2 << 30)]",
     )
     async with shelf_in(tmp_path) as shelf:

@@ -7,7 +7,7 @@ import pytest
 
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, McpServerSpec
-from sandbox.capabilities import FUNCTIONS, RISKS, a2a, blobs, mcp, on_cancel
+from sandbox.capabilities import FUNCTIONS, RISKS, a2a, blobs, mcp, on_cancel, reader
 from sandbox.capabilities.base import Allow, Deny, Effect, HostCall, NodeState, Rules, no_flow
 from sandbox.errors import PortRefused
 from sandbox.gate import Request, decide
@@ -61,7 +61,15 @@ def allowing(*lines, **changes):
 
 
 @pytest.mark.parametrize(
-    "function", [*FUNCTIONS.values(), a2a.ReplyToTask, blobs.UseBlob, on_cancel.OnCancel]
+    "function",
+    [
+        *FUNCTIONS.values(),
+        a2a.ReplyToTask,
+        blobs.UseBlob,
+        on_cancel.OnCancel,
+        reader.ReadFileText,
+        reader.ReadPartText,
+    ],
 )
 def test_each_function_declares_its_flow(function):
     assert function.flow is not HostCall.flow
@@ -199,3 +207,10 @@ def test_a_call_that_nobody_can_read_names_its_line():
     refusal = verdict(call("a2a.send", "bob/reader", blob))
     assert isinstance(refusal, Deny)
     assert f"add 'send {BOB}/reader' to [agents.labels] allow" in refusal.reason
+
+
+def test_the_text_of_a_file_has_the_source_and_the_scope_of_its_bytes():
+    request = {"url": reader.FILE_URL.decode(), "method": "POST", "body": '{"path": "/notes/a"}'}
+    text, whole = reader.ReadFileText.read(request), call("filesystem.read-file", "/notes/a")
+    assert text.flow(AGENT, context()).source == READ
+    assert (text.scope(""), text.risk_fields) == (whole.scope(""), whole.risk_fields)

@@ -31,3 +31,18 @@ def fetch_handler(content_of=None):
         return json.dumps({"status": 200, "headers": {}, "url": "", "body": json.dumps(answer)})
 
     return fetch
+
+
+def read(data: bytes, name: str) -> tuple[list, list]:
+    """Return the sections and notes of a file; a section with heading or header as a tuple."""
+    answer = answer_for(data, name)
+    assert answer["next"] is None
+    assert all(one["remedy"] for one in answer["notes"])
+    sections = [
+        (one.get("heading", ""), one.get("header", ""), one["text"])
+        if one.keys() & {"heading", "header"}
+        else one["text"]
+        for one in answer["sections"]
+    ]
+    notes = [(one.get("page", 0), one.get("last_page", 0), one["why"]) for one in answer["notes"]]
+    return sections, notes

@@ -68,6 +68,7 @@ class Language:
 _PYTHON_SDK = (
     "akshi.py",
     "akshi_assistant.py",
+    "akshi_attachments.py",
     "akshi_schema.py",
     "akshi_testing.py",
     "akshi_values.py",

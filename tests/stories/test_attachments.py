@@ -1,0 +1,94 @@
+"""A file that is attached in the terminal or in a chat program reaches the model of a real node."""
+
+import base64
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import openai
+import pytest
+
+from tests.akshi_mesh.gateways.test_models import route
+from tests.promises import world
+from tests.sandbox.builtin.pdf_files import write_pdf
+
+pytestmark = pytest.mark.slow
+
+
+class Parrot(BaseHTTPRequestHandler):
+    """A model that repeats the last message."""
+
+    def do_POST(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        delta = {"content": body["messages"][-1]["content"]}
+        event = {"choices": [{"delta": delta, "finish_reason": "stop"}]}
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(f"data: {json.dumps(event)}\n\ndata: [DONE]\n\n".encode())
+
+    def log_message(self, *_: object) -> None: ...
+
+
+@pytest.fixture(scope="module")
+def node():
+    with (
+        ThreadingHTTPServer(("127.0.0.1", 0), Parrot) as server,
+        world.directory() as directory,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        patch.setenv("MODEL_KEY", "sk-proj-Zq8Xv2LmT4rB7nYc1KdW9hGs5JfA3uEp6oRi0VxNbMt")
+        url = f"http://127.0.0.1:{server.server_port}/v1"
+        node = world.node(directory, "ada", "[clients]\nport = 0\n" + route("small", url))
+        write_pdf(directory / "lease.pdf", "Cover", "The rent is 940.", image_bytes=400_000)
+        (directory / "fees.csv").write_bytes(
+            "name;fee\nГаз и свет в квартире;12\n".encode("cp1251")
+        )
+        (directory / "all.zip").write_bytes(bytes(99))
+        with world.running(node):
+            node.must("agents", "add", "assistant", "--allow", "inference")
+            yield node
+        server.shutdown()
+
+
+def test_files_from_the_terminal_reach_the_model_also_with_the_next_question(node) -> None:
+    def ask(text: str, *names: str) -> str:
+        files = [word for name in names for word in ("--file", str(node.home.parent / name))]
+        words = (
+            "task",
+            "send",
+            "self/assistant",
+            text,
+            "--conversation",
+            "flat",
+            "--timeout",
+            "9m",
+        )
+        return node.must(*words, *files).out
+
+    answer = ask("The rent?", "lease.pdf", "fees.csv", "all.zip")
+    assert "[page 2]\nThe rent is 940." in answer
+    assert "name | fee\nГаз и свет в квартире | 12" in answer
+    assert answer.count("\n\nNot read:\n- all.zip: this kind of file is not read; save it") == 1
+    later = ask("And in words?")
+    assert "from=earlier-attachment>\nFile lease.pdf\n[page 1]\nCover" in later
+    assert "Not read:\n" not in later
+
+
+def test_a_file_from_a_chat_program_does_so_too(node) -> None:
+    (made,) = node.must(
+        "client", "add", "chat", "--allow", "a2a:assistant", "--cap", "inference", "--json"
+    ).objects
+    data = base64.b64encode((node.home.parent / "lease.pdf").read_bytes()).decode()
+    file = {"filename": "lease.pdf", "file_data": f"data:application/pdf;base64,{data}"}
+    messages = [{"role": "user", "content": [{"type": "file", "file": file}]}]
+    url = made["mcp_url"].removesuffix("mcp") + "v1"
+    with openai.OpenAI(api_key=made["token"], base_url=url, max_retries=0) as program:
+        for source in ("attachment", "earlier-attachment"):
+            reply = program.chat.completions.create(model="self/assistant", messages=messages)
+            said = reply.choices[0].message.content
+            assert f"from={source}>\nFile lease.pdf\n[page 1]\nCover" in said
+            messages += [
+                {"role": "assistant", "content": said},
+                {"role": "user", "content": "And?"},
+            ]
