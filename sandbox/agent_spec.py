@@ -449,7 +449,11 @@ class AgentSpec:
         if self.protocol and not self.workspace:
             raise self._malformed("protocol", "wants a workspace: the path of a git repository")
         if not self.workspace:
-            given = {"read": self.read, "disk_mb": self.disk_mb != DISK_MB}
+            given = {
+                "read": self.read,
+                "disk_mb": self.disk_mb != DISK_MB,
+                "keep_days": self.keep_days != KEEP_DAYS,
+            }
             for key in filter(given.get, given):
                 raise self._malformed(key, "only an agent with a workspace has this")
             return

@@ -8,7 +8,7 @@ such a task. The mark is its first stored call, and an attempt that finds it fai
 
 import hashlib
 from collections.abc import Callable
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +17,8 @@ import trio
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
 from sandbox.agents.task_context import TaskContext
-from sandbox.errors import FaultCode, PortRefused
+from sandbox.audit import AuditEvent
+from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.gate import whole
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
@@ -87,6 +88,7 @@ async def outcome_in_workspace(
     if context.ports.memory.recall(context.task.id, 0) is not None:
         return AttemptFailed("interrupted", _INTERRUPTED)
     if refused := _refusal(context):
+        _record(context, AuditEvent.AGENT, "workspace-refused", refused.why)
         return refused
     async with AsyncExitStack() as stack:
         try:
@@ -126,12 +128,18 @@ async def _while_allowed(
             with trio.move_on_after(LOOK_S):
                 await alarm.wait()
         session.end(Ending.AGENT_STOPPED)
+        _record(context, AuditEvent.KILLED, refused.code, refused.why)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch)
         outcome = await session.outcome(limits)
         nursery.cancel_scope.cancel()
     return outcome if refused is None else AttemptFailed(refused.code, f"{refused.why}; {KEPT}")
+
+
+def _record(context: TaskContext, event: AuditEvent, code: str, why: str) -> None:
+    with suppress(AuditUnavailable):  # the task has ended, even if the log cannot store that
+        context.agent_context.note(event, code=code, detail=why, task=context.task)
 
 
 def _refusal(context: TaskContext) -> AttemptFailed | None:

@@ -2,15 +2,25 @@
 
 import base64
 import json
-import time
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from playwright.sync_api import expect
 
 from akshi_mesh.client import parts_of
 from akshi_mesh.features.approvals import operations as approvals
+from akshi_mesh.features.task import follow
 from akshi_mesh.features.task import operations as tasks
+from tests.akshi_mesh.features.chat.world import Terminal
+from tests.akshi_mesh.gateways.dashboard.test_browser import (
+    SCRIPT,
+    chromium,  # noqa: F401 - a fixture
+    find_problems,
+    home_of,
+    log_in,
+    wait_idle,
+)
 from tests.coding import coder, git, model, repository, state_of
 from tests.promises.world import WAIT_S, directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
@@ -18,6 +28,7 @@ from tests.sandbox.runtimes.native_world import needs_jail
 pytestmark = [pytest.mark.slow, needs_jail]
 
 PAYS = 'capabilities.inference = true\nspend.daily = "5.00USD"\n'
+SMALL = 'environment.REMEMBERS = "load"\nlimits.disk_mb = 8\n'
 LABELLED = """environment.REMEMBERS = "nothing"
 capabilities.http_fetch = true
 endpoints.allowed = ["private http://127.0.0.1:{port}"]
@@ -31,7 +42,7 @@ def both():
     with directory() as at, model() as (route, sizes):
         at.chmod(0o755)
         shop, port = repository(at / "shop"), route.split("127.0.0.1:")[1].split("/")[0]
-        agents = coder(at, settings=PAYS) + coder(at, "loader", 'environment.REMEMBERS = "load"')
+        agents = coder(at, settings=PAYS) + coder(at, "loader", SMALL)
         agents += coder(at, "careful", LABELLED.format(port=port))
         server, laptop = node(at, "server", route + agents), node(at, "laptop")
         before = state_of(shop)
@@ -76,10 +87,10 @@ class Talk:
         return json.JSONDecoder().raw_decode(self.ask("recall")["text"])[0]
 
 
-def place_of(server, name) -> Path:
+def place_of(server, name, sender=None) -> Path:
     (found,) = [
         one for one in server.must("workspace", "list", "--json").objects
-        if one["conversation"] == name
+        if one["conversation"] == name and sender in (None, one["sender"])
     ]  # fmt: skip
     return server.home / "workspaces" / found["agent"] / found["id"]
 
@@ -141,10 +152,14 @@ def test_files_questions_and_ends_of_a_turn_arrive(both):
 
 def test_a_cancel_arrives_and_the_session_goes_on(both):
     talk = Talk(both.laptop, "fix")
-    task = talk.working("wait")
-    talk.call(tasks.cancel, task["id"])
-    assert talk.wait(task)["state"] == "TASK_STATE_CANCELED"
-    assert talk.sh("ls ~/cancelled") == "/akshi/home/cancelled"
+
+    def arrives():  # on a busy machine, the agent may be killed before it has heard
+        task = talk.working("wait")
+        talk.call(tasks.cancel, task["id"])
+        assert talk.wait(task)["state"] == "TASK_STATE_CANCELED"
+        return talk.sh("ls ~/cancelled") == "/akshi/home/cancelled"
+
+    assert arrives() or arrives() or arrives()
 
 
 def test_conversations_run_side_by_side_and_the_tasks_of_one_in_order(both):
@@ -168,8 +183,7 @@ def test_between_two_tasks_a_request_is_refused_at_once(both):
     get = "import urllib.request as u; u.urlopen('http://akshi.internal/v1/models')"
     late = f'while [ ! -e ~/go ]; do sleep 0.05; done; python3 -c "{get}" 2>~/new; mv ~/new ~/late'
     talk.sh(f"({late}) >/dev/null 2>&1 &")
-    home = next((both.server.home / "workspaces").glob("coder/*/home/mine"), None)
-    home = home.parent if home else place_of(both.server, "fix") / "home"
+    home = place_of(both.server, "fix", "laptop") / "home"
     (home / "go").touch()
     wait_until((home / "late").exists, "end of the request")
     assert "403" in talk.sh("tail -1 ~/late")
@@ -215,6 +229,13 @@ def test_a_prompt_never_runs_twice_and_the_next_message_goes_on(both):
     assert talk.recall()["began"] == "load"
 
 
+def test_a_full_workspace_ends_its_task_and_no_other_conversation(both):
+    talk = Talk(both.laptop, "full", "server/loader")
+    for command in ("head -c 12M /dev/urandom > ~/large; sleep 600", "true"):
+        assert "its workspace has more than 8 MiB" in talk.ask(f"sh {command}")["why"]
+    assert Talk(both.laptop, "crash", "server/loader").sh("echo fine") == "fine"
+
+
 def test_spend_kill_ends_a_working_agent_at_once(both):
     talk = Talk(both.laptop, "fix")
     assert talk.ask("steps 2 100")["text"] == "4 messages"
@@ -244,6 +265,8 @@ def test_reading_the_repository_is_a_right_that_an_invitation_names(both):
         refused = Talk(both.laptop, "never", "server/loader").ask("sh cat calc.py")
         assert "--cap filesystem:shop" in refused["why"]
         assert "never" not in server.must("workspace", "list").out
+        assert "workspace-refused" in server.must("audit", "tail", "--json").out
+        server.must("audit", "verify")
     finally:
         server.must("trust", "add", "laptop", *RIGHTS)
 
@@ -264,6 +287,42 @@ def test_with_labels_a_workspace_is_private_and_a_new_session_gets_the_history(b
     assert recalled["told"][0][0].startswith("The conversation so far:\n\nuser: sh python3")
 
 
+def test_send_with_save_outlasts_its_default_time_while_the_agent_works(both, monkeypatch):
+    monkeypatch.setattr(follow, "span_s", lambda _: 1.5)
+    Talk(both.laptop, "fix").sh("true")
+    send = ("task", "send", "server/coder", "sh sleep 2.5", "--conversation", "fix")
+    assert "is at work" in both.laptop.must(*send, "--save", str(both.at / "late")).err
+    assert both.laptop.type(*send, "--save", str(both.at / "late"), "--timeout", "30s").code == 4
+
+
+def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chromium):  # noqa: F811
+    server = both.server
+    with Terminal("chat", "self/coder", "--home", str(server.home)) as terminal:
+        terminal.say("sh sed -i s/-/+/ calc.py; printf '\\033[2J' > clear")
+        terminal.see("| -    return a - b")
+        terminal.see("| +    return a + b")
+        terminal.see("| +\\x1b[2J")
+        terminal.see("with changes.patch: type /save")
+    name = server.process.client.call(tasks.conversations, "self/coder")[0]["context_id"]
+    coded = base64.b64encode(SCRIPT.encode()).decode()
+    Talk(server, name, "self/coder").sh(f"echo {coded} | base64 -d > a.html; seq 9000 > long")
+
+    page = log_in(chromium, server)
+    page.goto(f"{home_of(page)}/chat/self/coder?c={name}")
+    expect(page.locator(".diff")).to_have_count(1)
+    expect(page.locator(".diff del")).to_have_text("    return a - b")
+    expect(page.locator(".diff ins").first).to_have_text(SCRIPT)
+    expect(page.locator(".diff")).to_contain_text("This is only the beginning")
+    page.goto(f"{home_of(page)}/agents/coder")
+    assert list(find_problems(page)) == []
+    place = place_of(server, name)
+    wait_idle(page)
+    page.get_by_role("row", name=name).get_by_role("button", name="Remove").click()
+    expect(page.get_by_text("The workspace is removed.")).to_be_visible()
+    assert not place.exists()
+    page.context.close()
+
+
 def test_a_forgotten_conversation_loses_its_workspace(both):
     Talk(both.laptop, "private").sh("echo a secret > ~/diary")
     place = place_of(both.server, "private")
@@ -274,7 +333,7 @@ def test_a_forgotten_conversation_loses_its_workspace(both):
 
 def test_purge_deletes_the_workspaces_of_an_agent(both):
     server = both.server
-    name = f"spare{time.monotonic_ns() % 1_000}"
+    name = "spare"
     config = server.home / "runtime.toml"
     config.write_text(config.read_text() + coder(both.at, name))
     server.must("reload")

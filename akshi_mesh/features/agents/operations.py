@@ -39,6 +39,7 @@ class AgentCaps:
         approval: the rules for asking a person.
         rates: the maximum rate of calls for each capability.
         budget: the limits for spending; empty if the agent may spend nothing.
+        workspace: the repository of which it gets clones, or empty.
     """
 
     name: str
@@ -48,6 +49,7 @@ class AgentCaps:
     approval: dict[str, str]
     rates: dict[str, str]
     budget: str
+    workspace: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -355,6 +355,7 @@ class AgentService(StoppedAgents):
             approval={one: allowed.approval for one, allowed in granted.items()},
             rates={one: allowed.rate for one, allowed in granted.items() if allowed.rate},
             budget=budget(spec),
+            workspace=spec.workspace,
         )
 
     def start(self, name: str) -> AgentInfo:

@@ -11,11 +11,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
-from akshi_mesh.errors import OperatorError, Unreachable, UsageError
+from akshi_mesh.diff import is_patch, read_diff
+from akshi_mesh.errors import BadNews, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
@@ -43,6 +45,7 @@ KEYS: Final = (
 LISTED_MAX: Final = 20  # conversations
 REMEMBERED_MAX: Final = 5  # conversations whose messages the arrow keys find
 REPEATED_MAX: Final = 10  # messages that are shown when a conversation goes on
+DIFF_LINES_MAX: Final = 200  # of a patch that are shown
 _COMMAND: Final = re.compile(r"(/[a-z]+)(?:[ \t](.*))?")  # "/etc/hosts" is none
 
 
@@ -57,6 +60,7 @@ class TerminalChat:
         self._keyboard = keyboard
         self._save = save
         self._name = ""  # of the conversation; its first message draws one
+        self._patch: dict[str, Any] = {}  # the part that was shown last
         self._files: list[Path] = []  # for the next message
         self._turn: ChatTurn | None = None  # while its task has not ended
         self._with_files: TaskInfo | None = None
@@ -199,10 +203,25 @@ class TerminalChat:
                 raise answers.failure_of(task)
         if names := _file_names(parts_of(task)):
             self._with_files = task
+            if sys.stdout.isatty() and not self._session.as_json:
+                self._show_patch(task)
             if self._save is not None:
                 answers.save_files(self._session, task, self._save)
             else:
                 output.note(f"with {', '.join(names)}: type /save, or /save DIR")
+
+    def _show_patch(self, task: TaskInfo) -> None:
+        """Show the patch of an answer, unless the last one was the same."""
+        part = next(filter(is_patch, parts_of(task)), self._patch)
+        if part == self._patch:
+            return
+        self._patch, data = part, b""
+        with suppress(ControlError, BadNews, ValueError):  # /save says why
+            data = self._session.node().download(task["id"], part)
+        diff = read_diff(data, lines_max=DIFF_LINES_MAX)
+        output.print_quoted("\n".join(("", *(line.text for line in diff.lines))))
+        if diff.is_cut:
+            output.note("this is only the beginning; the file has all changes")
 
     def _cancel(self) -> None:
         turn, self._turn = self._turn, None

@@ -2,7 +2,10 @@
 
 import sys
 import time
+from collections.abc import Generator
+from contextlib import closing
 from pathlib import Path
+from typing import cast
 
 import click
 
@@ -14,7 +17,7 @@ from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.operations import TaskInfo
+from akshi_mesh.features.task.operations import TaskInfo, TaskStep
 from sync.tasks.states import TaskState
 
 PROGRESS_S = 6.0  # between two notes while an agent is compiled
@@ -53,16 +56,41 @@ def follow(
     # A node of the last release that still runs has no such key, and no pieces.
     has_preview = stream is not False and not session.as_json and "question" in task
     preview = _Preview(stream=stream, offset=skipped) if has_preview else None
+    is_patient, has_said = _is_patient(save), False
     while True:
         task = _wait(session, task, wait_s=span_s(timeout) - FIRST_LOOK_S, preview=preview)
+        goes_on = is_patient and _is_at_work(session, task)
+        if goes_on and has_said:
+            continue
         if preview is not None and task["state"] != TaskState.COMPLETED:
             preview.printer.end_line()
         if task["final"]:
             print_result(session, task, save, preview)
             return
-        if not task.get("question"):
+        if goes_on:
+            has_said = True
+            output.note(f"task {task['id'][:8]} is at work; Ctrl-C ends the wait, and not the task")
+        elif not task.get("question"):
             raise _unanswered(session, task, timeout)
-        task = _ask_person(session, task, save)
+        else:
+            task = _ask_person(session, task, save)
+
+
+def _is_patient(save: Path | None) -> bool:
+    """Return True if the command waits for files, and its user has not typed a time limit."""
+    context = click.get_current_context(silent=True)
+    source = context and context.get_parameter_source("timeout")
+    return save is not None and source is click.core.ParameterSource.DEFAULT
+
+
+def _is_at_work(session: Session, task: TaskInfo) -> bool:
+    """Return True if the agent has reported progress, and nothing holds the task up."""
+    if task["state"] != TaskState.WORKING or task["why"]:
+        return False
+    steps = cast("Generator[TaskStep]", session.call(operations.watch, task["id"]))
+    with closing(steps):
+        step = next(steps, None)
+    return step is not None and bool(step.event["text"] or step.event["final"])  # just now
 
 
 def _ask_person(session: Session, task: TaskInfo, save: Path | None) -> TaskInfo:

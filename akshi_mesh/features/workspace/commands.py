@@ -22,7 +22,7 @@ def _row(one: WorkspaceInfo) -> tuple[str, ...]:
         one.id[:SHORT_DIGITS],
         one.agent,
         f"{one.sender}: {_conversation(one)}",
-        output.size(one.size_bytes or 0) + limit,
+        ("?" if one.size_bytes is None else output.size(one.size_bytes)) + limit,
         "at work" if one.is_busy else f"until {output.when(one.until_ms)}",
     )
 

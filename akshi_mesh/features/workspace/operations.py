@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated
 
 from akshi_mesh.api.operation import Operations
-from akshi_mesh.api.options import Argument, Option
+from akshi_mesh.api.options import ApiOnly, Argument, Option
 
 if TYPE_CHECKING:
     from akshi_mesh.features.workspace.service import WorkspaceService
@@ -18,7 +18,7 @@ class WorkspaceInfo:
 
     Attributes:
         sender: the name of the node that has the conversation, with its agent or program.
-        size_bytes: on disk; None if it was not measured.
+        size_bytes: on disk; None if it was not measured, or not within `measure_s`.
         limit_bytes: None if its agent was removed.
         until_ms: when it is removed, unless another task comes.
         is_busy: a task works in it.
@@ -42,12 +42,16 @@ operations = Operations("workspace")
 async def list_(
     workspace: "WorkspaceService",
     agent: Annotated[str | None, Argument("AGENT", help="Only those of this agent.")] = None,
+    *,
+    measure_s: Annotated[
+        float, ApiOnly("Seconds for measuring; a size that takes longer is None.")
+    ] = SLOW_S / 2,
 ) -> list[WorkspaceInfo]:
     """List the workspaces, with their sizes and their ends.
 
     Example: akshi-node workspace list
     """
-    return await workspace.listed(agent)
+    return await workspace.listed(agent, measure_s)
 
 
 @operations.changes(offline=True, urgent=True, timeout_s=SLOW_S)

@@ -13,6 +13,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.workspace.clone import clone
 from akshi_mesh.features.workspace.operations import WorkspaceInfo
+from akshi_mesh.features.workspace.sizes import WorkspaceSizes
 from akshi_mesh.features.workspace.store import (
     Workspace,
     WorkspaceFacts,
@@ -68,6 +69,7 @@ class WorkspaceService:
 
     def __post_init__(self) -> None:
         self._busy: set[Path] = set()  # workspaces with a task, and what is not trash yet
+        self._sizes = WorkspaceSizes()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -91,16 +93,14 @@ class WorkspaceService:
 
     # --- for the owner ----------------------------------------------------------------------------
 
-    async def listed(self, agent: str | None) -> list[WorkspaceInfo]:
+    async def listed(self, agent: str | None, measure_s: float) -> list[WorkspaceInfo]:
         """Return the workspaces of one agent or of all, the latest first."""
-        found = []
-        for place in self._places(agent):
-            with suppress(FileNotFoundError):  # it was removed meanwhile
-                size, _ = await trio.to_thread.run_sync(
-                    wider.size_of, place, abandon_on_cancel=True
-                )
-                found.append(replace(self._info(Workspace(place)), size_bytes=size))
-        return sorted(found, key=lambda one: -one.used_ms)
+        found = {place: self._info(Workspace(place)) for place in self._places(agent)}
+        with trio.move_on_after(measure_s if measure_s > 0 else 0):
+            for place, one in found.items():
+                await self._sizes.measure(place, None if one.is_busy else one.used_ms)
+        sized = (replace(one, size_bytes=self._sizes.of(place)) for place, one in found.items())
+        return sorted(sized, key=lambda one: -one.used_ms)
 
     async def remove(self, which: str | None, agent: str | None) -> list[WorkspaceInfo]:
         """Delete one workspace, or all of `agent`. Raises ControlError, OSError."""
@@ -219,6 +219,7 @@ class WorkspaceService:
         try:
             async with trio.open_nursery() as nursery:
                 for place in moved:
+                    self._sizes.forget(place)
                     log.info("workspace.removed", agent=place.parent.name, id=place.name, why=why)
                     nursery.start_soon(self.end_program, place)
             for gone in moved.values():

@@ -349,7 +349,8 @@ def remove(
     agent: Annotated[str, Argument("AGENT")],
     *,
     purge: Annotated[
-        bool, Option("--purge", help="Delete its database, journal, secrets and packages, too.")
+        bool,
+        Option("--purge", help="Delete its database, journal, secrets, packages and workspaces."),
     ] = False,
     to: ToOption = None,
     everywhere: EverywhereOption = False,

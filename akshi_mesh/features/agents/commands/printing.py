@@ -63,6 +63,8 @@ def print_caps(agent: AgentCaps) -> None:
     output.print_table(rows + denied)
     if agent.budget:
         output.print_lines(f"spends {agent.budget}")
+    if agent.workspace:
+        output.print_lines(f"works in clones of {agent.workspace}")
 
 
 def print_state(agent: AgentInfo) -> None:

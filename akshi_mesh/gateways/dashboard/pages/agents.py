@@ -14,6 +14,7 @@ from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.pages.models import routes_of
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
+from akshi_mesh.gateways.dashboard.pages.workspaces import workspaces_of
 from akshi_mesh.gateways.dashboard.refusals import BLANKS, offers_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View, pasted_path
 from akshi_mesh.gateways.dashboard.wording import capability
@@ -94,6 +95,7 @@ async def agent(view: View) -> Response:
     ended = next((one for one in await view.call(task_operations.today) if one.agent == name), None)
     spent = await spent_today(view)
     money = () if spent is None else spent.agents
+    caps = await view.call(operations.caps, name)
     return view.page(
         "agent.j2",
         agent=info,
@@ -106,7 +108,9 @@ async def agent(view: View) -> Response:
         budget=next((one for one in money if one.name == name), None),
         done=calls[::-1],
         picture=_picture(calls),
-        rights=_rights(await view.call(operations.caps, name), info),
+        rights=_rights(caps, info),
+        repository=caps.workspace,
+        workspaces=await workspaces_of(view, name),
         log=[
             (time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000)), _text_of(line))
             for line in log

@@ -20,6 +20,7 @@ import trio
 from starlette.responses import JSONResponse, Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
+from akshi_mesh.diff import BYTES_MAX, Diff, is_patch, read_diff
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
@@ -45,6 +46,7 @@ LIVE_S: Final = 20.0  # of one stream; the server ends each request after 30 s
 LOOK_S: Final = 0.5  # without new text, until the next look at what else has changed
 PAUSE_S: Final = 0.05  # between two texts of a stream
 REST_FACTOR: Final = 4  # a stream rests so many times as long as its HTML took
+DIFF_LINES_MAX: Final = 2_000
 _NUMBER: Final = re.compile(r"[0-9]{1,16}")
 _NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # of a file that an agent has named
 
@@ -131,6 +133,7 @@ async def conversation(view: View) -> Response:
     turns = await view.call(operations.turns, target, name) if name else []
     unended = [one["task_id"] for one in turns if one["state"] and not _state(one).is_final]
     task = await OpenTask.of(view, unended[-1]) if unended else None
+    diff_key, diff = await _last_diff(view, turns)
     page = partial(
         view.page,
         "chat.j2",
@@ -143,6 +146,8 @@ async def conversation(view: View) -> Response:
         title=(await view.call(operations.conversation, target, name))["title"] if turns else "",
         tools=await tools_of(view, turns) if view.path["node"] == "self" else {},
         task=task,
+        diff_key=diff_key,
+        diff=diff,
         approvals=[await in_full(view, info) for info in task.approvals] if task else [],
         offers=await _offers(view, turns[-1]) if turns and not task else [],
         has_files=has("blob", "operations"),
@@ -158,6 +163,25 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
     info = await view.call(operations.get, last["task_id"])
     lines = await records_of(view, await view.call(operations.spans, info["id"]))
     return await offers_of_task(view, info, lines)
+
+
+async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | None]:
+    """Return the last answer with a patch, and that patch: it has the changes of earlier ones."""
+    answers = (turn for turn in reversed(turns) if turn["kind"] == "answer")
+    patches = ((turn, one) for turn in answers for one in turn["message"]["parts"] if is_patch(one))
+    if (found := next(patches, None)) is None:
+        return "", None
+    (turn, part), data = found, b""
+    try:
+        if (blob := blob_at(part.get("url"))) is None:
+            data = base64.b64decode(part["raw"])
+        elif has("blob", "operations"):
+            task_id = bytes.fromhex(turn["task_id"])
+            for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
+                data += await view.call(blob_operations.get, task_id, blob.cid, offset=at)
+    except (ControlError, ValueError):  # its button says why
+        return "", None
+    return _key(turn), read_diff(data, lines_max=DIFF_LINES_MAX) if data else None
 
 
 def _state(turn: Turn) -> TaskState:

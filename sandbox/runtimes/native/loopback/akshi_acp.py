@@ -51,6 +51,8 @@ def main(name: str, source: str, *argv: str) -> None:
     for who in ("AUTHOR", "COMMITTER"):
         if os.environ.get(f"GIT_{who}_NAME", "agent") == "agent":
             os.environ[f"GIT_{who}_NAME"] = name
+    with suppress(OSError):  # a git that was killed has left it; no process runs here yet
+        Path(".git/index.lock").unlink()
     serve(_Session(argv, Path(source)).answer, overlap=False)
 
 
@@ -68,6 +70,7 @@ class _Session:
     def answer(self, task: Task) -> list[Json]:
         """Return the agent's text for `task`, and the patch if anything has changed."""
         turn, before = _Turn(task), ""
+        task.progress("reads the message")  # so `task send --save` waits for the patch
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
         prompt = prompt_blocks(task, self._own / "attachments", self._takes)
@@ -318,6 +321,8 @@ class _Turn:
             except RefusedByNode:
                 return None
             if kinds := _CHOICES.get(reply.text.strip().rstrip(".!").lower()):
+                with suppress(RefusedByNode):  # the question has replaced the progress
+                    self.task.progress(title)
                 return next((offered[kind] for kind in kinds if kind in offered), None)
             question = f"Please answer with one word. Allow {title}? (yes, always, no)"
 

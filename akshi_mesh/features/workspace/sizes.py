@@ -1,0 +1,41 @@
+"""Measure workspaces for lists. That takes seconds for a large one, and a page asks often."""
+
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from sandbox.runtimes.native import wider
+
+FRESH_S: Final = 30.0  # for which a size serves while the workspace is in use
+
+
+class WorkspaceSizes:
+    """The sizes that were measured last."""
+
+    def __init__(self) -> None:
+        self._bytes: dict[Path, int] = {}
+        self._begun: dict[Path, tuple[int | None, float]] = {}
+
+    def of(self, place: Path) -> int | None:
+        return self._bytes.get(place)
+
+    def forget(self, place: Path) -> None:
+        self._bytes.pop(place, None)
+        self._begun.pop(place, None)
+
+    async def measure(self, place: Path, used_ms: int | None) -> None:
+        """Measure `place` if it was used since the last time; None: a task works in it.
+
+        If this is cancelled, its thread goes on, and a later `of` has the result.
+        """
+        await trio.lowlevel.checkpoint()
+        now_s, last = trio.current_time(), self._begun.get(place)
+        if last and last[0] == used_ms and (used_ms is not None or now_s < last[1] + FRESH_S):
+            return
+
+        def walk() -> None:
+            self._bytes[place] = wider.size_of(place)[0]
+
+        self._begun[place] = used_ms, now_s
+        await trio.to_thread.run_sync(walk, abandon_on_cancel=True)

@@ -1,0 +1,50 @@
+"""The keys of a coding agent in runtime.toml."""
+
+import pytest
+
+from sandbox.agent_spec import fingerprint
+from tests.akshi_mesh.config.test_read import AGENT, read, wrong
+
+PROGRAM = '[[agents]]\nname = "coder"\ntier = 2\ncommand = ["coder"]\n'
+CODER = PROGRAM + 'protocol = "acp"\nworkspace = "/srv/my shop"\n'
+
+
+@pytest.mark.parametrize("text", [AGENT, PROGRAM])
+def test_an_agent_without_the_keys_keeps_its_hash(text):
+    (agent,) = read(text).agents
+    for key in ("protocol", "workspace", "environment", "read", "disk_mb", "keep_days"):
+        assert f"{key}=".encode() not in fingerprint(agent)
+
+
+def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
+    config = read(CODER + 'environment = { B = 1, A = "x" }\nlabels.public = ["files:/my_shop"]')
+    (agent,) = config.agents
+    assert (agent.memory_mb, agent.wall_clock_s, agent.disk_mb) == (4_096, 3_600, 4_096)
+    assert agent.environment == (("A", "x"), ("B", "1"))
+    assert agent.repository_name == "my_shop"
+    assert read(CODER + "limits.memory_mb = 99").agents[0].memory_mb == 99
+
+
+@pytest.mark.parametrize(
+    ("text", "part"),
+    [
+        (PROGRAM + 'protocol = "acp"', "wants a workspace"),
+        (PROGRAM + 'protocol = "mcp"', '"acp"'),
+        (PROGRAM + 'workspace = "/srv/shop"', 'wants protocol = "acp"'),
+        (PROGRAM + 'workspace = ""', "is empty"),
+        (PROGRAM + 'read = ["/opt/go"]', "only an agent with a workspace"),
+        (PROGRAM + "limits.disk_mb = 5", "only an agent with a workspace"),
+        (PROGRAM + "limits.keep_days = 5", "only an agent with a workspace"),
+        (CODER.replace("tier = 2", "tier = 3"), "tier = 2"),
+        (CODER + "share_originators = true", "cannot have this"),
+        (CODER + "limits.keep_days = 0", "want 0.01 to"),
+        (CODER + 'environment.LD_PRELOAD = "a"', "never handed to a program"),
+        (CODER + 'environment.GITHUB_TOKEN = "ghp_0123456789abcdefghij"', "never holds a key"),
+        (CODER + 'environment = ["A=b"]', "wants a table"),
+        (AGENT + 'environment.A = "b"', "only a program with a command"),
+    ],
+)
+def test_a_wrong_key_names_its_remedy(text, part):
+    problems = str(wrong(text))
+    assert part in problems
+    assert "ghp_" not in problems

@@ -1,0 +1,163 @@
+"""Workspaces are made, expire, make room and are removed; with real git, and without a node."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.features.workspace import service as module
+from akshi_mesh.features.workspace.service import DAY_MS, WorkspaceService
+from akshi_mesh.features.workspace.store import WorkspaceStore
+from sandbox.agent_spec import AgentSpec
+from sandbox.agents.labelling import LabelTracker
+from sandbox.errors import PortRefused
+from sandbox.rules.labels import CLEAN, Label, LabelRules
+from tests.coding import git, repository, state_of
+from tests.sandbox.fakes import task
+
+
+class Server:
+    def __init__(self, at):
+        self.shop, self.root, self.now_ms, self.ended = repository(at / "shop"), at / "all", 0, []
+        program = {"tier": 2, "command": ("coder",), "protocol": "acp", "keep_days": 2}
+        self.spec = AgentSpec("coder", "", workspace=str(self.shop), **program)
+        self.rows = {}
+        self.service = WorkspaceService(
+            WorkspaceStore(self.root),
+            agents=lambda: {"coder": self.spec},
+            name_of=lambda _: "laptop",
+            now_ms=lambda: self.now_ms,
+            received=SimpleNamespace(get=self.rows.get, number_of=lambda _: 0),
+            end_program=self.end_program,
+        )
+
+    async def end_program(self, place):
+        self.ended.append(place)
+
+    def open(self, name, peer=bytes(32)):
+        run = task(len(self.rows) + 1)
+        row = {"id": run.id, "peer": peer, "agent": "coder", "context_id": name, "chain": ()}
+        self.rows[run.id] = SimpleNamespace(**row)
+        return self.service.open(run, self.spec)
+
+    async def use(self, name, **more):
+        async with self.open(name, **more) as workspace:
+            return workspace.place
+
+    async def names(self):
+        return sorted(one.conversation[:4] for one in await self.service.listed(None, 0))
+
+
+@pytest.fixture
+def server(tmp_path):
+    return Server(tmp_path)
+
+
+async def test_a_clone_has_only_what_is_committed_on_the_branch(server, tmp_path, monkeypatch):
+    git(server.shop, "checkout", "-qb", "private")
+    git(server.shop, "add", ".env")
+    git(server.shop, "commit", "-qm", "Keys")
+    hidden = git(server.shop, "rev-parse", "HEAD:.env")
+    git(server.shop, "checkout", "-q", "main")
+    (tmp_path / "hooks").mkdir()
+    (tmp_path / "hooks/post-checkout").write_text(f"#!/bin/sh\ntouch {tmp_path}/ran\n")
+    (tmp_path / "hooks/post-checkout").chmod(0o755)
+    (tmp_path / ".gitconfig").write_text(f"[core]\nhooksPath = {tmp_path}/hooks\n")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    before = state_of(server.shop)
+
+    project = await server.use("fix") / "project"
+    assert hidden not in git(project, "cat-file", "--batch-all-objects", "--batch-check")
+    files = [one for one in project.rglob("*") if one.is_file()]
+    assert not any(str(server.shop).encode() in one.read_bytes() for one in files)
+    assert not (tmp_path / "ran").exists()
+    assert state_of(server.shop) == before
+
+
+@pytest.mark.parametrize(("words", "why"), [(("init", "-q"), "no commit yet"), ((), "not exist")])
+async def test_a_clone_that_fails_says_why_and_leaves_nothing(server, tmp_path, words, why):
+    (empty := tmp_path / "empty").mkdir()
+    if words:
+        git(empty, *words)
+    server.spec = replace(server.spec, workspace=str(empty))
+    with pytest.raises(PortRefused, match=why) as refused:
+        await server.use("fix")
+    assert str(tmp_path) not in refused.value.why, "another node reads it"
+    await server.service.sweep()
+    assert [one.name for one in server.root.rglob("*")] == [".trash"]
+
+
+async def test_a_workspace_expires_after_its_last_task_and_never_during_one(server):
+    old = await server.use("old")
+    await server.use("used")
+    server.now_ms = DAY_MS
+    await server.use("used")
+    async with server.open("busy"):
+        server.now_ms, server.ended = 2 * DAY_MS, []
+        await server.service.sweep()
+        assert (await server.names(), server.ended) == (["busy", "used"], [old])
+        server.now_ms = 9 * DAY_MS
+        await server.service.sweep()
+    await server.service.sweep()
+    assert await server.names() == ["busy"]
+
+
+async def test_single_tasks_make_room_and_conversations_do_not(server, monkeypatch):
+    monkeypatch.setattr(module, "WORKSPACES_MAX", 2)
+    for name in ("a", None, "b"):
+        await server.use(name)
+    with pytest.raises(PortRefused, match="coder has 2 workspaces"):
+        await server.use("c")
+    await server.use("a")
+    assert await server.names() == ["a", "b"]
+
+
+async def test_remove_takes_only_what_is_named_and_idle(server):
+    ours, theirs = await server.use("fix"), await server.use("fix", peer=bytes(31) + b"a")
+    remove = server.service.remove
+    for which, agent, error in (
+        (None, None, BadRequest),
+        ("fix", None, BadRequest),
+        ("", None, NotKnown),
+        ("../..", None, NotKnown),
+        (None, "..", NotKnown),
+    ):
+        with pytest.raises(error):
+            await remove(which, agent)
+    async with server.open("fix"):
+        with pytest.raises(Denied):
+            await remove(None, "coder")
+        await remove(theirs.name[:8], None)
+    assert (ours.exists(), theirs.exists()) == (True, False)
+    assert (await server.service.listed("coder", 60))[0].size_bytes > 0
+
+
+async def test_a_conversation_never_sees_the_clone_of_another_repository(server, tmp_path):
+    await server.use("fix")
+    server.spec = replace(server.spec, workspace=str(repository(tmp_path / "public")))
+    with pytest.raises(PortRefused, match="a clone of another repository"):
+        await server.use("fix")
+
+
+async def test_what_one_task_has_read_joins_the_next_one_in_its_workspace(server):
+    rules = LabelRules(trusted=("files:/shop",), public=("files:/shop",))
+    spec = replace(server.spec, labels=rules)
+    nothing = dict.fromkeys(("follow", "of_task", "keep"), lambda *_: None)
+    port = SimpleNamespace(sender=lambda _: "", **nothing)
+
+    async def label_after(read, name="fix"):
+        async with server.open(name) as workspace:
+            tracker = LabelTracker(task(1), port, lambda: spec)
+            tracker.join_workspace(workspace)
+            tracker.grow(read, "a call")
+            tracker.save()
+            return tracker.label
+
+    mail = Label.unknown("mcp:mail")
+    assert await label_after(CLEAN) == CLEAN
+    await label_after(mail)
+    assert (await label_after(CLEAN), await label_after(CLEAN, "other")) == (mail, CLEAN)
+    async with server.open("other") as workspace:
+        workspace.keep_label(None)  # as a task without a label does
+    assert (await label_after(CLEAN, "other")).private
