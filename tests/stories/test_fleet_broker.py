@@ -1,6 +1,8 @@
 """A fleet at its broker: a copied member, a revocation without the registrar, and full mail."""
 
 import shutil
+from dataclasses import replace
+from pathlib import Path
 
 import pytest
 import trio
@@ -12,7 +14,9 @@ from akshi_mesh.transport.jetstream import FLEET_API, STREAM
 from identity.files import load_node_key
 from identity.keys import Did
 from testnet import broker
-from testnet.fleet import running_fleet
+from testnet.broker import configured_broker
+from testnet.fleet import free_ports, running_fleet
+from tests.attacks import test_member_at_broker as at_broker
 from tests.attacks.test_member_at_broker import logged_in, member
 from tests.brokers import needs_broker
 from tests.forks import ForkedNode
@@ -74,6 +78,25 @@ def test_of_two_copies_of_a_member_one_works_and_both_say_so():
             wait_until(lambda: "only this one works" in bob.type("doctor").out, "the warning")
         finally:
             copy.process.stop()
+
+
+def test_a_leaf_node_confines_members_and_is_shut_out_when_it_is_removed():
+    with world.directory() as path, running_fleet(path, {}, node_class=ForkedNode) as fleet:
+        hq, (port, hub_port) = Node(fleet.registrar), free_ports(2)
+        url = f"nats://127.0.0.1:{port}"
+        hq.must("fleet", "site", "north", "--broker", url, "--hub-port", str(hub_port))
+        fleet.brokers[0].process.kill()
+        fleet.brokers[0].process.wait()
+        leaf = hq.home / "fleet/site-north/nats.conf"
+        with configured_broker(Path(fleet.configs[0])), configured_broker(leaf):
+            wait_until(lambda: hq.type("doctor").code == 0, "the registrar")
+            at_site = replace(fleet, urls=(url,))
+            trio.run(at_broker.try_all_reply_subjects, fleet, url)
+            trio.run(at_broker.test_a_member_reads_only_its_own_subjects_and_pools, at_site)
+            trio.run(at_broker.test_a_member_publishes_only_in_its_own_name, at_site)
+            assert "as soon as" not in hq.must("fleet", "site", "north", "--remove").out
+            log = Path(fleet.configs[0]).with_suffix(".log")
+            wait_until(lambda: log.read_text().count("closed: Credentials Revoked") == 2, "its end")
 
 
 def test_a_member_that_fills_the_mail_loses_its_letters_and_others_keep_theirs():

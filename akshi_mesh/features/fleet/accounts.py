@@ -1,8 +1,8 @@
 """The keys and JWTs with which nats-server confines each node of a fleet. No I/O.
 
-    operator ─┬─ system account ── the registrar, to announce revocations
+    operator ─┬─ system account ── the registrar, to announce revocations; each site, to hear them
               ├─ mail account ── nobody; it has the stream, and exports some requests
-              └─ fleet's account ─┬─ the registrar; each line, for its one subject
+              └─ fleet's account ─┬─ the registrar; each line, for its one subject; each site
                                   └─ scoped key, with the template ── each member
 
 The broker knows the template and no member, so a join changes nothing there. All keys above are
@@ -29,6 +29,7 @@ from identity.keys import SEED_BYTES, SignedFormat, SigningKey, verify
 
 ACCOUNT, OPERATOR, SEED, USER = 0, 14, 18, 20  # the first letter of an NKey, in base32
 LOGIN_LIFE_S: Final = 90 * 86_400  # far beyond a membership, so that a node can renew late
+SITE_END_S: Final = 1 << 36  # of the login of a site, which does not expire
 SUBSCRIPTIONS_MAX: Final = 1_024  # of a member: one for each agent in each of its pools
 PAYLOAD_BYTES_MAX: Final = 1 << 17
 _DERIVED: Final = b"akshi broker key"  # the 16 bytes of BLAKE2b's personalisation
@@ -58,6 +59,21 @@ TEMPLATE: Final = {
     "subs": SUBSCRIPTIONS_MAX,
     "data": -1,
     "payload": PAYLOAD_BYTES_MAX,
+}
+# What a leaf node may send to the hub, and get from it.
+_SITE: Final = {
+    "pub": {
+        "allow": [
+            "akshi.>",
+            *jetstream.permissions("*", api=FLEET_API),
+            f"{FLEET_API}.{GET_LIST}.*",
+        ]
+    },
+    "sub": {"allow": ["akshi.>"]},
+}
+_SITE_IN_SYSTEM: Final = {
+    "pub": {"allow": ["$SYS.REQ.CLAIMS.PACK"]},
+    "sub": {"allow": ["$SYS.REQ.CLAIMS.UPDATE", "$SYS._INBOX.>"]},
 }
 _REQUESTS: Final = (
     *(f"STREAM.{act}.{STREAM}" for act in ("INFO", "CREATE", "UPDATE", "PURGE")),
@@ -110,6 +126,7 @@ class BrokerAccounts:
 
     def __init__(self, registrar: SigningKey, fleet: bytes) -> None:
         self._registrar = registrar.public_key
+        self._fleet = fleet
         self._operator, self._system, self._account, self._scoped, self._own, routes = (
             _derived(registrar.seed, fleet, purpose)
             for purpose in ("operator", "system", "account", "members", "registrar", "routes")
@@ -125,8 +142,11 @@ class BrokerAccounts:
         name = nkey(self._operator.public_key, OPERATOR)
         return _signed(self._operator, OPERATOR, name, now_s, {"type": "operator"})
 
-    def system_jwt(self, now_s: int) -> str:
-        nats = {"type": "account", "limits": _UNLIMITED | {"conn": -1}}
+    def system_jwt(self, now_s: int, *, revoked: Mapping[bytes, int] | None = None) -> str:
+        """Return the system account, with those of the `revoked` logins that are of sites."""
+        nats: dict[str, Any] = {"type": "account", "limits": _UNLIMITED | {"conn": -1, "leaf": -1}}
+        sites = {nkey(one, USER): end for one, end in (revoked or {}).items() if end == SITE_END_S}
+        nats["revocations"] = sites
         return _signed(self._operator, OPERATOR, self.system_name, now_s, nats)
 
     def mail_jwt(self, now_s: int) -> str:
@@ -154,7 +174,7 @@ class BrokerAccounts:
             now_s: the time of issue.
             muted: the nodes whose letters go nowhere.
         """
-        limits = dict.fromkeys(("conn", "imports"), -1)
+        limits = dict.fromkeys(("conn", "leaf", "imports"), -1)
         scope = {"kind": "user_scope", "key": nkey(self._scoped.public_key, ACCOUNT)}
         nats = {
             "type": "account",
@@ -178,9 +198,9 @@ class BrokerAccounts:
         revoked = self._settings_in(account_jwt).get("revocations", {})
         return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
 
-    def is_current_mail(self, jwt: bytes) -> bool:
-        """Return True if `jwt` is the mail account as `mail_jwt` makes it."""
-        return self._settings_in(jwt) == self._settings_in(self.mail_jwt(1).encode())
+    def are_alike(self, one: bytes, other: bytes) -> bool:
+        """Return True if two JWTs of an account have the same settings."""
+        return self._settings_in(one) == self._settings_in(other)
 
     def _settings_in(self, jwt: bytes) -> dict[str, Any]:
         signed, _, signature = jwt.rpartition(b".")
@@ -201,6 +221,17 @@ class BrokerAccounts:
         """Return the signature for `line_jwt`."""
         claims = _line_claims(self.account, login, self._registrar, until_s)
         return self._account.sign_as(SignedFormat.JWS, claims.encode())
+
+    def site_key(self, name: str, number: int) -> SigningKey:
+        """Return the key with which a leaf node logs in at the hub."""
+        return _derived(self._own.seed, self._fleet, f"site {name} {number}")
+
+    def site_login(self, key: SigningKey, *, of_system: bool = False) -> str:
+        """Return the login of a leaf node, which no client can use."""
+        issuer, subjects = (self._system, _SITE_IN_SYSTEM) if of_system else (self._account, _SITE)
+        kinds = {"type": "user", "allowed_connection_types": ["LEAFNODE"]}
+        jwt = _signed(issuer, ACCOUNT, nkey(key.public_key, USER), 1, _UNLIMITED | subjects | kinds)
+        return credentials(jwt, key)
 
     def registrar_login(self, *, of_system: bool = False) -> str:
         """Return the registrar's login, which has no limits in its account."""

@@ -12,7 +12,7 @@ import click
 from akshi_mesh.cli import output, passphrase
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.init import ensure_node
-from akshi_mesh.cli.parameters import Option
+from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.feature import has
@@ -37,6 +37,7 @@ _ACCEPTED = {"no": "proposed", "now": "accepted", "before": "accepted before"}
 
 def register(app: click.Group) -> None:
     command(app, "init")(init)
+    command(app, "site")(site)
     operation_command(app, operations.invite, _print_line)
     operation_command(app, operations.members, output.table_of(_member_row, empty="no member"))
     operation_command(app, operations.status, lambda found: output.print_lines(*_status(found)))
@@ -120,6 +121,59 @@ def init(
     session.answer(made, text=text)
     if not session.as_json:
         _print_next_steps(session, made)
+
+
+def site(
+    session: Session,
+    name: Annotated[str, Argument("NAME", help="Name of the site, such as berlin.")],
+    *,
+    broker: Annotated[
+        list[str] | None, Option(metavar="URL", help="Where its members reach its nats-server.")
+    ] = None,
+    data: Annotated[
+        Path | None, Option(metavar="DIR", help="Where its files will be on its machine.")
+    ] = None,
+    cert: Annotated[
+        Path | None, Option(metavar="FILE", help="Its certificate, for tls:// and wss://.")
+    ] = None,
+    cert_key: Annotated[Path | None, Option(metavar="FILE", help="The key of --cert.")] = None,
+    ca: Annotated[
+        Path | None, Option(metavar="FILE", help="Your own signer of the hub's certificate.")
+    ] = None,
+    hub_port: Annotated[
+        list[int] | None,
+        Option(metavar="PORT", help="Port of the hub for sites; by default 3200 above its own."),
+    ] = None,
+    remove: Annotated[bool, Option(help="Shut the site's server out.")] = False,
+) -> None:
+    """Configure a NATS leaf node for the members at one place.
+
+    Example: akshi-node fleet site berlin --broker nats://10.1.0.2:4222 --data /var/lib/nats
+    """
+    if remove:
+        if broker or data or cert or cert_key or ca or hub_port:
+            raise UsageError("--remove takes no other option")
+        done = session.call(operations.remove_site, name)
+        session.answer(done, text=[done["note"]])
+        return
+    made = session.call(
+        operations.add_site,
+        name,
+        brokers=tuple(broker or ()),
+        hub_ports=tuple(hub_port or ()),
+        certificate=_absolute(cert),
+        certificate_key=_absolute(cert_key),
+        authority=_absolute(ca),
+        data=_absolute(data),
+    )
+    session.answer(made, text=[f"site {made.name}: {', '.join(made.brokers)}"])
+    if not session.as_json:
+        for config in made.hub_configs:
+            output.note(f"{config} has a new port for sites: restart that server with it")
+        place = f"as {data.absolute()}" if data else "at the same path; --data names another"
+        output.note(f"copy {made.folder} to the site's machine, {place}")
+        output.hint(f"nats-server -c {shlex.quote(made.config)}")
+        output.hint(f"akshi-node fleet invite --site {made.name} --tag TAG --uses 10")
 
 
 def _absolute(path: Path | None) -> str:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.features.fleet import roll
+from akshi_mesh.features.fleet import roll, sites
 from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
 from akshi_mesh.features.fleet.line import RegistrarContact
@@ -15,8 +15,10 @@ from akshi_mesh.features.fleet.member import check_name, name_of_machine
 from akshi_mesh.features.fleet.operations import REGISTRAR_TAG, NewFleet
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.server_config import (
+    FOLDER,
     BrokerServer,
     Certificates,
+    config_name,
     plan_servers,
     server_config,
 )
@@ -30,7 +32,6 @@ from identity.keys import SEED_BYTES, Did, SigningKey
 from identity.membership import Appointment, appoint, check_tags
 
 KEY_FILE: Final = "fleet_key.pem"
-FOLDER: Final = "fleet"  # in the home, for the files of the broker
 NAME_DEFAULT: Final = "fleet"
 _EVERYWHERE: Final = Address("0.0.0.0", 4222)  # noqa: S104 - only to find this machine's address
 
@@ -69,7 +70,10 @@ def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
     with host.database.transaction(fsync=True):
         if before is None:  # rows of a fleet that this node has left
             roll.clear(host.database)
+            host.database.execute("DELETE FROM fleet_sites")
     configs = _write_configs(host, plan, servers, registrar.accounts, registrar.roll)
+    if servers:
+        sites.keep_hub_open(host, urls)
     host.change_brokers(add=urls, drop=before.contact.brokers if before else ())
     host.note("fleet-made", fleet, name=appointment.name, brokers=" ".join(map(str, urls)))
     row = registrar.roll.get(host.me) or roll.RollRow(
@@ -173,7 +177,7 @@ def _write_configs(
     # Older than any account that the registrar sends, so a server keeps that one at its start.
     account_jwt = accounts.account_jwt(members.revoked_logins(now_s), now_s - 1)
     for number, server in enumerate(servers, 1):
-        name = "nats" if len(servers) == 1 else f"nats-{number}"
+        name = config_name(number, len(servers))
         text = server_config(
             server,
             servers,

@@ -20,6 +20,7 @@ Tags = Annotated[
     Sequence[str], Option("--tag", metavar="TAG", help="A tag, such as gpu; repeatable.")
 ]
 Texts = Sequence[str]
+_ADDRESS = "Address of this node for those who join, if it differs from --listen."
 _WHO = "Members that would get the right, or '*'; by default this node."
 
 
@@ -37,6 +38,23 @@ class NewFleet:
     key_file: str | None
     brokers: tuple[str, ...]
     configs: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class SiteInfo:
+    """A site whose files were just written.
+
+    Attributes:
+        folder: its files on this machine.
+        config: the file of its nats-server, on the site's machine.
+        hub_configs: the files of the fleet's broker that have changed.
+    """
+
+    name: str
+    brokers: tuple[str, ...]
+    folder: str
+    config: str
+    hub_configs: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +173,32 @@ async def init(
 
 
 @operations.changes(offline=True)
+async def add_site(
+    fleet: "FleetService",
+    name: str,
+    *,
+    brokers: Sequence[str],
+    hub_ports: Sequence[int] = (),
+    certificate: str = "",
+    certificate_key: str = "",
+    authority: str = "",
+    data: str = "",
+) -> SiteInfo:
+    """Write the files of a NATS leaf node, and open the fleet's broker for it."""
+    from akshi_mesh.features.fleet.server_config import Certificates
+    from akshi_mesh.features.fleet.sites import SitePlan
+
+    certificates = Certificates(certificate, certificate_key, authority)
+    return fleet.add_site(SitePlan(name, brokers, hub_ports, certificates, data))
+
+
+@operations.changes(offline=True, timeout_s=ASKING_S, urgent=True)
+async def remove_site(fleet: "FleetService", name: str) -> Done:
+    """Shut the leaf node of a site out of the fleet's broker. Its members stay on the roll."""
+    return {"note": await fleet.remove_site(name)}
+
+
+@operations.changes(offline=True)
 async def invite(
     fleet: "FleetService",
     *,
@@ -170,14 +214,8 @@ async def invite(
             help="End of the line; at most a year from now.",
         ),
     ],
-    addresses: Annotated[
-        Sequence[str],
-        Option(
-            "--address",
-            metavar="HOST:PORT",
-            help="Address of this node for those who join, if it differs from --listen.",
-        ),
-    ] = (),
+    addresses: Annotated[Texts, Option("--address", metavar="HOST:PORT", help=_ADDRESS)] = (),
+    site: Annotated[str, Option(metavar="NAME", help="They use the leaf node of this site.")] = "",
     allow: Annotated[Texts, Option(metavar="RIGHT", help="Propose it, such as a2a:clerk.")] = (),
     askers: Annotated[Texts, Option("--asker", metavar="TAG", help=_WHO)] = (),
     deploy: Annotated[Texts, Option(metavar="AGENT", help="Propose the right to deploy it.")] = (),
@@ -213,7 +251,7 @@ async def invite(
         may_read_errors=errors,
     )
     return await fleet.invite(
-        tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, typed=proposal
+        tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, typed=proposal, site=site
     )
 
 

@@ -28,6 +28,7 @@ from akshi_mesh.features.fleet.messages import (
 from akshi_mesh.features.fleet.operations import LINE_PREFIX, REGISTRAR_TAG, USES_MAX
 from akshi_mesh.features.fleet.roll import LISTED_MS, LineRow, Roll, RollRow
 from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.broker_url import BrokerUrl
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.membership import (
@@ -89,8 +90,9 @@ class Registrar:
         until_ms: int,
         addresses: Sequence[str],
         proposal: Proposal | None = None,
+        brokers: tuple[BrokerUrl, ...] = (),
     ) -> FleetLine:
-        """Make a line; only its public key is stored.
+        """Make a line; only its public key is stored. `brokers` stand in place of the fleet's.
 
         Raises:
             BadRequest, Malformed: a tag, the number or the end is not valid.
@@ -102,7 +104,8 @@ class Registrar:
         if not 1 <= uses <= USES_MAX or len(addresses) > ADDRESSES_MAX:
             raise BadRequest(f"want 1 to {USES_MAX} uses, and at most {ADDRESSES_MAX} addresses")
         at = tuple(map(Address.parse, addresses)) or self._own_addresses()
-        contact = replace(self.enrolment.contact, addresses=at)
+        contact = self.enrolment.contact
+        contact = replace(contact, addresses=at, brokers=brokers or contact.brokers)
         if not (contact.addresses or contact.brokers):
             why = "no other node can reach this one; start it with an address, or give --address"
             raise Denied(why, hint="akshi-node run --listen 0.0.0.0:4820 --keep")

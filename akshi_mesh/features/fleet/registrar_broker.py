@@ -15,11 +15,11 @@ import structlog
 import trio
 
 from akshi_mesh.features.fleet import mail_shares
-from akshi_mesh.features.fleet.founding import FOLDER
 from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.messages import PAGE_MAX
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_client import own_session
+from akshi_mesh.features.fleet.server_config import FOLDER
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.broker_session import BrokerSession
@@ -250,10 +250,14 @@ class RegistrarBroker:
             if not self._has_read_account:
                 stored = await _look_up(session, accounts.account_name)
                 registrar.follow_broker(accounts.revoked_in(stored))
-            # The file of a broker may be from an older release, whose account exports less.
-            if not accounts.is_current_mail(await _look_up(session, accounts.mail_name)):
-                await _update(session, accounts.mail_jwt(now_s))
             revoked = registrar.roll.revoked_logins(now_s)
+            # These two change with a release, and when a site is removed.
+            for name, jwt in (
+                (accounts.mail_name, accounts.mail_jwt(now_s)),
+                (accounts.system_name, accounts.system_jwt(now_s, revoked=revoked)),
+            ):
+                if not accounts.are_alike(await _look_up(session, name), jwt.encode()):
+                    await _update(session, jwt)
             await _update(session, accounts.account_jwt(revoked, now_s, muted=self.muted))
         self._has_read_account = True
 

@@ -1,6 +1,10 @@
-"""Write the configuration of nats-server for a fleet: one server, or a cluster. No I/O."""
+"""Write the configuration of nats-server for a fleet: one server, a cluster, or a leaf node.
 
-from collections.abc import Iterator, Sequence
+No I/O.
+"""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import PurePath
 from typing import Final
@@ -10,11 +14,16 @@ from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BrokerUrl
 
+FOLDER: Final = "fleet"  # in the home, for the files of the broker
 CLUSTER_SERVERS: Final = 3  # JetStream needs a majority, and two have none to spare
 LOGIN_S: Final = 10  # as long as a node waits; the usual 2 s drop a busy one as if it were refused
 ROUTE_OFFSET: Final = 2_000  # from the port of nodes, as from 4222 to the usual 6222
 ROUTE_PORT: Final = 6_222
+LEAF_OFFSET: Final = 3_200  # likewise, to the usual 7422
+LEAF_PORT: Final = 7_422
 PORT_MAX: Final = 0xFFFF
+_OWN_TLS: Final = re.compile(r"tls \{ cert_file: [^\n]{1,9000}")
+_LEAF_PORT: Final = "leafnodes { listen: "  # begins the one line that opens a hub for its sites
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,14 +53,7 @@ def plan_servers(
         BadRequest: they are not one server or three, or certificates are missing or needless.
     """
     _check_certificates(urls, certificates)
-    websockets = [url for url in urls if url.is_websocket]
-    pairs: list[tuple[BrokerUrl | None, BrokerUrl | None]] = []
-    for url in urls:
-        if not url.is_websocket:
-            beside = next((one for one in websockets if one.address.host == url.address.host), None)
-            websockets = [one for one in websockets if one != beside]
-            pairs.append((url, beside))
-    pairs += [(None, url) for url in websockets]
+    pairs = pair_urls(urls)
     if len(pairs) not in (1, CLUSTER_SERVERS):
         why = f"these URLs are {len(pairs)} servers; a fleet has one, or a cluster of three"
         raise BadRequest(why, hint="give --broker once, or three times")
@@ -72,6 +74,47 @@ def plan_servers(
     return servers
 
 
+def pair_urls(urls: Sequence[BrokerUrl]) -> list[tuple[BrokerUrl | None, BrokerUrl | None]]:
+    """Return the plain or TLS URL and the WebSocket URL of each server."""
+    websockets = [url for url in urls if url.is_websocket]
+    pairs: list[tuple[BrokerUrl | None, BrokerUrl | None]] = []
+    for url in urls:
+        if not url.is_websocket:
+            beside = next((one for one in websockets if one.address.host == url.address.host), None)
+            websockets = [one for one in websockets if one != beside]
+            pairs.append((url, beside))
+    return pairs + [(None, url) for url in websockets]
+
+
+def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerServer:
+    """Return the server of a site. Raises BadRequest."""
+    if len(pair_urls(urls)) != 1:
+        hint = "name it as its members reach it: --broker nats://HOST:4222"
+        raise BadRequest("a site has one server", hint=hint)
+    return plan_servers(urls, (), Certificates(certificates.certificate, certificates.key))[0]
+
+
+def leaf_ports(urls: Sequence[BrokerUrl], ports: Sequence[int]) -> list[BrokerUrl]:
+    """Return where leaf nodes reach each server of the broker at `urls`. Raises BadRequest."""
+    pairs, found = pair_urls(urls), list[BrokerUrl]()
+    if ports and len(ports) not in (1, len(pairs)):
+        raise BadRequest("give --hub-port once for all servers, or once for each")
+    for number, pair in enumerate(pairs):
+        own = [url for url in pair if url]
+        port = pair[0].address.port + LEAF_OFFSET if pair[0] else LEAF_PORT
+        port = ports[number % len(ports)] if ports else port
+        address = Address(own[0].address.host, port & PORT_MAX)
+        if not 0 < port <= PORT_MAX or address in [one.address for one in (*urls, *found)]:
+            raise BadRequest(f"the broker cannot have its sites at {port}", hint="--hub-port 7422")
+        found.append(BrokerUrl("tls" if any(url.has_tls for url in own) else "nats", address))
+    return found
+
+
+def config_name(number: int, servers: int) -> str:
+    """Return the name of the files of a server; `number` begins at 1."""
+    return "nats" if servers == 1 else f"nats-{number}"
+
+
 def server_config(
     server: BrokerServer,
     servers: Sequence[BrokerServer],
@@ -86,17 +129,73 @@ def server_config(
     lines = [
         "# The broker of an Akshi fleet. Start it with: nats-server -c THIS_FILE",
         f"server_name: akshi-{servers.index(server) + 1}",
-        f"listen: {_listen(server.port.address) if server.port else _quoted('127.0.0.1:-1')}",
-        *([_tls(certificates)] if server.port and server.port.has_tls else []),
-        f"authorization {{ timeout: {LOGIN_S} }}",
+        *_ports(server, certificates),
         f"jetstream {{ store_dir: {_quoted(data)} }}",
     ]
-    if url := server.websocket:
-        security = _tls(certificates) if url.has_tls else "no_tls: true"
-        lines += ["websocket {", f"  listen: {_listen(url.address)}", f"  {security}", "}"]
     if len(servers) > 1:
         lines += _cluster(server, servers, accounts.route_secret, certificates)
-    lines += [
+    lines += _accounts(accounts, account_jwt, data, now_s)
+    return "\n".join(lines) + "\n"
+
+
+def leaf_config(
+    name: str,
+    server: BrokerServer,
+    hubs: Sequence[BrokerUrl],
+    accounts: BrokerAccounts,
+    *,
+    revoked: Mapping[bytes, int],
+    certificates: Certificates,
+    folder: PurePath,
+) -> str:
+    """Return the whole configuration of a site's leaf node, which has its files in `folder`."""
+    lines = [
+        f"# The site {name} of an Akshi fleet. Start it with: nats-server -c THIS_FILE",
+        f"server_name: {_quoted(f'akshi-site-{name}')}",
+        *_ports(server, certificates),
+        "leafnodes {",
+        "  remotes: [",
+    ]
+    for account, file in ((accounts.account_name, "fleet"), (accounts.system_name, "system")):
+        lines += [
+            "    {",
+            f"      urls: [{', '.join(map(_quoted, hubs))}]",
+            f"      account: {account}",
+            f"      credentials: {_quoted(folder / f'{file}.creds')}",
+        ]
+        if hubs[0].has_tls:
+            signer = certificates.authority and f"ca_file: {_quoted(certificates.authority)}, "
+            lines.append(f"      tls {{ {signer}timeout: {LOGIN_S} }}")
+        lines.append("    }")
+    # As old as can be, so that the accounts of the hub replace them.
+    lines += ["  ]", "}", *_accounts(accounts, accounts.account_jwt(revoked, 1), folder, 1)]
+    return "\n".join(lines) + "\n"
+
+
+def with_leaf_port(config: str, hub: BrokerUrl) -> str:
+    """Return the configuration of a server with the port `hub`, and with its own certificate."""
+    lines = [line for line in config.splitlines() if not line.startswith(_LEAF_PORT)]
+    settings = [_listen(hub.address), f"authorization {{ timeout: {LOGIN_S} }}"]
+    if hub.has_tls:
+        if (found := _OWN_TLS.search("\n".join(lines))) is None:
+            hint = "to write it again: akshi-node fleet init --broker URL"
+            raise BadRequest("the broker's file names no certificate", hint=hint)
+        settings.append(found[0])
+    return "\n".join([*lines, f"{_LEAF_PORT}{', '.join(settings)} }}", ""])
+
+
+def _ports(server: BrokerServer, certificates: Certificates) -> Iterator[str]:
+    yield f"listen: {_listen(server.port.address) if server.port else _quoted('127.0.0.1:-1')}"
+    if server.port and server.port.has_tls:
+        yield _tls(certificates)
+    yield f"authorization {{ timeout: {LOGIN_S} }}"
+    if url := server.websocket:
+        security = _tls(certificates) if url.has_tls else "no_tls: true"
+        yield from ("websocket {", f"  listen: {_listen(url.address)}", f"  {security}", "}")
+
+
+def _accounts(accounts: BrokerAccounts, account_jwt: str, data: PurePath, now_s: int) -> list[str]:
+    return [
         "",
         "# Each node is confined to its own subjects. The registrar sends revocations by itself.",
         f"operator: {_quoted(accounts.operator_jwt(now_s))}",
@@ -108,7 +207,6 @@ def server_config(
         f"  {accounts.account_name}: {_quoted(account_jwt)}",
         "}",
     ]
-    return "\n".join(lines) + "\n"
 
 
 def _cluster(

@@ -11,7 +11,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
-from akshi_mesh.features.fleet import proposal, roll
+from akshi_mesh.features.fleet import proposal, roll, sites
 from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
 from akshi_mesh.features.fleet.line import FleetLine, Proposal
@@ -25,6 +25,7 @@ from akshi_mesh.features.fleet.operations import (
     NewFleet,
     NewLine,
     RevokedMembers,
+    SiteInfo,
 )
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_broker import RegistrarBroker
@@ -46,7 +47,7 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-TABLES: Final = (TABLE, proposal.ACCEPTED, *roll.TABLES)
+TABLES: Final = (TABLE, proposal.ACCEPTED, sites.TABLE, *roll.TABLES)
 RENEW_AFTER_MS: Final = 86_400_000
 LOOK_EVERY_S: Final = 60.0  # at the wall clock, which goes on while a laptop sleeps
 PAUSE_FIRST_S: Final = 1.0
@@ -96,6 +97,15 @@ class FleetService:
         self._host.log_in_again(self.member.enrolment().contact.brokers)
         return made
 
+    def add_site(self, plan: sites.SitePlan) -> SiteInfo:
+        return sites.add_site(self._host, self._only_registrar(), plan)
+
+    async def remove_site(self, name: str) -> str:
+        sites.remove_site(self._host, self._only_registrar(), name)
+        trouble = await self._wait_broker(within_s=BROKER_S) if self.broker else "it is stopped"
+        later = trouble and f"; the registrar tells the broker as soon as it can: {trouble}"
+        return f"removed: the site {name}; its members need a line for another broker{later}"
+
     async def invite(
         self,
         *,
@@ -104,11 +114,18 @@ class FleetService:
         until_ms: int,
         addresses: Sequence[str],
         typed: Proposal,
+        site: str = "",
     ) -> NewLine:
         registrar = self._only_registrar()
+        brokers = sites.site_urls(self._host, site) if site else ()
         proposed = await proposal.checked(self._host, typed)
         line = registrar.make_line(
-            tags=tags, uses=uses, until_ms=until_ms, addresses=addresses, proposal=proposed
+            tags=tags,
+            uses=uses,
+            until_ms=until_ms,
+            addresses=addresses,
+            proposal=proposed,
+            brokers=brokers,
         )
         given, words = tuple(sorted(set(tags))), proposal.in_words(proposed)
         return NewLine(

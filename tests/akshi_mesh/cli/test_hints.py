@@ -318,6 +318,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "fleet invite --tag TAG --uses 10": "tests/akshi_mesh/features/fleet/test_commands.py",
     "join --accept": "tests/akshi_mesh/features/fleet/test_proposal.py",
     "join --accept --start": "docs/howto/fleet.md",
+    "fleet invite --site X --tag TAG --uses 10": "tests/testnet/sites.py",
+    "fleet site NAME --broker URL": "tests/testnet/sites.py",
     "fleet lines": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet end X": "tests/akshi_mesh/features/fleet/test_commands.py",
     "fleet leave --force": "tests/akshi_mesh/features/fleet/test_commands.py",

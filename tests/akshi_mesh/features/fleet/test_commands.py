@@ -98,3 +98,23 @@ def test_a_tag_that_no_member_has_is_taken_with_a_note_that_names_the_others(tmp
     assert note.endswith("no member has the tag gup so far; the members have: ci, gpu")
     assert "tag gup" in node.must("trust", "list").out
     assert "note:" not in node.must("trust", "add", Signers(0).did, "--name", "b", "--tag", "x").err
+
+
+def test_a_site_opens_the_hub_once_also_when_its_files_are_written_again(typed, tmp_path):
+    cluster = [f"--broker=nats://{host}.example" for host in "abc"]
+    site = ("fleet", "site", "--json", "--broker", "nats://10.1.0.2")
+    typed("fleet", "init", *cluster)
+    assert len(json.loads(typed(*site, "north", "--hub-port", "7000"))["hub_configs"]) == 3
+    assert json.loads(typed(*site, "south"))["hub_configs"] == []
+    assert '"nats://c.example:7000"' in (tmp_path / "hq/fleet/site-south/nats.conf").read_text()
+    assert "another --hub-port" in typed(*site, "east", "--hub-port", "7001", code=2)
+    assert "no name for a site" in typed(*site, "../east", code=2)
+    assert "one server" in typed("fleet", "site", "east", code=2)
+    assert "has: north, south" in typed("fleet", "invite", "--site", "nroth", code=2)
+    typed("fleet", "init", *cluster)
+    assert (tmp_path / "hq/fleet/nats-2.conf").read_text().count('"0.0.0.0:7000"') == 1
+    login = tmp_path / "hq/fleet/site-north/fleet.creds"
+    first = login.read_text()
+    typed("fleet", "site", "north", "--remove")
+    typed(*site, "north")
+    assert login.read_text() != first

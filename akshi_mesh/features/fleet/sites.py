@@ -1,0 +1,149 @@
+"""`fleet site`: write the files of a leaf node, and open the fleet's broker for it.
+
+    members of a site ──▶ leaf node ──▶ the fleet's broker (the hub), with the mail
+
+A leaf node has the fleet's accounts, so it confines its members as the hub does. It logs in at the
+hub twice: to the fleet's account for their messages, and to the system account for revocations.
+"""
+
+import itertools
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.features.fleet import server_config
+from akshi_mesh.features.fleet.accounts import SITE_END_S
+from akshi_mesh.features.fleet.host import FleetHost
+from akshi_mesh.features.fleet.operations import SiteInfo
+from akshi_mesh.features.fleet.registrar import Registrar
+from akshi_mesh.features.fleet.server_config import FOLDER, Certificates, config_name
+from akshi_mesh.transport.broker_url import BrokerUrl
+from identity.files import make_private_directory, write_private
+from identity.keys import SigningKey
+from identity.membership import is_tag
+
+TABLE: Final = """
+CREATE TABLE IF NOT EXISTS fleet_sites (
+    name TEXT PRIMARY KEY,
+    urls TEXT NOT NULL,
+    hub_ports TEXT NOT NULL
+) STRICT, WITHOUT ROWID
+"""
+_NEW_SITE: Final = "akshi-node fleet site NAME --broker URL"
+
+
+@dataclass(frozen=True, slots=True)
+class SitePlan:
+    """The arguments of `fleet site`; `data` is the site's folder on its own machine."""
+
+    name: str
+    brokers: Sequence[str]
+    hub_ports: Sequence[int]
+    certificates: Certificates
+    data: str
+
+
+def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
+    """Make a site, or write its files again.
+
+    Raises:
+        BadRequest, Malformed: an argument is not valid; nothing has changed.
+    """
+    hub_urls = registrar.enrolment.contact.brokers
+    if not registrar.enrolment.servers:
+        why = "a site needs the fleet's own broker, which has its accounts"
+        raise BadRequest(why, hint="akshi-node fleet init --broker URL")
+    if not is_tag(plan.name):
+        raise BadRequest(f"{plan.name[:80]!r} is no name for a site: write it like a tag")
+    urls = tuple(dict.fromkeys(map(BrokerUrl.parse, plan.brokers)))
+    if shared := {url.address for url in urls} & {url.address for url in hub_urls}:
+        raise BadRequest(f"{shared.pop()} is the fleet's broker; name the site's own server")
+    server = server_config.plan_leaf(urls, plan.certificates)
+    ports = _hub_ports(host, plan)
+    hubs = server_config.leaf_ports(hub_urls, ports)
+    folder, accounts = host.home.path / FOLDER / f"site-{plan.name}", registrar.accounts
+    revoked = registrar.roll.revoked_logins(host.now_ms() // 1_000)
+    text = server_config.leaf_config(
+        plan.name,
+        server,
+        hubs,
+        accounts,
+        revoked=revoked,
+        certificates=plan.certificates,
+        folder=Path(plan.data or folder),
+    )
+    opened = _open_hub(host, hubs)
+    with host.database.transaction(fsync=True):
+        listed = " ".join(map(str, urls))
+        host.note("fleet-site-made", registrar.enrolment.contact.fleet, name=plan.name, urls=listed)
+        row = (plan.name, listed, " ".join(map(str, ports)))
+        host.database.execute("INSERT OR REPLACE INTO fleet_sites VALUES (?, ?, ?)", row)
+    make_private_directory(folder)
+    key = _login(registrar, plan.name)
+    write_private(folder / "fleet.creds", accounts.site_login(key).encode())
+    write_private(folder / "system.creds", accounts.site_login(key, of_system=True).encode())
+    write_private(folder / "nats.conf", text.encode())
+    there = str(Path(plan.data or folder) / "nats.conf")
+    return SiteInfo(plan.name, tuple(map(str, urls)), str(folder), there, opened)
+
+
+def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
+    """Forget a site, and revoke its login. Raises NotKnown."""
+    site_urls(host, name)
+    with host.database.transaction(fsync=True):
+        host.note("fleet-site-removed", registrar.enrolment.contact.fleet, name=name)
+        registrar.roll.revoke_login(_login(registrar, name).public_key, SITE_END_S)
+        host.database.execute("DELETE FROM fleet_sites WHERE name = ?", (name,))
+
+
+def site_urls(host: FleetHost, name: str) -> tuple[BrokerUrl, ...]:
+    """Return the URLs at which members reach the leaf node of a site. Raises NotKnown."""
+    found = {one: urls for one, urls, _ in host.database.rows("SELECT * FROM fleet_sites")}
+    if name not in found:
+        why = f"no site is named {name[:80]!r}; this fleet has: {', '.join(found) or 'none'}"
+        raise NotKnown(why, hint=_NEW_SITE)
+    return tuple(map(BrokerUrl.parse, found[name].split()))
+
+
+def keep_hub_open(host: FleetHost, hub_urls: Sequence[BrokerUrl]) -> None:
+    """Give new files of the fleet's broker the port for the sites that exist."""
+    if (ports := _stored_ports(host)) is not None:
+        fits = len(ports) == len(server_config.pair_urls(hub_urls))
+        _open_hub(host, server_config.leaf_ports(hub_urls, ports if fits else ports[:1]))
+
+
+def _hub_ports(host: FleetHost, plan: SitePlan) -> tuple[int, ...]:
+    stored = _stored_ports(host, but=plan.name)
+    if stored is not None and plan.hub_ports and tuple(plan.hub_ports) != stored:
+        raise BadRequest("the other sites use another --hub-port; leave the option out")
+    return tuple(plan.hub_ports) or _stored_ports(host) or ()
+
+
+def _stored_ports(host: FleetHost, *, but: str = "") -> tuple[int, ...] | None:
+    ports = host.database.value("SELECT hub_ports FROM fleet_sites WHERE name != ?", (but,))
+    return None if ports is None else tuple(map(int, ports.split()))
+
+
+def _open_hub(host: FleetHost, hubs: Sequence[BrokerUrl]) -> tuple[str, ...]:
+    """Add the port for leaf nodes to each file of the hub, and return those that have changed."""
+    changed = {}
+    for number, hub in enumerate(hubs, 1):
+        path = host.home.path / FOLDER / f"{config_name(number, len(hubs))}.conf"
+        try:
+            text = path.read_text(encoding="utf-8-sig")
+        except (OSError, UnicodeError) as failure:
+            hint = "to write it again: akshi-node fleet init --broker URL"
+            raise BadRequest(f"the broker's file {path} cannot be read", hint=hint) from failure
+        if (opened := server_config.with_leaf_port(text, hub)) != text:
+            changed[path] = opened
+    for path, text in changed.items():
+        write_private(path, text.encode())
+    return tuple(map(str, changed))
+
+
+def _login(registrar: Registrar, name: str) -> SigningKey:
+    """Return the key of a site; one that was removed and made again has the next."""
+    keys = (registrar.accounts.site_key(name, number) for number in itertools.count())
+    return next(key for key in keys if not registrar.roll.is_login_revoked(key.public_key))
