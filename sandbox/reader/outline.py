@@ -3,6 +3,7 @@
 import re
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import Final, NamedTuple
 
 SECTION_CHARS_MAX: Final = 20_000
@@ -144,10 +145,12 @@ class _Outline:
         yield from self._sections("\n\n".join(one for one in paragraphs if one.strip()))
 
     def _table(self, rows: Iterable[Sequence[str]]) -> Iterator[TextSection]:
-        lines = (line for row in rows if (line := " | ".join(map(one_line, row))).strip(" |"))
-        # Titles above a table fill one cell each.
-        top = [line for _, line in zip(range(_TITLE_ROWS_MAX), lines, strict=False)]
-        at = next((at for at, line in enumerate(top) if " | " in line.strip(" |")), 0)
+        filled = (cells for row in rows if any(cells := list(map(one_line, row))))
+        # Titles above a table, and above groups of its columns, fill few cells.
+        first = list(islice(filled, _TITLE_ROWS_MAX))
+        counts = [sum(map(bool, cells)) for cells in first]
+        at = next((at for at, count in enumerate(counts) if 2 * count > max(counts)), 0)
+        top, lines = list(map(" | ".join, first)), map(" | ".join, filled)
         yield from self._sections("\n".join(line.strip(" |") for line in top[:at]))
         header, waiting = "", top[at:]
         if waiting[1:] and len(waiting[0]) <= HEADER_CHARS_MAX:

@@ -48,7 +48,7 @@ def is_text(data: bytes) -> bool:
         return True
     start = start.rstrip(b"\0") or start  # some programs fill a file up
     controls = len(start) - len(start.translate(None, _CONTROLS))
-    return start.count(0) * 100 + controls * 30 <= len(start)
+    return 30 * (start.count(0) + controls) <= len(start)
 
 
 def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:

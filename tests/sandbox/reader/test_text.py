@@ -61,6 +61,14 @@ def test_each_section_of_a_table_has_its_header(delimiter) -> None:
     assert lines == [f"unit{number} | 9,40" for number in range(2_000)]
 
 
+def test_titles_and_groups_above_a_table_are_not_its_header() -> None:
+    text = "Exported,2026\n,\nWho,,Money,\nname,city,rent,fee\nAnn\0,Oslo,940,12\n"
+    assert read(text.encode(), "a.csv")[0] == [
+        "Exported | 2026\nWho |  | Money",
+        ("", "name | city | rent | fee", "Ann | Oslo | 940 | 12"),
+    ]
+
+
 def test_a_web_page_is_read_as_a_browser_shows_it() -> None:
     page = """<meta charset=windows-1250><style>p {}</style><script>go()</script><h1>Łódź</h1>
     <p>The <b>ferry</b> leaves
