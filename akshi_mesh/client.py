@@ -196,10 +196,12 @@ class Client:
         context_id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
+        at_least_once: bool = False,
     ) -> str:
         """Give an agent a task, and return the text of its answer; as `AsyncClient.ask`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        return _run(_Talk(self._requests, wait_s, on_question).ask(agent, text, about))
+        more = {**about, "at_least_once": at_least_once}
+        return _run(_Talk(self._requests, wait_s, on_question).ask(agent, text, more))
 
     def reply(
         self,
@@ -281,6 +283,7 @@ class AsyncClient:
         context_id: str | None = None,
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
+        at_least_once: bool = False,
     ) -> str:
         """Give an agent a task, and return the text of its answer.
 
@@ -294,6 +297,7 @@ class AsyncClient:
             wait_s: how long to wait for the answer.
             context_id: your tasks with the same one are a conversation.
             metadata: what the agent gets beside the text.
+            at_least_once: if its member of a pool is lost, another gets it. It may run twice.
             on_question: returns the reply if the agent asks back, such as `input`.
 
         Raises:
@@ -304,7 +308,8 @@ class AsyncClient:
             ControlError: the node refused the task.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        return await _Talk(self._requests, wait_s, on_question).ask(agent, text, about)
+        more = {**about, "at_least_once": at_least_once}
+        return await _Talk(self._requests, wait_s, on_question).ask(agent, text, more)
 
     async def reply(
         self,

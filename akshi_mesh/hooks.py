@@ -12,7 +12,7 @@ answer of a node without that feature. A list has as many as features add to it.
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -22,6 +22,7 @@ from sync.hook import Hook
 if TYPE_CHECKING:
     from pathlib import Path
 
+    from akshi_mesh.api.readiness import Lack
     from akshi_mesh.api.shapes import AgentInfo, Finding
     from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
@@ -162,14 +163,6 @@ class NodeHooks:
         self.ask_for_agents: Hook[[bytes], Awaitable[None]] = Hook(_ask_nobody)
         # The way to the members of this node's fleet.
         self.members: Hook[[], MemberFinder] = Hook(_NoFleet)
-        # The number of tasks that an agent of this node works on at a time.
-        self.capacity_of: Hook[[str], int] = Hook()
-        # Raises NotKnown if no task for the pool with this tag could ever get a member.
-        self.require_pool: Hook[[str], None] = Hook(_no_pool)
-        # True if this node takes no tasks of pools.
-        self.is_draining: Hook[[], bool] = Hook(lambda: False)
-        # Why a task for a pool has no member, and the command that helps.
-        self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook(lambda view: (view.reason, ""))
         # Asks the registrars at a broker for revocations that this node has missed; waits briefly.
         self.catch_up_revocations: Hook[[BrokerSession], Awaitable[None]] = Hook()
         # Why no mail goes to a peer, and the remedy; empty texts if nothing is known against it.
@@ -188,6 +181,27 @@ class NodeHooks:
         self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
         # Yields what waits for a person, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
+        self._add_those_of_pools()
+
+    def _add_those_of_pools(self) -> None:
+        """Add the hooks that say which members are there, and able to take a task."""
+        # Each yields what an agent lacks of one feature; `lacks_of` has all that it lacks.
+        self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
+        self.lacks_of: Hook[[str], Sequence[Lack]] = Hook(lambda _agent: ())
+        # The secrets that are bound to an agent or to `route.NAME`, and cannot be used.
+        self.missing_secrets: Hook[[str], Iterable[Lack]] = Hook(lambda _user: ())
+        # How many of the last tasks of an agent have failed, and when the last one did.
+        self.failures_of: Hook[[str], tuple[int, float]] = Hook(lambda _agent: (0, 0.0))
+        # Called on a registrar when a member has joined or has started.
+        self.on_member_seen: list[Callable[[], None]] = []
+        # The number of tasks that an agent of this node works on at a time.
+        self.capacity_of: Hook[[str], int] = Hook()
+        # Raises NotKnown if no task for the pool with this tag could ever get a member.
+        self.require_pool: Hook[[str], None] = Hook(_no_pool)
+        # True if this node takes no tasks of pools.
+        self.is_draining: Hook[[], bool] = Hook(lambda: False)
+        # Why a task for a pool has no member, and the command that helps.
+        self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook(lambda view: (view.reason, ""))
 
 
 class AgentProblem(Protocol):

@@ -1,5 +1,6 @@
 """The trusted nodes, as features see them; `features/trust/service.py` implements this."""
 
+import shlex
 from collections.abc import Callable, Sequence
 from typing import NamedTuple, Protocol
 
@@ -94,6 +95,9 @@ class TrustedNodes(Protocol):
     def has_entry(self, public_key: bytes) -> bool:
         """Return True if the trust file has a valid entry for a node; a grant does not count."""
 
+    def command_for(self, public_key: bytes, agent: str | None = None) -> str:
+        """Return the `trust add` to which further rights for a node are appended."""
+
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
     def sponsor_of(self, public_key: bytes) -> bytes:
@@ -152,4 +156,6 @@ def as_grantee(trust: TrustedNodes, me: Did) -> str:
     A right for a tag ends with the membership; one for the DID makes this node a peer of its own.
     """
     own = own_membership(trust)
-    return f"{Did(own.fleet)} --tag {min(own.tags)}" if own and own.tags else str(me)
+    if own is None:
+        return str(me)
+    return f"{own.appointment.name} --tag {shlex.quote(min(own.tags, default='*'))}"

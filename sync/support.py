@@ -43,6 +43,8 @@ class Feature(Enum):
     FORGET = ("forget", "delete a conversation")
     DEPLOY = ("deploy", "take the deployment of an agent")
     ALWAYS = ("always", "allow a request of another node always")
+    READINESS = ("readiness", "hear that a member of a pool is unable or failing")
+    DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

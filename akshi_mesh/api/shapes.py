@@ -6,6 +6,8 @@ in `_s` are seconds.
 
 from typing import Literal, TypedDict
 
+from akshi_mesh.api.readiness import Lack
+
 
 class TaskCounts(TypedDict):
     """Counts of sent tasks: `sent` = acknowledged + queued + expired + refused, always."""
@@ -55,7 +57,8 @@ class AgentInfo(TypedDict):
 
     `schedule` is the rule by which it gets tasks from its own node, or empty. `early_call` names
     an import of a Python agent that makes a host call: each task repeats the imports from there on.
-    `defaults` is the release whose defaults the agent has, such as "0.1".
+    `defaults` is the release whose defaults the agent has, such as "0.1". An agent that `lacks`
+    something runs, but takes no task of a pool. `failed_in_row` counts its last tasks that failed.
     """
 
     name: str
@@ -85,6 +88,8 @@ class AgentInfo(TypedDict):
     early_call: str
     version: str
     defaults: str
+    lacks: list[Lack]
+    failed_in_row: int
 
 
 class JournalInfo(TypedDict):

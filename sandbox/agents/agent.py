@@ -192,7 +192,7 @@ class Agent:
         self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self._agent_context = agent_context
         self._runtime = runtime
-        self._usage: Usage = agent_context.usage
+        self.usage: Usage = agent_context.usage
         self._records = records = AgentAudit(agent_context, self.stop)
         self._pool = WorkerPool(
             spec, runtime, stop=self.stop, violated=records.violated, lost=records.worker_lost
@@ -296,9 +296,14 @@ class Agent:
             if task.id not in self._unstored:
                 self._turn.give_back(task.id)
         if isinstance(outcome, AttemptFailed):
-            self._usage.failed += 1
+            self.usage.failed += 1
+            if outcome.code != "agent-stopped":
+                self.usage.failed_in_row += 1
+                self.usage.failed_s = trio.current_time()
         elif not isinstance(outcome, AttemptParked):
-            self._usage.completed += 1
+            self.usage.completed += 1
+            if not isinstance(outcome, AttemptCancelled):
+                self.usage.failed_in_row = 0
         return outcome
 
     @contextlib.contextmanager
@@ -539,7 +544,7 @@ class Agent:
             restarts=self._pool.restarts,
             cid=image.cid if image else "",
             memory_bytes=resident_bytes(self._pool.pids()),
-            usage=self._usage,
+            usage=self.usage,
             hint="" if self._stopped_why else self._held_hint,
         )
 
@@ -578,8 +583,8 @@ class Agent:
                 self._seats.pop(task.id, None)
                 seat.leave()
                 self._expected_s += _WEIGHT * (seat.computed_s - self._expected_s)
-                self._usage.run_s += trio.current_time() - began_s
-                self._usage.add_fuel(session.fuel_used)
+                self.usage.run_s += trio.current_time() - began_s
+                self.usage.add_fuel(session.fuel_used)
             if isinstance(outcome, WorkerBroken | AttemptInterrupted):
                 session.attempt.drop_staged_sql()
                 if session.ending is Ending.RESTARTED:

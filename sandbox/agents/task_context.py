@@ -172,6 +172,7 @@ class Usage:
         calls: the number of calls of each function.
         refused: the number of its calls that returned a fault.
         unlogged: lines that were not logged, because the agent exceeded its limit.
+        failed_in_row: its last tasks that have failed; the latest did at `failed_s`.
     """
 
     completed: int = 0
@@ -182,6 +183,8 @@ class Usage:
     calls: Counter[str] = field(default_factory=Counter)
     refused: Counter[str] = field(default_factory=Counter)
     unlogged: int = 0
+    failed_in_row: int = 0
+    failed_s: float = 0.0
 
     def add_fuel(self, fuel: int) -> None:
         """Add the fuel of an ended attempt."""

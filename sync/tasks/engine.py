@@ -16,7 +16,7 @@ Cost of one task, signatures not counted (measured): see docs/spec/tasks.md.
 """
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import assert_never
 
@@ -272,6 +272,14 @@ class TaskEngine:
     def give_up(self, queue: OrderQueue, why: str, now: Moment) -> list[Effect]:
         """End some orders of a queue as refused, since no member would take them."""
         return self._sender.give_up(queue, why, now)
+
+    def move(
+        self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
+    ) -> list[Effect]:
+        """Give a task that may run twice to another member of its pool; see `Placing.move`."""
+        if effects := self.placing.move(task_id, member, tags, now):
+            self._sender.previews.forget(task_id)
+        return effects
 
     def reply(self, order: NewReply, now: Moment) -> list[Effect]:
         """Answer the open question of a task that this node sent.

@@ -5,7 +5,10 @@
                 │   └── "refused" ───┘      the member remembers that it has refused this envelope
                 └── cancel, expiry, give up ──▶ ended, and no node has seen it
 
-Silence and "busy" move nothing, since the member may have the task. Who is free is not known here:
+Silence and "busy" move nothing, since the member may have the task. Only a task whose
+sender has let it run twice can `move` later.
+
+Who is free is not known here:
 the caller of `bind` has chosen the member. Spec: docs/spec/pools.md; model: tla/Placing.tla.
 """
 
@@ -19,11 +22,12 @@ from sync.clock import Moment
 from sync.hook import Hook
 from sync.tasks.conversations import sent_conversation
 from sync.tasks.events import Changed, Effect
-from sync.tasks.messages import Failed, Placement, TaskBody, result_task
+from sync.tasks.messages import CANCEL_BODY, Failed, Placement, TaskBody, result_task
+from sync.tasks.moving import MovableTable
 from sync.tasks.outbox import Outbox
-from sync.tasks.pools import Order, OrderQueue
+from sync.tasks.pools import Order, OrderQueue, tag_of
 from sync.tasks.rows import SentTask
-from sync.tasks.states import SenderPhase
+from sync.tasks.states import DeliveryStatus, SenderPhase
 from sync.tasks.store import TaskStore
 
 _TASK_ID: Final = re.compile(r"[0-9a-f]{64}")
@@ -42,6 +46,7 @@ class Placing:
         self.on_change: Hook[[], None] = Hook(lambda: None)
         self.on_answer: Hook[[bytes, bool], None] = Hook(lambda _member, _is_refusal: None)
         self.orders = store.orders
+        self.movable = MovableTable(store.database)
         self._store = store
         self._outbox = outbox
 
@@ -99,6 +104,36 @@ class Placing:
         self.on_change()
         return True
 
+    def move(
+        self, task_id: bytes, member: bytes, tags: Collection[str], now: Moment
+    ) -> list[Effect]:
+        """Seal a task that may run twice for `member`, and ask its last member to stop it.
+
+        Nothing happens, and no effect is returned, if it may not move, or not to this node.
+        """
+        found, task = self.movable.bound(only=task_id), self._store.sent.get(task_id)
+        if not found or task is None or task.pool is None or task.outbox is None:
+            return []
+        if tag_of(task.pool) not in tags or member in {task.peer, *found[0].former}:
+            return []
+        stored, until_ms = self.movable.leave(found[0])
+        self.orders.drop(task.id)
+        self._outbox.drop(task.peer, task.outbox)
+        _, effects = self._outbox.put(
+            Kind.CANCEL, CANCEL_BODY, peer=task.peer, now=now, until_ms=until_ms, about=task.id
+        )
+        placement = Placement(tag_of(task.pool), may_move=False)
+        body = replace(TaskBody.decode(stored), placement=placement).encode()
+        row, sending = self._outbox.put(
+            Kind.TASK, body, peer=member, now=now, until_ms=until_ms, task_id=task.id
+        )
+        if task.status is DeliveryStatus.ACKNOWLEDGED:
+            self._store.count(task.peer, acknowledged=-1, queued=1, queued_bytes=task.size_bytes)
+            self._store.sent.set_status(task.id, DeliveryStatus.QUEUED)
+        self._hand_over(task, member, outbox=row.number)
+        self.on_change()
+        return [Changed(task.id), *effects, *sending]
+
     def settle(self, task: SentTask) -> None:
         """Forget the order of a task that has ended, or that its member may have."""
         order = self.orders.get(task.id)
@@ -125,6 +160,7 @@ def end_restored_orders(store: TaskStore, now_ms: int) -> None:
     for task_id in store.orders.drop_all():
         task = store.sent.get(task_id)
         if task is not None and task.is_placing:
+            MovableTable(store.database).drop(task_id)
             store.count(task.peer, queued=-1, queued_bytes=-task.size_bytes, expired=1)
             result = result_task(task.id.hex(), task.context_id, outcome, now_ms)
             phase = SenderPhase.EXPIRED

@@ -70,6 +70,10 @@ class IncomingPreviews(_Texts):
         """Take a piece; return True if the text has grown."""
         return self._append(task_id, b"", piece.offset, piece.text)
 
+    def forget(self, task_id: bytes) -> None:
+        """Drop the text of a task that begins anew on another node."""
+        self._drop(task_id)
+
     def text(self, task_id: bytes, *, after: int) -> str:
         """Return the text of a task behind its first `after` characters."""
         known = self._texts.get(task_id)

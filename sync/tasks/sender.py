@@ -90,6 +90,7 @@ class NewTask(NamedTuple):
         references: the ids of earlier tasks that the message refers to.
         given_id: the id that the agent sees. Then `message_id` alone tells a repeated message.
         label: what the agent that sends it has read, if it has labels.
+        at_least_once: a task for a pool goes to another member if its own is lost.
     """
 
     peer: bytes
@@ -109,6 +110,7 @@ class NewTask(NamedTuple):
     references: Sequence[str] = ()
     given_id: str | None = None
     label: LabelBits | None = None
+    at_least_once: bool = False
 
     @property
     def sent_message_id(self) -> str | None:
@@ -157,6 +159,7 @@ class TaskSender:
         origin = order.origin
         message_id = order.sent_message_id or self._author.nonce().hex()
         self._require_own_conversation(order)
+        _require_movable(order)
         if origin is not None:
             message_id = origin.message_id
             for same in self._store.sent.by_message_id(message_id):
@@ -203,6 +206,8 @@ class TaskSender:
         self._keep_opening(order, task_id, body, now)
         if pool is not None:
             self.placing.add(task, body, until_ms=until_ms)
+        if order.at_least_once:
+            self.placing.movable.add(task_id, body, until_ms=until_ms)
         return task_id, effects
 
     def _same(self, order: NewTask, message_id: str, body_hash: bytes) -> bytes | None:
@@ -281,7 +286,8 @@ class TaskSender:
         """Handle the peer's answer to a task, or to a cancel."""
         if outgoing.kind is Kind.CANCEL:
             self._outbox.drop(outgoing.peer, outgoing.number)
-            self._store.sent.set_cancel(outgoing.task_id, None)
+            if self._store.sent.get_for(outgoing.task_id, outgoing.peer):  # else it has moved
+                self._store.sent.set_cancel(outgoing.task_id, None)
             return []
         task = self._store.sent.get(outgoing.task_id)
         assert task is not None, "a task in the outbox has its row"
@@ -427,7 +433,8 @@ class TaskSender:
         row, effects = self._outbox.put(
             Kind.CANCEL, CANCEL_BODY, peer=peer, now=now, until_ms=until_ms, about=task_id
         )
-        self._store.sent.set_cancel(task_id, row.number)
+        if self._store.sent.get_for(task_id, peer):  # else it has moved
+            self._store.sent.set_cancel(task_id, row.number)
         return effects
 
     def _body(self, order: NewTask, message_id: str) -> tuple[bytes, bytes, str]:
@@ -546,12 +553,24 @@ class TaskSender:
             self._store.count(task.peer, **changes)
         if task.pool is not None:
             self.placing.settle(task)
+            if phase.is_ended:
+                self.placing.movable.drop(task.id)
         if phase.is_ended:
             self.replying.ended(task)
             for number in (task.outbox, task.cancel_outbox):
                 if number is not None:
                     self._outbox.drop(task.peer, number)
         return phase
+
+
+def _require_movable(order: NewTask) -> None:
+    """Refuse `at_least_once` where no other node could do the task."""
+    if order.at_least_once and not tag_of(order.peer):
+        why = "only the task of a pool can go to another node"
+        raise SubmitRefused(why, hint="send it to @TAG/AGENT, or leave out --at-least-once")
+    if order.at_least_once and order.context_id is not None:
+        why = "a conversation stays with its member, which has its history"
+        raise SubmitRefused(why, hint="leave out --conversation, or --at-least-once")
 
 
 def _carrying(order: NewTask, bare: str, room: int) -> str:

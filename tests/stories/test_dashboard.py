@@ -399,7 +399,7 @@ def test_a_fleet_is_watched_and_gets_a_deployment(directory, visit):
         look(theirs, "fleet-rights")
         page.get_by_role("row", name="gpu-1").get_by_role("link", name="clerk").click()
         say(page, "hello")
-        sees(page, f"akshi-node trust add {fleet.did} --tag ops --cap journal")
+        sees(page, "akshi-node trust add fleet --tag ops --cap journal")
         theirs.goto(f"{home_of(theirs)}/audit")
         press(theirs, "Allow it")
         sees(theirs, "Allowed.")

@@ -38,7 +38,7 @@ def test_a_forgotten_right_and_misspelt_names(fleet):
     ci, g1 = (world.Node(fleet.nodes[name]) for name in ("ci", "g1"))
     meet(ci, "g1")
     hint = ci.type("task", "send", "g1/echo", "x").err.rpartition("akshi-node ")[2]
-    assert hint == f"trust add {fleet.did} --tag ci --allow a2a:echo\n"
+    assert hint == "trust add fleet --tag ci --allow a2a:echo\n"
     g1.must(*hint.split())
     assert ci.must("task", "send", "g1/echo", "x").out == "x\n"
     assert "write @gpu" in ci.type("task", "send", "gpu/echo", "x").err

@@ -1,23 +1,33 @@
 """Pools of real nodes: among peers with a label, and in a fleet at a real nats-server."""
 
 import json
+import os
+import re
 import signal
 import subprocess
 import time
 import urllib.error
 import urllib.request
 from collections import Counter
+from contextlib import contextmanager, suppress
 
 import pytest
 
+from akshi_mesh.features.agents.packages.format import WantedLimits
 from akshi_mesh.features.client import operations as clients
+from akshi_mesh.features.directory import operations as machines_api
+from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.pool import operations as pools
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
+from akshi_mesh.process.home import Home
+from sync.support import RELEASE
 from testnet.fleet import running_fleet
 from testnet.processes import COMMAND, NodeProcess, Testnet
+from tests.akshi_mesh.features.deploy.packing import package, states
 from tests.brokers import needs_broker
 from tests.promises.world import Node
+from tests.strict_providers import TEXT, serving_providers
 
 pytestmark = pytest.mark.slow
 
@@ -32,6 +42,14 @@ def answer(task):
     if task.text.startswith("sleep "):
         time.sleep(float(task.text[6:]))
     return f"NAME {len(task.text)}"
+"""
+THINKER = """
+import time
+import akshi
+
+def answer(task):
+    time.sleep(float(task.text))
+    return akshi.inference.prompt("Sky?").text
 """
 ASKER = """
 import akshi
@@ -175,66 +193,148 @@ def test_a_program_reaches_its_pool_through_each_gateway_and_no_member_by_name(a
         refused.value.close()
 
 
+@contextmanager
+def joining(directory):
+    """Yield a function that types the one command of a member; its node ends with the block."""
+    pids = {}
+
+    def join(name, line, config=None):
+        node = NodeProcess(name, Home(directory / name), directory / name / "runtime.toml")
+        if config is not None:  # as the image of a machine with a model has it
+            NodeProcess.create(name, node.home.path, f'[mesh]\nlisten = "off"\n{config}')
+        joined = run(node, "join", "--name", name, "--accept", "--start", typed=line)
+        assert not joined.returncode, joined.stderr
+        pids[name] = node.client.call(node_api.status)["pid"]
+        return node
+
+    try:
+        yield join, pids
+    finally:
+        for pid in pids.values():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+
+@pytest.fixture(scope="module")
+def acme(tmp_path_factory):
+    """A registrar that has deployed `clerk` to five members. g5 came later, and has no model."""
+    directory = tmp_path_factory.mktemp("acme")
+    with (
+        serving_providers() as models,
+        running_fleet(directory, {}, registrar="hq") as fleet,
+        joining(directory) as (join, pids),
+    ):
+        hq, route = Node(fleet.registrar), models.route("small", "ollama", "qwen3")
+        rights = "--allow a2a:clerk --deploy clerk --cap inference --errors"
+        line = hq.must("fleet", "invite", "--tag", "gpu", "--uses", "5", *rights.split()).out
+        config = f'[router]\ndefault_route = "small"\n{route}'
+        members = {name: join(name, line, config) for name in ("g1", "g2", "g3", "g4")}
+        limits = WantedLimits(workers=1)
+        file = package(directory, "clerk", "1", "inference", source=THINKER, limits=limits)
+        hq.must("agents", "deploy", file, "--to", "@gpu", "--wait", "600")
+        members["g5"] = join("g5", line)
+        wanted = dict.fromkeys(members, "running 1") | {"g5": "unable 1"}
+        eventually(lambda: states(hq.must("deploy", "status", "--json").objects[0]) == wanted)
+        yield hq, members, pids, lambda name: join(name, line)
+
+
 @needs_broker
-def test_a_fleet_shares_its_work_through_a_freeze_a_restart_and_a_drain(tmp_path):
-    workers = ("g1", "g2", "g3")
-    members = {"ci": ["ci"], "cpu": ["cpu"]} | {name: ["gpu"] for name in workers}
-    configs = {name: clerk(tmp_path, name) for name in ("cpu", *workers)}
-    with running_fleet(tmp_path, members, config=configs) as fleet:
-        sender, (first, second, frozen) = fleet.nodes["ci"], map(fleet.nodes.get, workers)
+def test_a_member_without_a_model_says_so_everywhere(acme):
+    hq, members, *_ = acme
+    assert re.search(r"g5 +unable +1 +lacks its model", hq.must("deploy", "status").out)
+    assert re.search(r"g5/clerk +no-model", hq.must("agents", "list", "@gpu").out)
+    assert "this node has no model" in hq.must("agents", "logs", "g5/clerk").out
+    for words in (["list"], ["show", "clerk"]):
+        assert "models add" in Node(members["g5"]).must("agents", *words).err
+    findings = Node(members["g5"]).type("doctor", "--json").objects[0]["findings"]
+    assert [one["remedy"] for one in findings if one["what"] == "agent clerk"] == [
+        "akshi-node models add PROVIDER"
+    ]
 
-        def send(text, **options):
-            return sender.client.call(tasks.send, "@gpu/clerk", text, **options)
+    def worst():
+        first = hq.process.client.call(machines_api.machines).machines[0]
+        return first.name.startswith("g5") and first.agents and first
 
-        def names(sent):
-            return Counter(ended(sender, one)["text"].partition(" ")[0] for one in sent)
+    machine = eventually(worst)
+    assert (machine.agents[0].health.state, machine.release) == ("no-model", RELEASE)
 
-        def waits(task, why):
-            return eventually(lambda: why in sender.client.call(tasks.get, task["id"])["why"])
 
-        refused = ended(sender, send("hello"))
-        assert refused["why"].endswith(" without the right a2a:clerk for this node")
-        assert refused["hint"].endswith(f"trust add {fleet.did} --tag ci --allow a2a:clerk")
-        for node in (first, second, frozen):
-            assert not run(node, *refused["hint"].partition("akshi-node ")[2].split()).returncode
+@needs_broker
+def test_a_deployer_reads_the_errors_of_its_agent_only_while_it_may(acme):
+    hq, members, *_ = acme
+    assert hq.ask("g1/clerk", "soon")["state"] == "TASK_STATE_FAILED"
+    assert "ValueError" in hq.must("agents", "logs", "g1/clerk").out
+    member = Node(members["g1"])
+    member.must("deploy", "deny", "@registrar")
+    member.must("deploy", "allow", "hq", "--agent", "clerk")
+    refused = hq.type("agents", "logs", "g1/clerk")
+    assert (refused.code, refused.out) == (3, "")
+    assert refused.err.endswith("deploy allow fleet --tag registrar --agent clerk --errors\n")
+    member.must(*refused.err.rpartition("akshi-node ")[2].split())
+    hq.must("agents", "logs", "g1/clerk")
+    hint = hq.ask("@gpu/other", "0")["hint"]
+    assert hint.endswith("trust add fleet --tag registrar --allow a2a:other")
 
-        frozen.process.send_signal(signal.SIGSTOP)
-        try:
-            sent = [send("sleep 1", message_id=f"job-{number}") for number in range(6)]
-            sender.kill()
-            sender.launch(listen="off")
-            sender.wait_ready()
-            assert send("sleep 1", message_id="job-5")["id"] == sent[5]["id"]
-            done = names(sent)
-        finally:
-            frozen.process.send_signal(signal.SIGCONT)
-        assert done.keys() <= {"g1", "g2"}
-        for node in (first, second):
-            listed = node.client.call(tasks.list_, state="TASK_STATE_COMPLETED", limit=100)
-            assert len(listed) == done[node.name]
 
-        for node in (second, frozen):
-            node.client.call(pools.drain)
-        long = send("sleep 3")
-        eventually(lambda: sender.client.call(tasks.get, long["id"])["delivery"] == "acknowledged")
-        assert "can be stopped" in run(first, "fleet", "drain").stdout
-        assert first.client.call(tasks.get, long["id"])["state"] == "TASK_STATE_COMPLETED"
-        waiting, cancelled = send("hello"), send("hello")
-        waits(waiting, "no member of @gpu takes it: 3 draining")
-        eventually(lambda: run(sender, "agents", "list", "@gpu").stdout.count(" draining ") == 3)
-        assert "stored here until a member has room" in run(sender, "why", waiting["id"]).stdout
-        assert "@gpu/clerk" in run(sender, "task", "list", "--state", "submitted").stdout
-        assert sender.client.call(tasks.cancel, cancelled["id"])["final"]
-        assert "fleet resume" in run(frozen, "status", "--json").stdout
-        assert not run(frozen, "fleet", "resume").returncode
-        assert names([waiting]) == {"g3": 1}
-        assert not fleet.nodes["cpu"].client.call(tasks.list_, limit=10)
+@needs_broker
+def test_a_pool_drains_and_resumes(acme):
+    hq, members, *_ = acme
+    nodes, sender = [Node(one) for one in members.values()], hq.process
+    for node in nodes[1:]:
+        node.process.client.call(pools.drain)
+    long = sender.client.call(tasks.send, "@gpu/clerk", "2")
+    eventually(lambda: sender.client.call(tasks.get, long["id"])["delivery"] == "acknowledged")
+    assert "can be stopped" in nodes[0].must("fleet", "drain").out
+    assert members["g1"].client.call(tasks.get, long["id"])["state"] == "TASK_STATE_COMPLETED"
+    waiting = sender.client.call(tasks.send, "@gpu/clerk", "0")
+    why = "no member of @gpu takes it: 5 draining"
+    eventually(lambda: why in sender.client.call(tasks.get, waiting["id"])["why"])
+    assert hq.must("agents", "list", "@gpu").out.count(" draining ") == 5
+    assert "stored here until a member has room" in hq.must("why", waiting["id"]).out
+    assert "@gpu/clerk" in hq.must("task", "list", "--state", "submitted").out
+    assert "fleet resume" in nodes[0].must("status", "--json").out
+    for node in nodes:
+        node.must("fleet", "resume")
+    assert ended(sender, waiting)["text"] == TEXT
 
-        nobody = sender.client.call(tasks.send, "@tpu/clerk", "hello")
-        waits(nobody, "no node has the tag tpu")
-        hint = sender.client.call(tasks.get, nobody["id"])["hint"]
-        assert hint.endswith("on the registrar: akshi-node fleet invite --tag tpu")
-        assert not run(fleet.registrar, *hint.rpartition("akshi-node ")[2].split()).returncode
+    nobody = sender.client.call(tasks.send, "@tpu/clerk", "hello")
+    eventually(lambda: "no node has the tag" in sender.client.call(tasks.get, nobody["id"])["why"])
+    hint = sender.client.call(tasks.get, nobody["id"])["hint"]
+    assert hint.endswith("on the registrar: akshi-node fleet invite --tag tpu")
+    hq.must(*hint.rpartition("akshi-node ")[2].split())
+    assert sender.client.call(tasks.cancel, nobody["id"])["final"]
+
+
+@needs_broker
+def test_forty_tasks_are_answered_though_one_member_has_no_model_and_one_is_killed(acme):
+    hq, members, pids, join_again = acme
+    victim, send = members["g2"], ("task", "send", "@gpu/clerk", "--at-least-once", "--no-wait")
+    sent = [hq.must(*send, "1", "--json").objects[0] for _ in range(40)]
+
+    def at_work():
+        """Return the tasks that the victim has when it stands still."""
+        found = victim.client.call(tasks.list_, state="open", limit=9)
+        os.kill(pids["g2"], signal.SIGSTOP if found else signal.SIGCONT)
+        held = [one for one in found if not hq.process.client.call(tasks.get, one["id"])["final"]]
+        os.kill(pids["g2"], signal.SIGKILL if held else signal.SIGCONT)
+        return held
+
+    lost = eventually(at_work)
+    del pids["g2"]
+    done = {one["id"]: ended(hq.process, one) for one in sent}
+    assert Counter((one["state"], one["text"]) for one in done.values()) == {
+        ("TASK_STATE_COMPLETED", TEXT): 40
+    }
+    assert not members["g5"].client.call(tasks.list_, limit=1)
+    machines = hq.process.client.call(machines_api.machines).machines
+    (killed,) = (one for one in machines if one.name.startswith("g2"))
+    assert killed.seen_ms
+    assert any(done[one["id"]]["peer"] != killed.did for one in lost), "a task has moved"
+    back = join_again("g2")  # as its start script does
+    eventually(lambda: not back.client.call(tasks.list_, state="open", limit=1))
+    assert {one["id"]: ended(hq.process, one)["peer"] for one in sent} == {
+        task_id: one["peer"] for task_id, one in done.items()
+    }
 
 
 @needs_broker

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config_change import config_file
@@ -327,6 +328,7 @@ class AgentService(StoppedAgents):
         [AgentSpec], Awaitable[None]
     ]  # runs a new agent, or an old one by new rules
     cleaned: Callable[[str], str]  # removes secrets from a text
+    lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # what an agent needs and has not
     early_call: Callable[[str], str] = lambda _: ""  # as `WasmRuntime.early_call`
 
     def __post_init__(self) -> None:
@@ -452,6 +454,7 @@ class AgentService(StoppedAgents):
             elif spec != self.specs[spec.name]:
                 self.specs[spec.name] = spec
                 self.supervisor.agent(spec.name).change(spec)
+                self.supervisor.agent(spec.name).usage.failed_in_row = 0
             else:
                 self.supervisor.agent(spec.name).try_again()
         for spec in new:
@@ -554,6 +557,8 @@ class AgentService(StoppedAgents):
             "early_call": self.early_call(agent.cid),
             "version": spec.version,
             "defaults": spec.defaults or NEW_DEFAULTS,
+            "lacks": self.lacks(spec),
+            "failed_in_row": usage.failed_in_row,
         }
 
 

@@ -19,7 +19,11 @@ from akshi_mesh.features.deploy.operations import (
 
 LOOK_S: Final = 0.2
 NAMED_MAX: Final = 5  # nodes in one hint
-_PURPOSES: Final = {"waiting": "to answer", "removed": "to delete its data"}
+_PURPOSES: Final = {
+    "waiting": "to answer",
+    "removed": "to delete its data",
+    "unable": "to see what helps",
+}
 _MEANINGS: Final = {
     "absent": "follows when it returns",
     "next": "follows after the first nodes",
@@ -85,6 +89,8 @@ def _print(session: Session, deployment: Deployment) -> None:
     what = deployment.version or "removal"
     output.print_lines(f"{deployment.agent} {what}: {deployment.state}")
     output.print_table(map(_row, deployment.targets), indent="  ")
+    if deployment.tags:
+        output.note(f"later members of @{' and @'.join(deployment.tags)} get it, too")
     nodes: dict[tuple[str, str], list[str]] = {}
     for one in deployment.targets:
         if one.hint:

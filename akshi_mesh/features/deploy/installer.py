@@ -13,6 +13,7 @@ from typing import Any, Final
 
 import trio
 
+from akshi_mesh.api.readiness import FAILING, UNABLE, readiness
 from akshi_mesh.errors import OperatorError, Refused, Unreachable
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.operations import DoesNotStart, PackagePreview
@@ -107,10 +108,16 @@ class OrderInstaller:
         """Return the reports on orders, with what their agents do now."""
         is_needed = any(row.state == OrderState.RUNNING for row in rows)
         infos = self.node.hooks.agent_infos() if is_needed else ()
-        stopped = {one["name"] for one in infos if one["state"] == "stopped"}
-        return [self._report(row, is_stopped=row.order.agent in stopped) for row in rows]
+        states = {one["name"]: readiness(one) for one in infos}
+        return [self._report(row, states.get(row.order.agent, "")) for row in rows]
 
-    def _report(self, row: HeldOrder, *, is_stopped: bool) -> DeployReport:
+    def may_read_errors(self, peer: bytes, agent: str) -> bool:
+        """Return True if `peer` has deployed this agent, and one of its rights says so."""
+        row, rights = self.orders.rows.get((peer, agent)), self.rights.of(peer)
+        is_allowed = any(one.may_read_errors and one.names(agent) for one in rights)
+        return is_allowed and row is not None and self._is_theirs(row)
+
+    def _report(self, row: HeldOrder, state: str) -> DeployReport:
         agent, trusted = row.order.agent, self.node.trust.lookup(row.peer)
         report = DeployReport(agent, row.order.serial, row.state, row.why)
         if not self._is_theirs(row):
@@ -120,9 +127,11 @@ class OrderInstaller:
         is_open = trusted is not None and trusted.covers("a2a", agent)
         scope = trusted.scope if trusted and is_open else None
         caps = {one.capability for one in scope.caps} if scope else set()
+        runs = row.state == OrderState.RUNNING
         return replace(
             report,
-            state=OrderState.STOPPED if is_stopped and row.state == "running" else row.state,
+            state=OrderState.STOPPED if runs and state == "stopped" else row.state,
+            why=state if runs and state in (*UNABLE, FAILING) else row.why,
             version=spec.version,
             is_closed=not is_open,
             caps=frozenset(one for one in spec.capabilities if one not in caps),

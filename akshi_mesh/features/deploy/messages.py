@@ -17,6 +17,8 @@ DEPLOY: Final = 0x3C  # the type of the message
 FORMAT: Final = "deployment"
 SERIAL_MAX: Final = 2**62  # a sender can always count on from there
 WHY_CHARS_MAX: Final = 400
+ERRORS_MAX: Final = 12
+ERROR_CHARS_MAX: Final = 1_000
 Serial = Annotated[int, Between(1, SERIAL_MAX)]
 
 
@@ -74,6 +76,7 @@ class DeployReport(Record):
     """The state of an order.
 
     Attributes:
+        why: with `running`, what the agent lacks, such as ``no-model``.
         version: what the node has of the sender's agent now, or empty.
         latest: the higher serial for which this order is refused.
         is_closed, caps, spend: what the sender lacks to use the agent: the right to send it tasks,
@@ -112,11 +115,42 @@ class PackagePiece(Record):
     data: Annotated[bytes | None, 4] = None
 
 
-DeployMessage = DeployOrder | DeployReport | PackagePiece
+@dataclass(frozen=True, slots=True)
+class AgentError(Record):
+    """A failed task, a line of the log, or a lack. `task` is empty if it concerns none."""
+
+    at_ms: Annotated[int, Between(0, 1 << 45)]
+    task: Annotated[bytes, Length(0, 32)]
+    kind: Annotated[str, Length(1, 20)]
+    text: Annotated[str, Length(0, ERROR_CHARS_MAX)]
+
+    def check(self) -> None:
+        if not NAME_PATTERN.fullmatch(self.kind):
+            raise Malformed(FORMAT, "the kind of an error is not a word")
+
+
+@dataclass(frozen=True, slots=True)
+class AgentErrors(Record):
+    """The question for the errors of an agent; with `errors` or `is_refused`, its answer."""
+
+    BYTES_MAX: ClassVar = PIECE_BYTES + 256
+    FORMAT: ClassVar = FORMAT
+
+    agent: Annotated[str, 1]
+    number: Annotated[Serial, 2]
+    errors: Annotated[tuple[AgentError, ...] | None, 3, Length(0, ERRORS_MAX)] = None
+    is_refused: Annotated[bool, 4, OPTIONAL] = False
+
+    def check(self) -> None:
+        _check_name(self.agent)
+
+
+DeployMessage = DeployOrder | DeployReport | PackagePiece | AgentErrors
 _KINDS: Final[dict[bytes, type[DeployMessage]]] = {
     b"\x01": DeployOrder,
     b"\x02": DeployReport,
     b"\x03": PackagePiece,
+    b"\x04": AgentErrors,
 }
 _FIRST_BYTES: Final = {kind: first for first, kind in _KINDS.items()}
 

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Final, NamedTuple
 
 from akshi_mesh.api.operation import Operations
 from akshi_mesh.api.options import Argument, Option
+from akshi_mesh.features.agents.operations import LogLine
 
 if TYPE_CHECKING:
     from akshi_mesh.features.deploy.service import DeployService, StoppedDeploy
@@ -23,7 +24,8 @@ class DeployTarget:
     Attributes:
         state: `absent` (it follows when it returns), `next` (after the first nodes), `sent`,
             `busy`, `fetching`, `waiting` (for its owner), `installing`, `running`, `stopped`,
-            `removed`, `failed` (the version does not start), `refused`, or `untouched`.
+            `unable` (it runs, but lacks its model, secret, folder or server), `removed`, `failed`
+            (the version does not start), `refused`, or `untouched`.
         version: the one that it has, as it said last; `wanted` is the one that it should have.
         hint: a command for that node: to approve, to let this node use the agent, or to delete the
             data of a removed one.
@@ -46,6 +48,7 @@ class Deployment:
         version: of the last command; empty for a removal.
         state: `trying` on the first nodes, `spreading`, `done`, or `stopped` as it does not start.
         is_settled: True if it waits only for people and for absent nodes.
+        tags: nodes that get one of these later get the agent, too.
     """
 
     agent: str
@@ -54,6 +57,7 @@ class Deployment:
     why: str
     is_settled: bool
     targets: tuple[DeployTarget, ...]
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +107,7 @@ operations = Operations("deploy")
 async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> Deployment:
     """Deploy or update the package of `agents_upload` on these nodes: names, DIDs, or `@TAG`.
 
+    A tag includes the nodes that get it later.
     It returns once that is stored; `status` shows how far it has come.
     """
     return await deploy.start(upload, to)
@@ -147,6 +152,15 @@ async def received(deploy: "DeployService") -> list[ReceivedOrder]:
     Example: akshi-node deploy received
     """
     return deploy.received()
+
+
+@operations.reads(timeout_s=60.0)
+async def errors(deploy: "DeployService", node: str, agent: str) -> list[LogLine]:
+    """Return the newest errors of an agent that this node has deployed to `node`.
+
+    The owner of that node must have allowed it, with `deploy allow --errors`.
+    """
+    return await deploy.errors(node, agent)
 
 
 @operations.changes(offline=True)

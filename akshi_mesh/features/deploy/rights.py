@@ -1,5 +1,6 @@
 """Keep the rights to deploy, and say which of them a sender has."""
 
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -13,7 +14,7 @@ from akshi_mesh.features.deploy.ceiling import (
 )
 from akshi_mesh.features.deploy.operations import CeilingWords, DeployRight
 from akshi_mesh.features.deploy.store import RIGHTS, SCHEMA, RecordTable
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.trusted_nodes import TrustedNodes, own_membership
 from identity.keys import Did
 from identity.membership import is_tag
 from sandbox.audit import AuditEvent
@@ -91,13 +92,26 @@ class DeployRights:
             if tag is None:
                 raise BadRequest(f"{who} is a fleet; add --tag TAG, or --tag '*' for all members")
         elif tag is None:
-            key = self.trust.find(who)
+            key = self._node(who)
         else:
             raise NotKnown(f"no trusted fleet is named {who[:80]!r}", hint="akshi-node trust list")
         if tag is not None and not (is_tag(tag) or (key and tag == EVERY_MEMBER)):
             raise BadRequest(f"tag {tag[:40]!r}: want small letters, digits, _ and -")
         empty = DeployCeiling(key, tag or "")
         return next((one for one in self._table if one.holder == empty.holder), empty)
+
+    def _node(self, who: str) -> bytes:
+        """Return the key of a peer, or of a member of this node's fleet by its name."""
+        own = own_membership(self.trust)
+        try:
+            return self.trust.find(who)
+        except NotKnown as unknown:
+            if own is None:
+                raise
+            with suppress(NotKnown):
+                return self.trust.find(f"{who}@{Did(own.fleet)}")
+            why = f"no trusted node is named {who[:80]!r}, and no such member has linked here"
+            raise NotKnown(why, hint="give the right to one of its tags: @TAG") from unknown
 
     def _shown(self, right: DeployCeiling) -> DeployRight:
         if not right.tag:

@@ -9,7 +9,7 @@ A node that is absent, refuses, or waits for a person is not one of the first: t
 """
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Annotated, Final
@@ -25,6 +25,7 @@ from identity.cbor import Record
 
 FIRST_NODES_MAX: Final = 5
 HISTORY_MAX: Final = 4  # releases of a target, so three rollbacks
+FORGOTTEN_MAX: Final = 1_024  # of a tag; an earlier one that still has the tag is taken again
 NO_ORDER: Final = 0
 WITHDRAWAL: Final = 1  # in place of a release; their numbers are higher
 
@@ -83,7 +84,21 @@ class RolloutTarget(Record):
         return self.ordered == NO_ORDER or (self.state is not None and self.state.is_final)
 
 
-Changed = list[AgentRelease | RolloutTarget]
+@dataclass(frozen=True, slots=True)
+class RolloutTag(Record):
+    """A tag of a deployment: a node that gets it later begins with this `history`.
+
+    Attributes:
+        forgotten: the last nodes that a command has dropped; they are not taken again.
+    """
+
+    agent: Annotated[str, 1]
+    tag: Annotated[str, 2]
+    history: Annotated[tuple[int, ...], 3] = ()
+    forgotten: Annotated[tuple[bytes, ...], 4] = ()
+
+
+Changed = list[AgentRelease | RolloutTarget | RolloutTag]
 
 
 @dataclass(eq=False)
@@ -93,13 +108,18 @@ class Rollout:
     agent: str
     releases: dict[int, AgentRelease] = field(default_factory=dict)
     targets: dict[bytes, RolloutTarget] = field(default_factory=dict)
+    tags: dict[str, RolloutTag] = field(default_factory=dict)  # only those with a history
 
-    def apply(self, changed: Iterable[AgentRelease | RolloutTarget]) -> None:
+    def apply(self, changed: Changed) -> None:
         for one in changed:
             if isinstance(one, AgentRelease):
                 self.releases[one.number] = one
-            else:
+            elif isinstance(one, RolloutTarget):
                 self.targets[one.peer] = one
+            elif one.history:
+                self.tags[one.tag] = one
+            else:
+                self.tags.pop(one.tag, None)
 
     def wanted(self, target: RolloutTarget) -> AgentRelease | None:
         """Return the release that a target should have; one that runs there stays."""
@@ -128,10 +148,11 @@ class Rollout:
         return DeployOrder(self.agent, target.serial, kind, release.digest, release.size)
 
     def unused(self) -> list[AgentRelease]:
-        """Return the releases that no target refers to."""
+        """Return the releases that no target and no tag refers to."""
         used = {
             one for target in self.targets.values() for one in (*target.history, target.ordered)
         }
+        used.update(*(tag.history for tag in self.tags.values()))
         return [release for number, release in self.releases.items() if number not in used]
 
     # --- commands ---------------------------------------------------------------------------------
@@ -144,12 +165,41 @@ class Rollout:
         changed: Changed = [release]
         for peer, name in names.items():
             target = self.targets.get(peer) or RolloutTarget(self.agent, peer, name)
-            earlier = self._working(target.history) if release.digest else []
-            if earlier and self.releases[earlier[-1]].digest == release.digest:
-                earlier.pop()  # the same package again
-            history = (*earlier, release.number)[-HISTORY_MAX:]
+            history = self._with(target.history, release)
             changed.append(replace(_commanded(target, now_ms), name=name, history=history))
         return changed
+
+    def deploy_to_tags(self, release: AgentRelease, tags: Iterable[str]) -> Changed:
+        """Let the later members of these tags want `release`; a removal ends that."""
+        known = (self.tags.get(tag) or RolloutTag(self.agent, tag) for tag in tags)
+        return [
+            RolloutTag(self.agent, one.tag, self._with(one.history, release) * bool(release.digest))
+            for one in known
+        ]
+
+    def include(self, tag: str, names: dict[bytes, str], *, now_ms: int) -> Changed:
+        """Give the history of a tag to those of its nodes that are new."""
+        if (known := self.tags.get(tag)) is None:
+            return []
+        new = names.keys() - self.targets.keys() - set(known.forgotten)
+        return [
+            RolloutTarget(self.agent, peer, names[peer], known.history, floor=now_ms)
+            for peer in sorted(new, key=names.__getitem__)
+        ]
+
+    def forget(self, peers: Sequence[bytes], tags: Collection[str]) -> Changed:
+        """End these tags, and keep the others from taking these nodes again."""
+        return [
+            RolloutTag(self.agent, tag)
+            if tag in tags
+            else replace(one, forgotten=(*one.forgotten, *peers)[-FORGOTTEN_MAX:])
+            for tag, one in self.tags.items()
+        ]
+
+    def roll_back_tags(self, tags: Iterable[str]) -> Changed:
+        known = (self.tags[tag] for tag in tags if tag in self.tags)
+        earlier = ((one, tuple(self._working(one.history[:-1]))) for one in known)
+        return [replace(one, history=history) for one, history in earlier if history]
 
     def roll_back(self, peers: Iterable[bytes], *, now_ms: int) -> Changed:
         """Take the last release from those of these nodes that have one before it."""
@@ -161,6 +211,12 @@ class Rollout:
                     replace(_commanded(target, now_ms), history=history, ordered=ordered)
                 )
         return changed
+
+    def _with(self, history: Iterable[int], release: AgentRelease) -> tuple[int, ...]:
+        earlier = self._working(history) if release.digest else []
+        if earlier and self.releases[earlier[-1]].digest == release.digest:
+            earlier.pop()  # the same package again
+        return (*earlier, release.number)[-HISTORY_MAX:]
 
     def _working(self, history: Iterable[int]) -> list[int]:
         found = map(self.releases.__getitem__, history)

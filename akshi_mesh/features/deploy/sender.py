@@ -18,9 +18,10 @@ from akshi_mesh.features.deploy.rollout import (
     Changed,
     ReleaseState,
     Rollout,
+    RolloutTag,
     RolloutTarget,
 )
-from akshi_mesh.features.deploy.store import RELEASES, TARGETS, RecordTable
+from akshi_mesh.features.deploy.store import RELEASES, TAGS, TARGETS, RecordTable
 from akshi_mesh.features.deploy.transfer import PackageServer, Send, digest_of_file, make_folder
 from akshi_mesh.process.containment import contained
 from identity.files import replacing
@@ -65,8 +66,9 @@ class DeploySender:
     def __post_init__(self) -> None:
         self._releases = RecordTable(self.database, RELEASES, AgentRelease)
         self._targets = RecordTable(self.database, TARGETS, RolloutTarget)
+        self._tags = RecordTable(self.database, TAGS, RolloutTag)
         self.rollouts: dict[str, Rollout] = {}
-        records: Changed = [*self._releases, *self._targets]
+        records: Changed = [*self._releases, *self._targets, *self._tags]
         for one in records:
             self.rollouts.setdefault(one.agent, Rollout(one.agent)).apply([one])
         self.server = PackageServer(self.send, self._path_of)
@@ -97,8 +99,15 @@ class DeploySender:
 
     # --- commands ---------------------------------------------------------------------------------
 
-    async def deploy(self, agent: str, version: str, file: Path, names: dict[bytes, str]) -> None:
-        """Let these nodes run the package in `file`. Raises OSError."""
+    async def deploy(
+        self,
+        agent: str,
+        version: str,
+        file: Path,
+        names: dict[bytes, str],
+        tags: Sequence[str] = (),
+    ) -> None:
+        """Let these nodes, and later members of `tags`, run a package. Raises OSError."""
         async with self._files:
             digest, size = await trio.to_thread.run_sync(self._keep, file)
             rollout = self.rollouts.get(agent) or Rollout(agent)
@@ -106,16 +115,25 @@ class DeploySender:
                 agent, rollout.next_number(), ReleaseState.TRYING, version, digest, size
             )
             changed = rollout.deploy(new, names, now_ms=self.now_ms())
+            changed += rollout.deploy_to_tags(new, tags)
             await self._command(rollout, changed, "deploy-started", version)
 
-    async def remove(self, agent: str, names: dict[bytes, str]) -> None:
+    async def include(self, tag: str, names: dict[bytes, str]) -> None:
+        """Give the deployments of a tag to those of its nodes that are new."""
+        async with self._files:
+            for rollout in list(self.rollouts.values()):
+                if changed := rollout.include(tag, names, now_ms=self.now_ms()):
+                    await self._command(rollout, changed, "deploy-started", f"as for @{tag},")
+
+    async def remove(self, agent: str, names: dict[bytes, str], tags: Sequence[str] = ()) -> None:
         async with self._files:
             rollout = self.rollouts.get(agent) or Rollout(agent)
             new = AgentRelease(agent, rollout.next_number(), ReleaseState.PROVEN)
             changed = rollout.deploy(new, names, now_ms=self.now_ms())
+            changed += rollout.deploy_to_tags(new, tags)
             await self._command(rollout, changed, "deploy-started", "removal")
 
-    async def roll_back(self, agent: str, peers: Sequence[bytes]) -> None:
+    async def roll_back(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
         """Let these nodes want their release before the last. Raises BadRequest."""
         async with self._files:
             rollout = self.rollout(agent)
@@ -125,12 +143,15 @@ class DeploySender:
                     f"no earlier version of {agent} was deployed there",
                     hint=f"akshi-node deploy status {agent}",
                 )
+            changed += rollout.roll_back_tags(tags)
             await self._command(rollout, changed, "deploy-started", "rollback")
 
-    async def forget(self, agent: str, peers: Sequence[bytes]) -> None:
+    async def forget(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
         """Stop looking after the agent on these nodes."""
         async with self._files:
             rollout = self.rollout(agent)
+            is_all = not rollout.targets.keys() - set(peers)
+            self._save(rollout, rollout.forget(peers, list(rollout.tags) if is_all else tags), ())
             with self.database.transaction(fsync=True):
                 for peer in peers:
                     self._note(agent, "deploy-forgotten", "", peer)
@@ -271,6 +292,7 @@ class DeploySender:
             for one in changed:
                 if isinstance(one, AgentRelease):
                     notes.append(("deploy-proven", one.version, b""))
+                if not isinstance(one, RolloutTarget):
                     continue
                 release = rollout.releases.get(one.ordered)
                 what = "withdrawal" if release is None else release.version or "removal"
@@ -304,8 +326,12 @@ class DeploySender:
             for one in changed:
                 if isinstance(one, AgentRelease):
                     self._releases.put(_key_of(one), one)
-                else:
+                elif isinstance(one, RolloutTarget):
                     self._targets.put(one.peer + one.agent.encode(), one)
+                elif one.history:
+                    self._tags.put(f"{one.agent}/{one.tag}".encode(), one)
+                else:
+                    self._tags.delete(f"{one.agent}/{one.tag}".encode())
         rollout.apply(changed)
 
     def _note(self, agent: str, code: str, detail: str, peer: bytes) -> None:

@@ -3,15 +3,19 @@
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, PeerSilent
 from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.deploy.errors import ErrorExchange, errors_of
 from akshi_mesh.features.deploy.installer import OrderInstaller
+from akshi_mesh.features.deploy.later import LaterMembers
 from akshi_mesh.features.deploy.messages import (
     DEPLOY,
+    AgentErrors,
     DeployMessage,
     DeployOrder,
     DeployReport,
@@ -33,7 +37,7 @@ from akshi_mesh.hooks import home_hooks
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
-from akshi_mesh.trusted_nodes import hint_for_name, hint_for_tag
+from akshi_mesh.trusted_nodes import as_grantee, hint_for_name, hint_for_tag
 from sync.errors import PeerTooOld
 from sync.support import Feature
 
@@ -62,6 +66,7 @@ class DeployService(StoppedDeploy):
     sender: DeploySender
     receiver: DeployReceiver
     views: DeploymentViews
+    exchange: ErrorExchange
 
     def rights_changed(self) -> None:
         self.receiver.look_again()
@@ -74,7 +79,7 @@ class DeployService(StoppedDeploy):
         await self._dial(names)
         try:
             file = Uploads(self.node.home).path(upload)
-            await self.sender.deploy(seen.name, seen.version, file, names)
+            await self.sender.deploy(seen.name, seen.version, file, names, _tags_in(to))
         except OSError as failure:
             why = f"the package cannot be kept: {failure.strerror}"
             raise BadRequest(why, hint="akshi-node doctor") from failure
@@ -83,18 +88,18 @@ class DeployService(StoppedDeploy):
     async def rollback(self, agent: str, to: Sequence[str]) -> Deployment:
         names = await self._targets(agent, to)
         await self._dial(names)
-        await self.sender.roll_back(agent, list(names))
+        await self.sender.roll_back(agent, list(names), self._tags(agent, to))
         return self.views.of(self.sender.rollout(agent))
 
     async def remove(self, agent: str, to: Sequence[str]) -> Deployment:
         names = await self._targets(agent, to)
         await self._dial(names)
-        await self.sender.remove(agent, names)
+        await self.sender.remove(agent, names, self._tags(agent, to))
         return self.views.of(self.sender.rollout(agent))
 
     async def forget(self, agent: str, to: Sequence[str]) -> list[str]:
         names = await self._targets(agent, to)
-        await self.sender.forget(agent, list(names))
+        await self.sender.forget(agent, list(names), self._tags(agent, to))
         return list(names.values())
 
     async def status(self, agent: str | None, *, ask: bool) -> list[Deployment]:
@@ -103,6 +108,28 @@ class DeployService(StoppedDeploy):
         if ask:
             await self.sender.refresh(names)
         return [self.views.of(rollouts[one]) for one in names if one in rollouts]
+
+    async def errors(self, who: str, agent: str) -> list[agents.LogLine]:
+        if who.startswith("@"):
+            raise BadRequest("name one node", hint="akshi-node deploy status")
+        peer, name = next(iter((await self._targets(agent, [who])).items()))
+        await self._dial({peer: name})
+        if peer not in self.node.router.is_linked:
+            raise PeerSilent(f"{name} is not linked", hint="akshi-node peers")
+        self.node.mesh.support.require(peer, Feature.DEPLOY_ERRORS, name=name)
+        answer = await self.exchange.ask(peer, agent)
+        if answer.errors is None:
+            words = f"{_deployer(self.node, peer)} --agent {agent} --errors"
+            why = f"{name} does not let this node read the errors of {agent}"
+            raise Denied(why, hint=f"on that machine: akshi-node deploy allow {words}")
+        return [
+            agents.LogLine(number, one.at_ms, one.task.hex(), one.kind, one.text, "")
+            for number, one in enumerate(answer.errors, 1)
+        ]
+
+    def _tags(self, agent: str, to: Sequence[str]) -> list[str]:
+        """Return the tags that a command is for; all of the deployment, if it names no node."""
+        return _tags_in(to) if to else list(self.sender.rollout(agent).tags)
 
     def received(self) -> list[ReceivedOrder]:
         rows = sorted(self.receiver.orders.rows.values(), key=lambda row: row.changed_ms)
@@ -177,6 +204,15 @@ class DeployService(StoppedDeploy):
                     nursery.start_soon(dial, peer)
 
 
+def _tags_in(to: Sequence[str]) -> list[str]:
+    return [who[1:] for who in to if who.startswith("@")]
+
+
+def _deployer(node: NodeContext, peer: bytes) -> str:
+    """Return the words by which a command on `peer` names this node."""
+    return str(node.did) if node.trust.has_entry(peer) else as_grantee(node.trust, node.did)
+
+
 def build(node: NodeContext) -> DeployService:
     """Construct the service of a running node."""
 
@@ -191,6 +227,8 @@ def build(node: NodeContext) -> DeployService:
                 sender.take(peer, message)
             case PackagePiece():
                 (sender.server if message.data is None else fetcher).take(peer, message)
+            case AgentErrors():
+                exchange.take(peer, message)
             case _:
                 assert_never(message)
 
@@ -200,7 +238,7 @@ def build(node: NodeContext) -> DeployService:
 
     support, is_linked = node.mesh.support, node.router.is_linked.__contains__
     rights, fetcher = DeployRights(node.database, node.audit, node.trust), PackageFetcher(send)
-    receiver = _receiver(node, rights, fetcher)
+    receiver, exchange = _receiver(node, rights, fetcher)
     sender = DeploySender(
         node.database,
         node.audit,
@@ -214,12 +252,23 @@ def build(node: NodeContext) -> DeployService:
     node.router.on_message[DEPLOY] = take
     node.observers.append(sender)
     node.links.demand.reasons.append(lambda peer: peer in sender.dialled)
-    node.runs += sender.run, receiver.run
-    views = DeploymentViews(me=str(node.did), is_linked=is_linked, too_old=too_old)
-    return DeployService(rights, node, sender, receiver, views)
+    node.runs += sender.run, receiver.run, exchange.run
+    _follow_tags(node, sender)
+    views = DeploymentViews(me=partial(_deployer, node), is_linked=is_linked, too_old=too_old)
+    return DeployService(rights, node, sender, receiver, views, exchange)
 
 
-def _receiver(node: NodeContext, rights: DeployRights, fetcher: PackageFetcher) -> DeployReceiver:
+def _follow_tags(node: NodeContext, sender: DeploySender) -> None:
+    later = LaterMembers(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
+    node.trust.listen(lambda _before, _after: later.look_soon())
+    node.trust.members.listen(lambda _key: later.look_soon())
+    node.hooks.on_member_seen.append(later.look_soon)
+    node.runs.append(later.run)
+
+
+def _receiver(
+    node: NodeContext, rights: DeployRights, fetcher: PackageFetcher
+) -> tuple[DeployReceiver, ErrorExchange]:
     approvals = node.ports.approvals
     assert approvals is not None, "each node has approvals"
     orders = HeldOrders(node.database, node.audit, node.home.packages_path / ".received")
@@ -243,7 +292,10 @@ def _receiver(node: NodeContext, rights: DeployRights, fetcher: PackageFetcher) 
     )
     node.trust.listen(lambda _before, _after: receiver.look_again())
     node.trust.members.listen(lambda key: None if rights.may_ask(key) else receiver.look_again())
-    return receiver
+    collect = partial(errors_of, node)
+    return receiver, ErrorExchange(
+        fetcher.send, may_read=installer.may_read_errors, collect=collect
+    )
 
 
 def build_offline(node: "StoppedNode") -> StoppedDeploy:

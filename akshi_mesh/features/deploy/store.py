@@ -13,9 +13,10 @@ RIGHTS: Final = "deploy_rights"
 ORDERS: Final = "deploy_orders"  # those of others
 RELEASES: Final = "deploy_releases"
 TARGETS: Final = "deploy_targets"
+TAGS: Final = "deploy_tags"
 SCHEMA: Final = tuple(
     f"CREATE TABLE IF NOT EXISTS {table} (key BLOB PRIMARY KEY, record BLOB NOT NULL) STRICT"
-    for table in (RIGHTS, ORDERS, RELEASES, TARGETS)
+    for table in (RIGHTS, ORDERS, RELEASES, TARGETS, TAGS)
 )
 
 

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from akshi_mesh.api.readiness import FAILING, UNABLE, in_words
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState
 from akshi_mesh.features.deploy.operations import Deployment, DeployTarget
 from akshi_mesh.features.deploy.review import purge_line
@@ -18,14 +19,21 @@ from identity.keys import Did
 from sync.errors import PeerTooOld
 
 _AT_WORK: Final = frozenset({"next", "sent", "fetching", "installing"})
-_OVER: Final = frozenset({"running", "stopped", "removed", "failed", "refused", "untouched"})
+_OVER: Final = frozenset(
+    {"running", "unable", "stopped", "removed", "failed", "refused", "untouched"}
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentViews:
-    """`me` is the DID of this node; `too_old` returns the refusal for a node of a release."""
+    """The views of a sender.
 
-    me: str
+    Attributes:
+        me: returns the words by which `trust add` on a node names this one.
+        too_old: returns the refusal for a node of an earlier release.
+    """
+
+    me: Callable[[bytes], str]
     is_linked: Callable[[bytes], bool]
     too_old: Callable[[bytes, str], PeerTooOld | None]
 
@@ -46,7 +54,15 @@ class DeploymentViews:
             for one in rollout.targets.values()
             if self.is_linked(one.peer) and not self.too_old(one.peer, one.name)
         )
-        return Deployment(rollout.agent, last.version, state, why, is_settled, targets)
+        return Deployment(
+            rollout.agent,
+            last.version,
+            state,
+            why,
+            is_settled,
+            targets,
+            tuple(sorted(rollout.tags)),
+        )
 
     def _target(self, rollout: Rollout, target: RolloutTarget) -> DeployTarget:
         wanted, report = rollout.wanted(target), target.report
@@ -71,12 +87,15 @@ class DeploymentViews:
         report = target.report if due == target.ordered and target.state else None
         if report is not None and report.state == OrderState.WAITING:
             return "waiting", report.why, "akshi-node approvals list"
+        if report is not None and report.state == OrderState.RUNNING and report.why in UNABLE:
+            return "unable", in_words(report.why), f"akshi-node agents show {report.agent}"
         if report is not None and report.state.is_final:
             hints = {
-                OrderState.RUNNING: self._line_to_use(report),
+                OrderState.RUNNING: self._line_to_use(target.peer, report),
                 OrderState.REMOVED: purge_line(report.agent),
             }
-            return report.state.value, report.why, hints.get(report.state, "")
+            why = in_words(FAILING) if report.why == FAILING else report.why
+            return report.state.value, why, hints.get(report.state, "")
         if refusal := self.too_old(target.peer, target.name):
             return "refused", f"{refusal}; {refusal.hint}", ""
         if not self.is_linked(target.peer):
@@ -85,10 +104,12 @@ class DeploymentViews:
             return report.state.value, report.why, ""
         return "sent" if due == target.ordered else "next", "", ""
 
-    def _line_to_use(self, report: DeployReport) -> str:
+    def _line_to_use(self, peer: bytes, report: DeployReport) -> str:
         """Return the command that lets this node use the agent; empty if it can."""
         words = [f"--cap {one}" for one in sorted(report.caps)]
         words += [f"--spend {report.spend}/day"] * bool(report.spend and report.spend.micro)
         if not (words or report.is_closed):
             return ""
-        return " ".join([f"akshi-node trust add {self.me} --allow a2a:{report.agent}", *words])
+        return " ".join(
+            [f"akshi-node trust add {self.me(peer)} --allow a2a:{report.agent}", *words]
+        )

@@ -1,6 +1,6 @@
 """Ask which agents may be used, here and on other nodes, and what each of them does."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
 
 from akshi_mesh.api.operation import Caller, Operations
@@ -18,7 +18,8 @@ class AgentHealth:
 
     Attributes:
         state: `starting`, `ready`, `backing-off` or `stopped`; `draining` is ready, but takes no
-            tasks of pools.
+            tasks of pools. In place of `ready`: `no-model`, `no-secret`, `no-folder` or `no-server`
+            if it lacks that, and `failing` if its last tasks have failed.
         version: empty if it has none.
         running, waiting: its unfinished tasks, of all senders.
         parked: those of `running` that wait without a process.
@@ -75,6 +76,8 @@ class Machine:
     Attributes:
         way: of its link; `via` names the neighbour or the broker.
         why: why it is absent, or why its agents are not all known. `hint` says what helps.
+        release: the one of its last link; empty if it never had one.
+        seen_ms: when it last had a link to this node; None if never.
     """
 
     did: str
@@ -86,6 +89,8 @@ class Machine:
     via: str = ""
     why: str = ""
     hint: str = ""
+    release: str = ""
+    seen_ms: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,4 +139,5 @@ async def machines(
     It returns what they have answered last, and goes on asking them for some seconds.
     """
     roll = await directory.roll()
-    return await directory.survey.look(roll, tag=tag, text=text, offset=offset, limit=limit)
+    found = await directory.survey.look(roll, tag=tag, text=text, offset=offset, limit=limit)
+    return replace(found, machines=tuple(map(directory.history, found.machines)))

@@ -8,6 +8,7 @@ import trio
 
 from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.api.operation import OWNER, Caller
+from akshi_mesh.api.readiness import readiness
 from akshi_mesh.features.directory.exchange import NO_LINK, DirectoryExchange
 from akshi_mesh.features.directory.messages import DIRECTORY
 from akshi_mesh.features.directory.operations import (
@@ -18,9 +19,11 @@ from akshi_mesh.features.directory.operations import (
     Machine,
 )
 from akshi_mesh.features.directory.profiles import CARDS, AgentProfiles
+from akshi_mesh.features.directory.sightings import SIGHTINGS, Sightings
 from akshi_mesh.features.directory.survey import MachineSurvey, ask_all, unasked
 from akshi_mesh.hooks import Member, NodeHooks
 from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.errors import DialFailed
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
@@ -29,7 +32,7 @@ from identity.keys import Did
 from sandbox.audit import AuditEvent
 from sandbox.formats.a2a.profile import Profile
 
-TABLES: Final = (CARDS,)
+TABLES: Final = (CARDS, SIGHTINGS)
 FRESH_S: Final = 1.0  # of a peer's answer, for clients: anybody may ask for a card
 DIAL_S: Final = 8.0  # until a member counts as absent
 NOT_ASKED: Final = f"it was not asked: not all nodes answer within {TAG_S:g} s"
@@ -49,6 +52,7 @@ class DirectoryService:
     health: Callable[[], Mapping[str, AgentHealth]]  # of this node's agents
     links: Links
     hooks: NodeHooks
+    history: Callable[[Machine], Machine] = lambda machine: machine  # adds release and last sight
 
     def __post_init__(self) -> None:
         self.survey = MachineSurvey(self._machine)
@@ -210,7 +214,7 @@ def build(node: NodeContext) -> DirectoryService:
         is_draining = node.hooks.is_draining()
         return {
             one["name"]: AgentHealth(
-                "draining" if is_draining and one["state"] == "ready" else one["state"],
+                "draining" if is_draining and one["state"] == "ready" else readiness(one),
                 one["version"],
                 one["tasks_running"] + one["tasks_parked"],
                 one["tasks_waiting"],
@@ -241,10 +245,11 @@ def build(node: NodeContext) -> DirectoryService:
         lambda peer, body: node.links.send(peer, DIRECTORY, body), offered, health
     )
     node.router.on_message[DIRECTORY] = exchange.take
-    node.observers.append(exchange)
+    sightings = Sightings(node.database, node.mesh.support.release_of, wall_ms)
+    node.observers += exchange, sightings
     node.trust.listen(lambda _before, _after: exchange.forget(node.trust.is_trusted))
     node.hooks.card_seen.fill(profiles.keep_card)
-    node.runs += profiles.run, exchange.run
+    node.runs += profiles.run, exchange.run, sightings.run
     service = DirectoryService(
         profiles,
         exchange,
@@ -254,6 +259,7 @@ def build(node: NodeContext) -> DirectoryService:
         health=health,
         links=node.links,
         hooks=node.hooks,
+        history=sightings.added_to,
     )
     node.runs.append(service.survey.run)
     node.hooks.state_there.fill(service.state_there)

@@ -61,6 +61,8 @@ class RegistrarServer:
                 answer = registrar.answer(request)
             if answer.chain and request.kind is RequestKind.JOIN:
                 await self._broker.make_mailbox(request.key)
+            for tell in node.hooks.on_member_seen if answer.chain else ():
+                tell()
             if answer.chain and request.revocations > answer.revocations:
                 self._suggest(request.key, request.addresses)
                 node.links.need(request.key)  # it has a list that this node lost in a restore

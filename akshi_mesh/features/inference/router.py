@@ -115,6 +115,10 @@ class Breaker:
         return False
 
     @property
+    def has_failed(self) -> bool:
+        return self._failures > 0
+
+    @property
     def wants_trial(self) -> bool:
         """True if a request that `is_open` lets pass is the trial."""
         return self._failures >= FAILURES_MAX
@@ -190,6 +194,19 @@ class Router:
     def names(self) -> list[str]:
         """Return the names of all routes."""
         return list(self.states)
+
+    def routes_of(self, agent: str) -> list[RouteSpec]:
+        """Return the routes that an agent gets unasked, and those that it has used."""
+        profile = self._profiles.get(agent)
+        usual = [profile.prefer, profile.fallback] if profile else [self._default]
+        used = [name for name in self.states if (agent, name) in self._breakers]
+        names = [name for name in (*usual, *used) if name in self.states] or self.names
+        return [self.states[name].spec for name in dict.fromkeys(names) if name]
+
+    def is_away(self, agent: str, name: str) -> bool:
+        """Return True if the last prompt of an agent has lately found a model unavailable."""
+        until_s = self._unavailable_until.get((agent, name), -math.inf)
+        return until_s > trio.current_time() and self._breakers[agent, name].has_failed
 
     def route(self, agent: str, prompt: Prompt) -> Route:
         """Return the route for the prompt, or raise ActFailed if there is none.

@@ -10,6 +10,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.config_change import config_file
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
+from akshi_mesh.features.inference.needs import ModelNeeds
 from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.proposals import propose
 from akshi_mesh.features.inference.router import Router
@@ -96,7 +97,14 @@ def build(node: "NodeContext") -> InferenceService:
     use(node.config)
     node.follow(use)
     node.hooks.model_routes.fill(lambda: router.names)
-    node.runs += [router.side.run, clients.run]
+    needs = ModelNeeds(
+        router,
+        node.secrets,
+        missing_secrets=node.hooks.missing_secrets,
+        is_watched=lambda: bool(node.trust.store.fleets),
+    )
+    node.hooks.needs.append(needs.lacks)
+    node.runs += [router.side.run, clients.run, needs.run]
     node.warnings.append(warnings)
     node.ports.models = router
     return InferenceService(trials, node, clients)

@@ -23,7 +23,7 @@ import trio
 from akshi_mesh.hooks import Member
 from akshi_mesh.transport.demand import IDLE_S
 from akshi_mesh.transport.errors import DialFailed
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
 from identity.envelope import SKEW_MS
 from identity.errors import AkshiError, IdentityError
 from identity.keys import Did
@@ -329,12 +329,9 @@ class Keepers:
         raise NotLevel(why, hint="there: akshi-node status")
 
     def _not_shared(self, journal: str, keeper: Member) -> NotLevel:
-        own = self.trust.members.own
-        command = f"trust add {Did(self.mesh.me)} --allow journal:{journal}"
+        command = f"trust add {as_grantee(self.trust, Did(self.mesh.me))} --allow journal:{journal}"
         if self.policy.keeps(journal):
             command = f"journal share {journal} --with @{self.policy.tags(journal)[0]}"
-        elif own is not None and own.tags:
-            command = f"trust add {Did(own.fleet)} --tag {min(own.tags)} --allow journal:{journal}"
         why = f"the keeper {keeper.name} does not share it with this node"
         return NotLevel(why, hint=f"there: akshi-node {command}")
 

@@ -22,6 +22,7 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.readiness import Lack
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.mcp import pins
 from akshi_mesh.features.mcp.http import over_http
@@ -83,6 +84,7 @@ START_S_MAX: Final = 30.0  # to begin a session and list the tools; interpreters
 BACKOFF_S: Final = (0.5, 60.0)  # first and longest pause after a failure; it doubles
 REFUSED_MAX: Final = 20  # tools of a listing that the log names
 STABLE_S: Final = 60.0  # a server that lasted so long has not crashed in a loop
+LACKS_S: Final = 30.0  # after the pause of a failed server; then a pool's task may try it again
 AnswerT = TypeVar("AnswerT")
 
 
@@ -238,6 +240,22 @@ class McpService:
         if not cause:
             return trouble
         return f"{trouble}: {self._failure_line(server, ToolRefused(cause))}"
+
+    def lacks(self, agent: AgentSpec) -> Iterator[Lack]:
+        """Yield the servers of an agent that cannot start, or have lately failed to."""
+        for spec in agent.mcp_servers:
+            server = self._servers.get((agent.name, spec.name))
+            if server is None or server.session is not None:
+                continue
+            for variable, name in spec.env_secrets:
+                place = Url.parse(spec.secret_place(variable))
+                if self._secrets and not self._secrets.names_for(agent.name, place, "GET"):
+                    why, hint = f"secret {name} has no value", f"akshi-node secrets set {name}"
+                    yield Lack(state="no-secret", why=why, hint=hint)
+            has_failed = server.trouble and trio.current_time() < server.not_before_s + LACKS_S
+            if has_failed or why_not_startable(spec, self._environ):
+                why = f"its MCP server {spec.name} is down: {self.why_down(server)}"
+                yield Lack(state="no-server", why=why, hint="akshi-node mcp list")
 
     # --- what guests ask ----------------------------------------------------------------------
 
@@ -579,6 +597,7 @@ def build(node: NodeContext) -> McpService:
     service.changing = NodeSetup(node)
     node.follow(lambda config: service.change(config.agents))
     node.ports.tools = service
+    node.hooks.needs.append(service.lacks)
     node.agent_stopped.append(service.stop_agent)
     node.runs.append(service.run)
     return service

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
+from akshi_mesh.api.readiness import FAILING, in_words, lacks_of, readiness
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.peer_rows import older_release
@@ -25,7 +26,7 @@ from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, shared_cache
 from identity.errors import AkshiError
 
 if TYPE_CHECKING:
-    from akshi_mesh.api.shapes import CheckReport, Finding
+    from akshi_mesh.api.shapes import AgentInfo, CheckReport, Finding
     from akshi_mesh.config.model import Config
     from akshi_mesh.features.node.operations import IsolationInfo, MachineReport
     from akshi_mesh.process.home import Home
@@ -372,11 +373,18 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
                 remedy = network_checks.opening(status)
             yield _bad(f"peer {name}", f"{peer['state']}: {peer['why']}", remedy)
     for agent in status["agents"]:
-        if agent["why"]:
-            why = f"{agent['state']}: {agent['why']}"
-            yield _bad(f"agent {agent['name']}", why, agent["hint"] or "akshi-node agents list")
-        else:
-            yield _passed(f"agent {agent['name']}", agent["state"])
+        yield from _agent(agent)
+
+
+def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
+    what, state = f"agent {agent['name']}", readiness(agent)
+    if agent["why"]:
+        why = f"{agent['state']}: {agent['why']}"
+        yield _bad(what, why, agent["hint"] or "akshi-node agents list")
+    elif lacks := lacks_of(agent):
+        yield from (_bad(what, f"{one['state']}: {one['why']}", one["hint"]) for one in lacks)
+    else:  # tasks may fail by their own fault
+        yield _passed(what, f"ready, but {in_words(state)}" if state == FAILING else state)
 
 
 def _brokers(session: Session) -> "Iterator[Finding]":

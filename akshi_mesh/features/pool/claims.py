@@ -9,16 +9,17 @@ no clock and no randomness in here.
 """
 
 import math
-from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass, field
 from typing import Final
 
-from akshi_mesh.features.pool.messages import NUMBER_MAX, Room, RoomMessage, Standing
+from akshi_mesh.features.pool.messages import FAILING_LOAD, NUMBER_MAX, Room, RoomMessage, Standing
 from sandbox.pacing.backoff import Backoff
 
 FRESH_S: Final = 0.6  # for which an answer "free" is believed
 AGAIN_S: Final = 2.0  # between two questions to a member that is full or silent
 GATHER_S: Final = 0.1  # for the answers of the others, so that the least busy one is found
+WELL_S: Final = 5.0  # for which a member that is open, if full, keeps tasks from failing ones
 SHUN_FIRST_S: Final = 0.05  # after a refusal; it doubles with each further one in a row
 SHUN_MAX_S: Final = 30.0
 _SHUNNING: Final = Backoff(SHUN_FIRST_S, SHUN_MAX_S, jitter=0)
@@ -46,6 +47,7 @@ class _Habits:
     chosen_s: float = -math.inf
     refusals: int = 0
     shunned_until_s: float = -math.inf
+    open_s: dict[str, float] = field(default_factory=dict)  # by agent, if it said so last
 
 
 class Claims:
@@ -87,7 +89,10 @@ class Claims:
         if question.room is not None and (question.room.is_free or not answer.room.is_free):
             return False
         question.room, question.answered_s = answer.room, now
-        self._of(member).is_silent = False
+        habits = self._of(member)
+        habits.is_silent = False
+        habits.open_s = {agent: at for agent, at in habits.open_s.items() if now < at + WELL_S}
+        habits.open_s[answer.agent] = now if answer.room.standing is Standing.OPEN else -math.inf
         return True
 
     def standing_of(self, member: bytes, agent: str) -> Standing | None:
@@ -110,18 +115,24 @@ class Claims:
                 is_awaited |= not habits.is_silent
         return is_awaited
 
-    def best(self, members: Iterable[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
-        """Return the least busy member that is free, and its load; equal ones take turns."""
+    def best(self, members: Collection[bytes], agent: str, now: float) -> tuple[bytes, int] | None:
+        """Return the least busy member that is free, and its load; equal ones take turns.
+
+        A failing one ends its tasks at once, so it is always free: wait for the others instead.
+        """
         found: list[tuple[int, float, bytes]] = []
         for member in members:
             room, habits = self._room_of(member, agent), self._of(member)
             if room and room.is_free and not self.is_due(member, agent, now):
                 sent = self._on_their_way(member, agent)
                 if sent < min(room.free, UNACKNOWLEDGED_MAX) and habits.shunned_until_s <= now:
-                    found.append((room.busy + sent, habits.chosen_s, member))
+                    found.append((room.load + sent, habits.chosen_s, member))
         if not found:
             return None
         load, _, member = min(found)
+        opened = (self._of(one).open_s.get(agent, -math.inf) for one in members)
+        if load >= FAILING_LOAD and any(now < at + WELL_S for at in opened):
+            return None
         return member, load
 
     def chosen(self, member: bytes, now: float) -> None:

@@ -11,7 +11,9 @@ from typing import Final, NoReturn
 
 import trio
 
+from akshi_mesh.api.readiness import FAILURES_IN_ROW
 from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
+from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 from sync.tasks.receiver import TaskReceiver
@@ -23,11 +25,16 @@ CREATE TABLE IF NOT EXISTS pool_drained (only INTEGER PRIMARY KEY CHECK (only = 
 STANDS_S: Final = 5.0
 TURN_S: Final = 0.1  # for one asker to use a place, before the next hears of it
 ASKERS_MAX: Final = 1_024  # of one agent; further ones learn of room when they ask again
+ABLE_S: Final = 1.0  # for which it is believed that an agent lacks something, or nothing
+# After each further failure of a failing agent; then it offers one place as if it were well.
+_TRIALS: Final = Backoff(30.0, 600.0, jitter=0)
 _REFUSALS: Final = {
     Standing.OPEN: "it has no free room",
     Standing.DRAINING: "it is draining",
     Standing.STOPPED: "its agent is stopped",
     Standing.NO_AGENT: "it has no such agent",
+    Standing.UNABLE: "its agent lacks something",
+    Standing.FAILING: "it has no free room",
 }
 
 
@@ -40,6 +47,8 @@ class PoolMember:
         may_ask: returns whether a node may send tasks to an agent.
         answer: sends an answer to a node.
         on_change: called when the room of an agent may have changed.
+        lacks: returns something if an agent lacks its model, secret, folder or server.
+        failures: returns how many of its last tasks have failed, and when the last one did.
     """
 
     database: Database
@@ -51,6 +60,8 @@ class PoolMember:
     may_ask: Callable[[bytes, str], bool]
     answer: Callable[[bytes, RoomMessage], None]
     on_change: Callable[[], None] = lambda: None
+    lacks: Callable[[str], object] = lambda _agent: ()
+    failures: Callable[[str], tuple[int, float]] = lambda _agent: (0, 0.0)
 
     def __post_init__(self) -> None:
         self.database.create([DRAINED])
@@ -58,6 +69,8 @@ class PoolMember:
         # By agent, in the order of their turns: each asker's number, and the end of its question.
         self._askers: dict[str, dict[bytes, tuple[int, float]]] = {}
         self._changed = Signal()
+        self._unable: dict[str, bool] = {}  # as found within ABLE_S before `_found_until_s`
+        self._found_until_s = -math.inf
 
     def room(self, agent: str) -> Room:
         if agent not in self.agents:
@@ -66,8 +79,25 @@ class PoolMember:
             return Room(Standing.DRAINING)
         if not self.receiver.is_ready(agent):
             return Room(Standing.STOPPED)
-        busy = self.received.unfinished(agent)
-        return Room(Standing.OPEN, max(0, self.capacity(agent) - busy), busy)
+        if self._is_unable(agent):
+            return Room(Standing.UNABLE)
+        busy, (failures, failed_s) = self.received.unfinished(agent), self.failures(agent)
+        free = max(0, self.capacity(agent) - busy)
+        if failures < FAILURES_IN_ROW:
+            return Room(Standing.OPEN, free, busy)
+        pause_s = _TRIALS.pause_s(failures - FAILURES_IN_ROW + 1)
+        if not busy and failed_s + pause_s <= trio.current_time():
+            return Room(Standing.OPEN, 1)
+        return Room(Standing.FAILING, free, busy)
+
+    def _is_unable(self, agent: str) -> bool:
+        if self._found_until_s <= (now := trio.current_time()):
+            self._unable, self._found_until_s = {}, now + ABLE_S
+        if agent not in self._unable:
+            self._unable[agent] = bool(self.lacks(agent))
+            if self._unable[agent]:
+                self._changed.notify()  # `run` looks again, since nothing tells of the remedy
+        return self._unable[agent]
 
     def why_not_free(self, agent: str) -> str | None:
         """Return why a task that may move is refused, or None."""
@@ -111,6 +141,12 @@ class PoolMember:
                 await self._changed.wait()
             are_left = [self._tell(agent) for agent in list(self._askers)]
             pause_s = TURN_S if any(are_left) else math.inf
+            if any(self._unable.values()):
+                if self._found_until_s <= trio.current_time():
+                    self._unable = {}
+                    self.on_change()
+                else:
+                    pause_s = min(pause_s, ABLE_S)
 
     def _tell(self, agent: str) -> bool:
         """Tell one asker for each free place; return True if others have not heard of it."""

@@ -10,6 +10,7 @@ from sandbox.rules.names import NAME_PATTERN
 
 POOL: Final = 0x3A  # the type of the message
 NUMBER_MAX: Final = (1 << 32) - 1
+FAILING_LOAD: Final = 1 << 20  # more tasks than any agent holds
 
 
 class Standing(enum.IntEnum):
@@ -20,6 +21,8 @@ class Standing(enum.IntEnum):
     STOPPED = 2
     NO_AGENT = 3
     NO_RIGHT = 4
+    UNABLE = 5  # it lacks its model, secret, folder or server
+    FAILING = 6  # open, but its last tasks have failed
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +35,17 @@ class Room(Record):
 
     @property
     def is_free(self) -> bool:
-        return self.standing is Standing.OPEN and self.free > 0
+        return self.standing in {Standing.OPEN, Standing.FAILING} and self.free > 0
+
+    @property
+    def load(self) -> int:
+        """The number by which members are compared: a failing one comes after all others."""
+        return min(NUMBER_MAX, self.busy + FAILING_LOAD * (self.standing is Standing.FAILING))
+
+    def for_release_0_2(self) -> "Room":
+        """Return the nearest answer that an asker without the feature `readiness` reads."""
+        nearest = {Standing.UNABLE: Standing.STOPPED, Standing.FAILING: Standing.OPEN}
+        return Room(nearest.get(self.standing, self.standing), self.free, self.load)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,8 @@ import trio
 
 from akshi_mesh.features.pool import words
 from akshi_mesh.features.pool.claims import Claims
-from akshi_mesh.features.pool.messages import RoomMessage, Standing
+from akshi_mesh.features.pool.failover import Failover
+from akshi_mesh.features.pool.messages import NUMBER_MAX, RoomMessage, Standing
 from akshi_mesh.features.pool.search import MemberSearch
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
@@ -55,6 +56,7 @@ class Placer:
         tags_of: returns the tags that a node has proven, or that the owner has given it.
         may_join: returns whether nodes that are unknown here may show a tag.
         ask: sends a question to a member.
+        need: dials a node.
     """
 
     mesh: SyncEngine
@@ -68,12 +70,14 @@ class Placer:
     ask: Callable[[bytes, RoomMessage], None]
     search: MemberSearch
     clock: Callable[[], Moment]
+    need: Callable[[bytes], None] = lambda _peer: None
 
     def __post_init__(self) -> None:
         self._placing = self.mesh.tasks.placing
         self._placing.on_change.fill(self._wake)
         self._placing.on_answer.fill(self._settled)
         self._claims = Claims(self._placing.orders.bound_to)
+        self.failover = Failover(self._placing.movable)
         self._searches: dict[OrderQueue, _Search] = {}
         self._changed = Signal()
         self._wake_at = math.inf
@@ -103,6 +107,7 @@ class Placer:
         self._nursery.start_soon(work)
 
     def answered(self, member: bytes, answer: RoomMessage) -> None:
+        self.failover.heard(member, trio.current_time())
         if self._claims.answered(member, answer, trio.current_time()):
             self._wake()
 
@@ -147,29 +152,56 @@ class Placer:
         return [key for key in (self.me, *self.linked) if queue.tag in self.tags_of(key)]
 
     async def _round(self) -> None:
-        queues = self._placing.orders.queues()
-        self._claims.keep_only({queue.agent for queue in queues})
-        self._searches = {queue: self._searches.get(queue) or _Search() for queue in queues}
-        self._wake_at, began_s = math.inf, trio.current_time()
+        queues, began_s = self._placing.orders.queues(), trio.current_time()
+        self._watch(began_s)
+        waiting = [*(queue for queue, _ in self.failover.lost), *queues]
+        self._claims.keep_only({queue.agent for queue in waiting})
+        self._searches = {queue: self._searches.get(queue) or _Search() for queue in waiting}
+        self._wake_at = self.failover.deadline
+        for (queue, former), task_ids in list(self.failover.lost.items()):
+            self._move(queue, former, task_ids)
         for queue, count in queues.items():
             if queue.home is None:
-                self._choose(queue, count)
+                if member := self._choose(queue, self._members(queue), count):
+                    self._bind(queue, member)
             else:
                 self._send_home(queue, queue.home)
             await trio.lowlevel.checkpoint()
         self._wake_at = min(self._wake_at, self._claims.deadline(began_s))
 
-    def _choose(self, queue: OrderQueue, count: int) -> None:
-        members, agent, now = self._members(queue), queue.agent, trio.current_time()
+    def _watch(self, now: float) -> None:
+        """Ask the members that have tasks which may move, to hear whether they are there."""
+        for member, agent in self.failover.look(now):
+            if member == self.me or member in self.linked:
+                self.ask(member, RoomMessage(agent, NUMBER_MAX))  # no claim has this number
+            else:
+                self.need(member)
+
+    def _move(self, queue: OrderQueue, former: frozenset[bytes], task_ids: list[bytes]) -> None:
+        """Give the first of these tasks to a free member that has not had it."""
+        others = [key for key in self._members(queue) if key not in former]
+        member = self._choose(queue, others, len(task_ids)) if task_ids else None
+        if member and task_ids and self.failover.may_move(now := trio.current_time()):
+            self._claims.chosen(member, now)
+            with self.mesh.transaction():
+                tags = self.tags_of(member)
+                effects = self.mesh.tasks.move(task_ids.pop(0), member, tags, self.clock())
+                self.mesh.after_commit(effects)
+            self._claims.settled(member, now, is_refusal=False)  # it has less room than it said
+            self._wake()
+
+    def _choose(self, queue: OrderQueue, members: list[bytes], count: int) -> bytes | None:
+        """Return the one of `members` that gets the next task of a queue, if that is clear now."""
+        agent, now = queue.agent, trio.current_time()
         self._ask(members, agent, count)
         best = self._claims.best(members, agent, now)
         if self._claims.is_gathering(members, agent, now) and (count == 1 or not best or best[1]):
-            return
+            return None
         if best is None or best[1]:
             is_held = self._search(queue, count, has_room=best is not None)
             if best is None or is_held:
-                return
-        self._bind(queue, best[0])
+                return None
+        return best[0]
 
     def _ask(self, members: list[bytes], agent: str, count: int) -> None:
         """Let a question stand at enough members for `count` orders."""

@@ -1,7 +1,7 @@
 """Put the parts of pools together: this node as a sender, and as a member."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final
 
 import trio
@@ -20,6 +20,7 @@ from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee, hint_for_tag
 from identity.keys import Did
+from sync.support import Feature
 from sync.tasks.lists import count_unsettled
 from sync.tasks.pools import OrderQueue, OrderTable
 from sync.tasks.views import TaskView
@@ -95,6 +96,8 @@ def build(node: NodeContext) -> PoolService:
         if peer == node.me:
             take(peer, message)
         elif peer in node.router.is_linked:
+            if message.room and not node.mesh.support.supports(peer, Feature.READINESS):
+                message = replace(message, room=message.room.for_release_0_2())
             node.links.send(peer, POOL, message.encode())
 
     def take(peer: bytes, message: RoomMessage) -> None:
@@ -115,6 +118,8 @@ def build(node: NodeContext) -> PoolService:
         may_ask=lambda peer, agent: peer == node.me or node.trust.covers(peer, "a2a", agent),
         answer=send,
         on_change=offers.room_changed,
+        lacks=node.hooks.lacks_of,
+        failures=node.hooks.failures_of,
     )
     placer = _build_placer(node, offers, send)
     service = PoolService(
@@ -170,5 +175,7 @@ def _build_placer(
         ask=ask,
         search=search,
         clock=now,
+        need=node.links.need,
     )
+    node.links.demand.reasons.append(placer.failover.is_watched)
     return placer

@@ -26,6 +26,8 @@ _WORDS: Final[Mapping[Standing | Unheard, tuple[str, str]]] = {
     Standing.NO_RIGHT: ("without the right a2a:{agent} for this node", "on each member: {grant}"),
     Standing.NO_AGENT: ("without an agent {agent}", "{listing}"),
     Standing.STOPPED: ("with {agent} stopped", "on each member: akshi-node agents list"),
+    Standing.UNABLE: ("lacking a model, secret, folder or server", "{listing}"),
+    Standing.FAILING: ("whose last tasks have failed", "{listing}"),
     Standing.DRAINING: ("draining", "on a member: akshi-node fleet resume"),
     Unheard.OLD: ("of a release without pools", "upgrade the members; see: akshi-node peers"),
     Unheard.SILENT: ("not answering", "akshi-node peers"),

@@ -3,7 +3,7 @@
 Every change is recorded before it is made, and once more if it then fails; none needs a restart.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Literal
@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.readiness import Lack
 from akshi_mesh.features.secrets.known import (
     TABLES,
     Broker,
@@ -232,6 +233,19 @@ class SecretsService:
         held.sort(key=lambda h: (h.binding.name, h.binding.place, h.binding.agent or ""))
         return [self._info(each) for each in held]
 
+    def missing(self, user: str, hosts: Collection[str] = ()) -> Iterator[Lack]:
+        """Yield the secrets of `user`, and those of all for `hosts`, that it cannot use."""
+        for held in self.broker.held:
+            binding, name = held.binding, held.binding.name
+            if binding.agent == user or (binding.agent is None and binding.endpoint.host in hosts):
+                if held.value is None:
+                    why = f"secret {name}: {held.why}"
+                    hint = f"akshi-node secrets set {name}" if held.source == "none" else LIST
+                    yield Lack(state="no-secret", why=why, hint=hint)
+                elif self.broker.grants.revoked(name, user, binding.place):
+                    why, hint = f"secret {name} is revoked", f"akshi-node secrets restore {name}"
+                    yield Lack(state="no-secret", why=why, hint=hint)
+
     def _known(self, name: str) -> tuple[SecretBinding, ...]:
         """Return the endpoints for a secret that is set without an endpoint."""
         written = tuple(
@@ -364,6 +378,10 @@ def build(node: "NodeContext", known: KnownSecrets) -> SecretsService:
 
     service = _service(node, known)
     node.hooks.secret_keeper.fill(lambda: service.keep)
+    node.hooks.missing_secrets.fill(service.missing)
+    node.hooks.needs.append(
+        lambda agent: service.missing(agent.name, {rule.host for rule in agent.endpoints})
+    )
     node.starts.append(service.start)
     node.runs.append(service.broker.run)
     node.warnings.append(service.warnings)

@@ -59,6 +59,20 @@ Stream = Annotated[
         help="Print the text while it is written; by default on standard error if piped.",
     ),
 ]
+Expires = Annotated[
+    str | None,
+    Option(
+        metavar="TIME",
+        help="Lifetime, at most 30d; by default 24h, by mail or in a conversation 7d.",
+    ),
+]
+AtLeastOnce = Annotated[
+    bool,
+    Option(
+        "--at-least-once",
+        help="If its member of a pool is lost, send it to another one. It may then run twice.",
+    ),
+]
 Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the answer in DIR.")]
 
 
@@ -83,13 +97,7 @@ def send(
     *,
     wait: Wait = True,
     timeout: Timeout = "30s",
-    expires: Annotated[
-        str | None,
-        Option(
-            metavar="TIME",
-            help="Lifetime, at most 30d; by default 24h, by mail or in a conversation 7d.",
-        ),
-    ] = None,
+    expires: Expires = None,
     message_id: MessageId = None,
     scope: Annotated[
         list[str] | None,
@@ -105,6 +113,7 @@ def send(
         str | None, Option(metavar="JSON", help="An object that the agent gets beside the text.")
     ] = None,
     stream: Stream = None,
+    at_least_once: AtLeastOnce = False,
 ) -> None:
     """Send a task to an agent and print its answer.
 
@@ -118,6 +127,7 @@ def send(
     more: dict[str, Any] = {} if metadata is None else {"metadata": _json("--metadata", metadata)}
     if conversation is not None and expires is None:
         more["is_lasting"] = True
+    more |= {"at_least_once": True} if at_least_once else {}
     task = session.call(
         operations.send,
         target,

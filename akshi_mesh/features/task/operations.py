@@ -213,6 +213,7 @@ async def send(
     history: list[dict[str, Any]] | None = None,
     reference_task_ids: list[str] | None = None,
     given_id: str | None = None,
+    at_least_once: bool = False,
     wait_s: float = 0.0,
 ) -> TaskInfo:
     """Store a task and start delivering it; answer once it is final or asks, or after `wait_s`.
@@ -230,6 +231,8 @@ async def send(
     left out if the task would be too long. `metadata` and `reference_task_ids` are those of the
     message. With `given_id`, the agent sees that as the id of the message, and the same
     `message_id` is the same task whatever the message says.
+
+    With `at_least_once`, a pool's task goes to another member if its own is lost. It may run twice.
     """
     return await tasks.send(
         caller,
@@ -244,6 +247,7 @@ async def send(
         history=history or (),
         references=reference_task_ids or (),
         given_id=given_id,
+        at_least_once=at_least_once,
         wait_s=wait_s,
     )
 

@@ -151,6 +151,7 @@ class TaskService:
         history: Sequence[Mapping[str, Any]] = (),
         references: Sequence[str] = (),
         given_id: str | None = None,
+        at_least_once: bool = False,
         wait_s: float = 0.0,
     ) -> TaskInfo:
         bounds = None if scope is None else read_scope(scope, None, self.trust.store)
@@ -184,6 +185,7 @@ class TaskService:
                 history=history,
                 references=references,
                 given_id=given_id,
+                at_least_once=at_least_once,
             )
             task_id = await self.commit(partial(self._submit, order, now))
             if not isinstance(task_id, bytes):

@@ -87,12 +87,18 @@ def remedy_of_call(view: TaskView, *, me: Did) -> str:
     return f"on the other machine: {command}" if command and not is_here else command
 
 
-def remedy_here(view: TaskView, *, agents: Collection[str]) -> str:
-    """Return the command that allows a task that lacked a right here; `agents` are ours."""
+def remedy_here(view: TaskView, *, agents: Collection[str], command: str = "") -> str:
+    """Return the command that allows a task that lacked a right here; `agents` are ours.
+
+    `command` is the `trust add` that names the sender, if that is not by its DID.
+    """
     # What was turned away has no result, so the reason is ours and not an agent's.
     is_turned_away = view.role == "received" and view.is_ended and view.result is None
     if is_turned_away and view.reason.startswith(REFUSED_RIGHT):
-        return _grant(Did(view.peer), view.agent) if view.agent in agents else AGENTS
+        grant = (
+            f"{command} --allow a2a:{view.agent}" if command else _grant(Did(view.peer), view.agent)
+        )
+        return grant if view.agent in agents else AGENTS
     return ""
 
 
@@ -399,7 +405,8 @@ class Explainer:
             self._waits_for_agent(view)[0],
         ]
         lines = [escape_text(line) for line in story if line]
-        hint = self.briefly(view)[1] or remedy_here(view, agents=self.agents)
+        command = self.trust.command_for(view.peer) if view.role == "received" else ""
+        hint = self.briefly(view)[1] or remedy_here(view, agents=self.agents, command=command)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):
             hint = "compare the clocks of both machines: date"
         return {"id": task_id.hex(), "kind": "task", "story": lines, "hint": hint}

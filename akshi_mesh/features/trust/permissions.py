@@ -177,7 +177,13 @@ class TrustManager:
             return f"akshi-node trust add {Did(public_key)}"
         allowing = [line.tag for line in self._lines(public_key, agent)] if agent else []
         tag = max(allowing) if allowing else min(member.tags, default=EVERY_MEMBER)
-        return _command_of(self._store.fleets[member.fleet], tag)
+        return self.command_of(self._store.fleets[member.fleet], tag)
+
+    def command_of(self, fleet: Fleet, tag: str) -> str:
+        """Return the start of a `trust add`. Others read it, so it has no name that is private."""
+        own = self.members.own
+        is_public = own is not None and (own.fleet, own.appointment.name) == (fleet.key, fleet.name)
+        return f"akshi-node trust add {fleet if is_public else fleet.did} --tag {shlex.quote(tag)}"
 
     def shared_amount(self, public_key: bytes, agent: str) -> tuple[Fleet, TagLine] | None:
         """Return the line whose amount a day a member spends, unless its own is as large."""
@@ -370,11 +376,6 @@ def _joined(
     return replace(trusted, rights=rights, scope=scope)
 
 
-def _command_of(fleet: Fleet, tag: str) -> str:
-    """Return the start of a `trust add`, with a DID: others read it, and names are private."""
-    return f"akshi-node trust add {fleet.did} --tag {shlex.quote(tag)}"
-
-
 def _allows(rights: Collection[Right], agent: str) -> bool:
     """Return True if `rights` allow tasks to `agent`."""
     return any(right.covers("a2a", agent) for right in rights)
@@ -536,7 +537,9 @@ class WorkPermissions:
         if shared := self._trust.shared_amount(_key(did), agent):
             fleet, line = shared
             who = f"the tag {line.tag} of {fleet.did}"
-            yield Permissions(who, its.caps, its.spend_per_day, _command_of(fleet, line.tag))
+            yield Permissions(
+                who, its.caps, its.spend_per_day, self._trust.command_of(fleet, line.tag)
+            )
         for link in self._trust.money_links(_key(did), agent):
             giver = str(Did(link.holder))
             own = self._trust.scope(link.holder) or NOTHING

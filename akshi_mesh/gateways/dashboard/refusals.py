@@ -33,7 +33,8 @@ BLANKS: Final = {
 }
 # For a member of a fleet, a refusal names the line of its tag.
 _FLEET_LINE: Final = re.compile(
-    r" here; \S{1,16} trust add (did:key:\w{1,64} --tag (?:[a-z0-9][a-z0-9_-]{0,31}|'\*')) ",
+    r" here; \S{1,16} trust add ((?:did:key:)?\w[\w.-]{0,63}"
+    r" --tag (?:[a-z0-9][a-z0-9_-]{0,31}|'\*')) ",
     re.ASCII,
 )
 _FIELDS: Final = {"--allow": "allow", "--cap": "caps", "--tag": "tag"}
@@ -78,7 +79,7 @@ async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
 
 async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine]) -> list[Offer]:
     """Return the rules for the refused calls of a task, or for the refusal of the task itself."""
-    offers = await offers_of(view, lines)
+    offers, line = await offers_of(view, lines), _FLEET_LINE.search(f" here; {task['hint']}")
     if task["direction"] == "sent":
         said = task["why"].removesuffix('"') if task["final"] else ""  # a quote of the peer
         found = _commands(said, view.node["did"], task["agent"])
@@ -87,7 +88,7 @@ async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine])
             found = {command: ""}
         place = await _name_of(view, task["peer"])
         offers += [await _offer(view, *commands, place=place) for commands in found.items()]
-    elif task["hint"] == _for_task(task["peer"], task):
+    elif task["hint"] == _for_task(line[1] if line else task["peer"], task):
         offers.append(await _offer(view, task["hint"], ""))
     return offers
 
@@ -169,6 +170,7 @@ async def _for_peer(
         *([f"use {', '.join(map(capability, caps))}"] if caps else []),
     ]
     known = await view.call(trust_operations.list_) if is_here else []
+    did = next((one.did for one in known if (one.kind, one.name) == ("fleet", did)), did)
     lines = [one for one in known if one.did == did and (one.kind == "fleet") == bool(tags)]
     has = next((one for one in lines if {*tags} <= {*one.tags}), None)
     if not is_here:

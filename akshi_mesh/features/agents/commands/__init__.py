@@ -3,6 +3,7 @@
 from contextlib import suppress
 from typing import Annotated
 
+from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
@@ -26,6 +27,7 @@ from akshi_mesh.features.agents.commands.changes import (
 )
 from akshi_mesh.features.agents.commands.labels import labels as show_labels
 from akshi_mesh.features.agents.commands.printing import (
+    ability_text,
     print_accepted,
     print_caps,
     print_state,
@@ -88,15 +90,15 @@ def list_agents(
         agents,
         lambda agent: (
             agent["name"],
-            state_text(agent),
+            ability_text(agent),
             ",".join(agent["capabilities"]) or "-",
             agent["did"],
         ),
         empty=f"no agents; write [[agents]] in {session.home.config_path}",
     )
-    for agent in agents:
-        if agent["hint"]:
-            output.hint(agent["hint"])
+    hints = (one["hint"] for agent in agents for one in (agent, *lacks_of(agent)))
+    for hint in dict.fromkeys(filter(None, hints)):
+        output.hint(hint)
     note_changed(session)
 
 
@@ -176,8 +178,15 @@ def logs(
 ) -> None:
     """Print the newest log lines and host calls of an agent.
 
+    NODE/AGENT prints the errors of an agent that this node has deployed there.
+
     Example: akshi-node agents logs reader --follow
     """
+    if "/" in agent:
+        from akshi_mesh.features.agents.commands.deployments import print_errors
+
+        print_errors(session, agent, follow=follow, task=task)
+        return
     after, wait_s, node = 0, 0.0, session.node()
     while True:
         lines = node.call(operations.logs, agent, after=after, task=task, wait_s=wait_s)

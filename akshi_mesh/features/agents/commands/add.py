@@ -307,15 +307,28 @@ def _asked(source: Path, uses: Uses, allowed: Allowed, name: str = "AGENT") -> A
             continue
         if not sys.stdin.isatty():
             output.note(f"{source.name} uses {capability}, and may not: --allow {capability}")
-            target = "" if DECLARATIONS[capability].section is None else ":TARGET"
-            if capability is not Capability.MCP:  # `mcp add` allows it
-                output.hint(f"akshi-node agents allow {name} {capability}{target}")
+            _hint_allow(name, capability)
         elif DECLARATIONS[capability].section is None:
             if click.confirm(f"May it use {capability}?", default=False, err=True):
                 given[capability] = ()
         elif targets := _asked_targets(capability, hosts):
             given[capability] = targets
     return given
+
+
+def note_unallowed(spec: AgentSpec) -> None:
+    """Name the capabilities that the source of a Python agent uses, and that it does not have."""
+    source = Path(spec.path)
+    for capability in _uses(source, read_source(source)):
+        if capability not in spec.capabilities:
+            output.note(f"{source.name} uses {capability}, and may not; nor will its package")
+            _hint_allow(spec.name, capability)
+
+
+def _hint_allow(name: str, capability: Capability) -> None:
+    target = "" if DECLARATIONS[capability].section is None else ":TARGET"
+    if capability is not Capability.MCP:  # `mcp add` allows it
+        output.hint(f"akshi-node agents allow {name} {capability}{target}")
 
 
 def _asked_targets(capability: Capability, hosts: tuple[str, ...]) -> tuple[str, ...]:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
+from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import has
@@ -40,6 +41,27 @@ def remove(
         confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
     session.call(operations.remove, agent, to=to)
     home_hooks().follow_deployment(session, agent, wait_s)
+
+
+def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:
+    """Print the errors of NODE/AGENT, which this node has deployed."""
+    _require_feature()
+    from akshi_mesh.features.deploy import operations
+
+    if follow:
+        raise UsageError("the errors on another node cannot be followed; leave out --follow")
+    node, _, agent = address.partition("/")
+    lines = [
+        one for one in session.call(operations.errors, node, agent) if one.task.startswith(task)
+    ]
+    if session.as_json:
+        output.print_json_lines(lines)
+        return
+    for line in lines:
+        output.print_lines(f"{output.when(line.at_ms)} {line.task[:8] or '-'} {line.kind}")
+        output.print_quoted(line.text)
+    if not lines:
+        output.note(f"{address} has no errors")
 
 
 @contextmanager

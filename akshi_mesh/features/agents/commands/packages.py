@@ -3,7 +3,7 @@
 import re
 import shlex
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -17,7 +17,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
-from akshi_mesh.features.agents.commands.add import Choices, asked_rights
+from akshi_mesh.features.agents.commands.add import Choices, asked_rights, note_unallowed
 from akshi_mesh.features.agents.commands.allow import config_path, note_missing_model
 from akshi_mesh.features.agents.operations import AgentWishes, InstalledAgent, PackagePreview
 from akshi_mesh.features.agents.packages.format import (
@@ -28,6 +28,7 @@ from akshi_mesh.process.uploads import Uploads
 from identity.files import replace_file
 from identity.keys import SignedFormat
 from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
 from sandbox.runtimes.files import read_file
 
 SUFFIX: Final = ".akshi"
@@ -39,6 +40,9 @@ def pack(
     session: Session, agent: str, out: Path | None, version: str | None, include: Sequence[str]
 ) -> None:
     """Write the package of an agent. It replaces an older package, and no other file."""
+    specs = {spec.name: spec for spec in session.last_config().agents}
+    if agent not in specs and (Path(agent).exists() or agent.endswith((".py", ".wasm"))):
+        agent = _agent_of(Path(agent), specs.values())
     packed = session.call(operations.pack, agent, version=version, include=tuple(include))
     out = out or Path(f"{packed.name}-{packed.version}{SUFFIX}")
     if out.exists() and not _begins_as_package(out):
@@ -57,6 +61,8 @@ def pack(
         text=f"{out}: {packed.name} {packed.version}, {output.size(len(packed.data))}",
     )
     describe(seen)
+    if agent in specs and specs[agent].is_python:
+        note_unallowed(specs[agent])
     if packed.not_packed:
         output.note(
             f"no package holds these, so each owner sets them: {'; '.join(packed.not_packed)}"
@@ -65,6 +71,15 @@ def pack(
         more = len(packed.left_out) - LEFT_OUT_SHOWN_MAX
         named = ", ".join(packed.left_out[:LEFT_OUT_SHOWN_MAX]) + f" and {more} more" * (more > 0)
         output.note(f"left out, as they are not code: {named}; --include PATTERN adds files")
+
+
+def _agent_of(file: Path, specs: Iterable[AgentSpec]) -> str:
+    """Return the name of the agent that runs from `file`. Raises UsageError."""
+    for spec in specs:
+        if Path(spec.path).resolve() == file.resolve():
+            return spec.name
+    why = f"{file} is no agent of this node; add it first, with the rights that its package wants"
+    raise UsageError(why, hint=f"akshi-node agents add {shlex.quote(str(file))}")
 
 
 def is_package(file: str) -> bool:

@@ -1,5 +1,6 @@
 """Print the state, the usage and the capabilities of an agent for people."""
 
+from akshi_mesh.api.readiness import FAILING, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.cli import output
 from akshi_mesh.features.agents.operations import AgentCaps
@@ -17,7 +18,7 @@ def print_usage(agent: AgentInfo) -> None:
     has_old_defaults = agent.get("defaults") == OLD_DEFAULTS
     output.print_table(
         [
-            ("state", state_text(agent)),
+            ("state", ability_text(agent)),
             *((("version", agent["version"]),) if agent.get("version") else ()),
             *((("defaults", OLD_DEFAULTS_TEXT),) if has_old_defaults else ()),
             ("module", agent["wasm_cid"] or "-"),
@@ -43,6 +44,8 @@ def print_usage(agent: AgentInfo) -> None:
             ),
         ]
     )
+    for lack in lacks_of(agent):
+        output.hint(lack["hint"])
     if has_old_defaults:
         key = f'write defaults = "{NEW_DEFAULTS}" in [[agents]] of {agent["name"]}'
         output.hint(f"for today's defaults, {key}, then: akshi-node reload")
@@ -77,3 +80,12 @@ def print_accepted(_: list[str]) -> None:
 
 def state_text(agent: AgentInfo) -> str:
     return agent["state"] + (f": {agent['why']}" if agent["why"] else "")
+
+
+def ability_text(agent: AgentInfo) -> str:
+    """Return the state of an agent; if it runs in vain, the reason instead."""
+    if lacks := lacks_of(agent):
+        return f"{readiness(agent)}: {'; '.join(one['why'] for one in lacks)}"
+    if readiness(agent) == FAILING:
+        return f"{agent['state']}, but its last {agent['failed_in_row']} tasks have failed"
+    return state_text(agent)

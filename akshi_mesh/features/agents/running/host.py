@@ -32,6 +32,7 @@ from akshi_mesh.features.agents.running.attempts import (
     SecretCleaner,
     TaskAdapter,
 )
+from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
 from akshi_mesh.kept_defaults import KeptDefaults
@@ -46,7 +47,7 @@ from sandbox.agents.readers import Readers
 from sandbox.agents.supervisor import Supervisor
 from sandbox.agents.task_context import HostContext
 from sandbox.audit import AuditEvent
-from sandbox.errors import JailMissing
+from sandbox.errors import JailMissing, UnknownAgent
 from sandbox.pacing.spans import Tracer
 from sandbox.ports import ApprovalPort, PermissionsPort, Ports
 from sandbox.runtimes.native.microvm import MicrovmHost
@@ -152,7 +153,19 @@ class AgentHost:
         )
         node.early_runs += self.supervisor.run, self.attempts.run
         self.service = self._service(refusal)
+        self._fill_hooks()
+
+    def _fill_hooks(self) -> None:
+        node = self._node
         node.hooks.agent_infos.fill(self.service.all)
+        node.hooks.lacks_of.fill(lambda name: self.service.lacks(node.agents[name]))
+        node.hooks.failures_of.fill(self._failures_of)
+
+    def _failures_of(self, name: str) -> tuple[int, float]:
+        with suppress(UnknownAgent):  # it is being added
+            usage = self.supervisor.agent(name).usage
+            return usage.failed_in_row, usage.failed_s
+        return 0, 0.0
 
     def _open_records(self) -> AgentRecords:
         """Return the records of agents, with the changes ended that a crash has interrupted."""
@@ -290,6 +303,7 @@ class AgentHost:
             configured=configured,
             run_agent=self._run_agent,
             cleaned=node.cleaned,
+            lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
             early_call=self._wasm.early_call,
         )
         service.local = self._local(service, refusal)

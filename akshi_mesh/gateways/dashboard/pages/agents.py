@@ -6,6 +6,7 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.readiness import in_words, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.approvals import operations as approvals_operations
@@ -38,6 +39,8 @@ def _state(agent: AgentInfo, questions: dict[str, str]) -> tuple[str, str, str]:
     """Return the kind of state, the words and the symbol."""
     if agent["name"] in questions and agent["state"] != "stopped":
         return "you", "waits for you", ""
+    if (state := readiness(agent)) != agent["state"]:
+        return "warn", in_words(state), ""
     if agent["state"] == "ready" and agent["tasks_running"]:
         return "fine", "at work", "clock"
     if agent["state"] == "ready" and (parked := agent.get("tasks_parked")):
@@ -102,6 +105,7 @@ async def agent(view: View) -> Response:
         state=_state(info, questions),
         question=questions.get(name, ""),
         why=info["why"],
+        lacks=lacks_of(info),
         today=ended,
         calls=sum(info["calls"].values()),
         refused=sum(info["calls_refused"].values()),

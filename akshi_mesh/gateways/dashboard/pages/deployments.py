@@ -16,7 +16,7 @@ if has("deploy", "operations"):
 TARGETS_SHOWN: Final = 8  # of one deployment; the others are counted
 # The states of a node that need a look, the worst first, with their kinds.
 _TROUBLES: Final = {
-    **dict.fromkeys(("failed", "refused", "stopped"), "bad"),
+    **dict.fromkeys(("failed", "refused", "stopped", "unable"), "bad"),
     **dict.fromkeys(("waiting", "absent"), "warn"),
 }
 

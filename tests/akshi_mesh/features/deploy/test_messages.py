@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.features.deploy.messages import (
+    AgentError,
+    AgentErrors,
     DeployOrder,
     DeployReport,
     OrderKind,
@@ -32,6 +34,7 @@ FULL = replace(
     spend=Money.parse("2USD"),
 )
 PIECE = PackagePiece("clerk", ORDER.digest, 0, b"data")
+ERRORS = AgentErrors("clerk", 7, (AgentError(1_000, bytes(32), "failed", "why"),))
 
 
 def test_the_vectors_of_the_spec_are_what_is_written():
@@ -42,7 +45,7 @@ def test_the_vectors_of_the_spec_are_what_is_written():
 def test_changed_bytes_are_refused_or_are_the_one_encoding_of_a_message():
     dice, taken = random.Random(26), 0
     for _ in range(6_000):
-        data = bytearray(pack(dice.choice([ORDER, REPORT, FULL, PIECE])))
+        data = bytearray(pack(dice.choice([ORDER, REPORT, FULL, PIECE, ERRORS])))
         for _ in range(dice.randint(0, 3)):
             at = dice.randrange(len(data))
             data[at : at + dice.randint(0, 2)] = dice.randbytes(dice.randint(0, 2))
@@ -66,6 +69,8 @@ def test_changed_bytes_are_refused_or_are_the_one_encoding_of_a_message():
         replace(REPORT, why="\x1b[2J"),
         replace(REPORT, version="1; rm"),
         replace(REPORT, agent="a b"),
+        replace(ERRORS, errors=ERRORS.errors * 13),
+        replace(ERRORS, errors=(AgentError(1, b"", "\x1b[2J", ""),)),
     ],
 )
 def test_a_wrong_field_is_refused(wrong):

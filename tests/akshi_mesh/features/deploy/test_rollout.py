@@ -29,7 +29,8 @@ class Mesh:
         number = self.rollout.next_number()
         release = AgentRelease("clerk", number, ReleaseState.TRYING, version, version.encode(), 1)
         names = dict.fromkeys(self.peers, "")
-        self.apply(self.rollout.deploy(release, names, now_ms=self.now_ms))
+        changed = self.rollout.deploy(release, names, now_ms=self.now_ms)
+        self.apply(changed + self.rollout.deploy_to_tags(release, ["gpu"]))
 
     def roll_back(self):
         self.now_ms += 1_000
@@ -137,3 +138,30 @@ def test_any_schedule_ends_with_the_last_working_version_everywhere(seed):
         history = [mesh.rollout.releases[one] for one in mesh.rollout.targets[b"\0"].history]
         working = [one.version for one in history if not one.version.startswith("bad")]
         assert not working or set(mesh.runs.values()) == {working[-1]}
+
+
+def test_a_later_member_of_a_tag_gets_what_the_others_have_until_the_tag_ends():
+    mesh = Mesh(1)
+    rollout = mesh.rollout
+
+    def settle():
+        while mesh.open():
+            mesh.answer(next(iter(mesh.open())))
+
+    def comes(peer, tag="gpu"):
+        mesh.apply(rollout.include(tag, {peer: "", mesh.peers[0]: ""}, now_ms=mesh.now_ms))
+        settle()
+        return mesh.runs.get(peer)
+
+    for version in ("1", "2", "bad"):
+        mesh.deploy(version)
+        settle()
+    assert (comes(b"a"), comes(b"b", "cpu")) == ("2", None)
+    for _ in range(2):
+        mesh.apply(rollout.roll_back_tags(["gpu"]))
+    assert comes(b"c") == "1"
+    mesh.apply(rollout.forget([b"d"], []))
+    assert (comes(b"d"), comes(b"e")) == (None, "1")
+    removal = AgentRelease("clerk", rollout.next_number(), ReleaseState.PROVEN)
+    mesh.apply(rollout.deploy_to_tags(removal, ["gpu"]))
+    assert (comes(b"f"), rollout.tags) == (None, {})

@@ -20,7 +20,7 @@ from sync.journal.store import JOURNALS_SCHEMA, JournalStore
 from sync.storage.database import MEMORY, Database
 from sync.tasks.engine import TaskEngine
 from sync.tasks.events import AgentReady, AttemptEnded, TaskHeld
-from sync.tasks.messages import Completed, text_parts
+from sync.tasks.messages import Completed, Failed, text_parts
 from sync.tasks.pools import pool_key
 from sync.tasks.schema import SCHEMA
 from sync.tasks.sender import NewTask
@@ -48,6 +48,7 @@ class Site(Heard, Everything):
         self.database = Database.open(MEMORY, schemas=(*SCHEMA, *JOURNALS_SCHEMA))
         self.linked, self.claims, self.dialled = set(), set(), []
         self.agents, self.gives_right, self.is_in_fleet = {"clerk"}, True, False
+        self.lacks, self.is_broken, self.failures = False, False, (0, 0.0)
         self.is_frozen, self.told = False, Counter()
         self.scope, self.held = trio.CancelScope(), []
 
@@ -94,6 +95,8 @@ class Site(Heard, Everything):
             capacity=self.slots,
             may_ask=lambda _peer, _agent: self.gives_right,
             answer=self.tell,
+            lacks=lambda _agent: self.lacks,
+            failures=lambda _agent: self.failures,
         )
         receiver.why_not_free, receiver.on_load = self.member.why_not_free, self.member.load_changed
         search = MemberSearch(
@@ -163,9 +166,10 @@ class Site(Heard, Everything):
 
     def start(self, attempt):
         async def work():
-            await trio.sleep(WORK_S)
+            await trio.sleep(0 if self.is_broken else WORK_S)
             self.world.runs.append((attempt.task_id, self.name))
-            done = Completed(text_parts(self.name))
+            done = Failed("guest-error", "") if self.is_broken else Completed(text_parts(self.name))
+            self.failures = (self.failures[0] + 1) * self.is_broken, trio.current_time()
             self.engine.handle_task_event(AttemptEnded(attempt.task_id, done))
 
         self.nursery.start_soon(work)
@@ -218,6 +222,10 @@ class World:
                 here.placer.link_up(there.me)
 
     async def restart(self, site):
+        await self.kill(site)
+        await self.nursery.start(site.run)
+
+    async def kill(self, site):
         site.scope.cancel()
         peers = [self.sites[key] for key in site.linked]
         site.linked.clear()
@@ -226,7 +234,6 @@ class World:
             peer.engine.link_down(site.me)
             peer.placer.link_down(site.me)
         await trio.sleep(ONE_WAY_S)
-        await self.nursery.start(site.run)
 
     def where(self):
         """Return how many tasks each node has run; none has run twice."""

@@ -1,0 +1,52 @@
+"""Find what an agent lacks: its folders, what its package wants, and what other features know."""
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from akshi_mesh.api.readiness import Lack
+from akshi_mesh.features.agents.packages.store import PackageStore
+from akshi_mesh.process.home import Home
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+
+_Wishes = tuple[bool, frozenset[str]]  # of a package: whether it wants a folder, and its servers
+
+
+@dataclass(eq=False, repr=False)
+class AgentNeeds:
+    """The needs of all agents; each of `others` yields what an agent lacks of one feature."""
+
+    home: Home
+    others: Sequence[Callable[[AgentSpec], Iterable[Lack]]]
+    _wishes: dict[str, tuple[str, _Wishes]] = field(default_factory=dict)  # by agent, with its path
+
+    def lacks(self, spec: AgentSpec) -> list[Lack]:
+        return [*(one for find in self.others for one in find(spec)), *self._own(spec)]
+
+    def _own(self, spec: AgentSpec) -> Iterator[Lack]:
+        name, (wants_folder, servers) = spec.name, self._wished(spec)
+        folders = spec.filesystem_allowed if Capability.FILESYSTEM in spec.capabilities else ()
+        for folder in folders:
+            if not os.path.exists(folder):  # noqa: PTH110 - never raises
+                why = f"its folder {folder} does not exist"
+                yield Lack(state="no-folder", why=why, hint="create the folder, or mount it")
+        if wants_folder and not folders:
+            hint = f"akshi-node agents allow {name} filesystem:DIR"
+            yield Lack(state="no-folder", why="its package wants a folder", hint=hint)
+        for server in sorted(servers - {one.name for one in spec.mcp_servers}):
+            why = f"its package wants the MCP server {server}"
+            hint = f"akshi-node mcp add {server} --agent {name} -- COMMAND"
+            yield Lack(state="no-server", why=why, hint=hint)
+
+    def _wished(self, spec: AgentSpec) -> _Wishes:
+        """Return what a package wants and cannot bring. Its path changes with its content."""
+        known = self._wishes.get(spec.name)
+        if known is None or known[0] != spec.path:
+            wishes: _Wishes = False, frozenset()
+            with suppress(OSError):
+                if manifest := PackageStore(self.home, spec.name).manifest(spec.path):
+                    wishes = Capability.FILESYSTEM in manifest.wants, manifest.servers
+            known = self._wishes[spec.name] = spec.path, wishes
+        return known[1]

@@ -1,0 +1,44 @@
+"""Give a deployment to a tag also to the nodes that get the tag later."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.features.deploy.sender import DeploySender
+from akshi_mesh.hooks import Member
+from akshi_mesh.process.containment import contained
+from sandbox.pacing.signal import Signal
+
+LOOK_S: Final = 60.0  # between two questions to the registrar, unless something is heard
+GATHER_S: Final = 2.5  # for further joins; and the last answer of the roll is kept for 2 s
+
+
+@dataclass(eq=False, repr=False)
+class LaterMembers:
+    """Follows the tags of deployments; `members_with` returns all nodes with a tag."""
+
+    sender: DeploySender
+    me: bytes
+    members_with: Callable[[str], Awaitable[Sequence[Member]]]
+    _changed: Signal = field(default_factory=Signal)
+
+    def look_soon(self) -> None:
+        self._changed.notify()
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Look for new members until cancelled."""
+        task_status.started()
+        while True:
+            await trio.sleep(GATHER_S)
+            self._changed.clear()
+            for tag in {tag for rollout in self.sender.rollouts.values() for tag in rollout.tags}:
+                with contained("deploy.delayed"):
+                    found = await self.members_with(tag)
+                    names = {one.key: one.name for one in found if one.key != self.me}
+                    await self.sender.include(tag, names)
+            with trio.move_on_after(LOOK_S):
+                await self._changed.wait()

@@ -1,0 +1,75 @@
+"""Remember when each node last had a link to this one."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.features.directory.operations import Machine
+from identity.keys import Did
+from sync.errors import StoreError
+from sync.storage.database import Database
+
+SIGHTINGS: Final = """
+CREATE TABLE IF NOT EXISTS directory_sightings (
+    peer BLOB PRIMARY KEY,
+    seen_ms INTEGER NOT NULL
+) STRICT, WITHOUT ROWID
+"""
+STORE_S: Final = 60.0  # after a crash, a time may be so much too early
+KEPT_MS: Final = 366 * 86_400_000
+
+
+@dataclass(eq=False, repr=False)
+class Sightings:
+    """A `LinkObserver`. `release_of` returns the release that a node has named last."""
+
+    database: Database
+    release_of: Callable[[bytes], str | None]
+    now_ms: Callable[[], int]
+    _linked: set[bytes] = field(default_factory=set)
+    _unstored: dict[bytes, int] = field(default_factory=dict)
+
+    def added_to(self, machine: Machine) -> Machine:
+        """Return `machine` with its release, and the time when it was last seen."""
+        key = Did.parse(machine.did).public_key
+        seen_ms = self.now_ms() if key in self._linked else self._unstored.get(key)
+        sql = "SELECT seen_ms FROM directory_sightings WHERE peer = ?"
+        seen_ms = seen_ms or self.database.value(sql, (key,))
+        return replace(machine, release=self.release_of(key) or "", seen_ms=seen_ms)
+
+    def link_up(self, peer: bytes) -> None:
+        self._linked.add(peer)
+
+    def link_room(self, peer: bytes) -> None:
+        """Do nothing."""
+
+    def link_down(self, peer: bytes) -> None:
+        self._linked.discard(peer)
+        self._unstored[peer] = self.now_ms()
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Store the times together, now and then and at the end."""
+        task_status.started()
+        try:
+            while True:
+                await trio.sleep(STORE_S)
+                self._store()
+        finally:
+            self._store()
+
+    def _store(self) -> None:
+        now_ms = self.now_ms()
+        if not (seen := self._unstored | dict.fromkeys(self._linked, now_ms)):
+            return
+        with suppress(StoreError):  # a full disk is reported elsewhere, and the times wait here
+            with self.database.transaction():
+                for row in seen.items():
+                    self.database.execute("REPLACE INTO directory_sightings VALUES (?, ?)", row)
+                sql = "DELETE FROM directory_sightings WHERE seen_ms < ?"
+                self.database.execute(sql, (now_ms - KEPT_MS,))
+            self._unstored.clear()

@@ -1,0 +1,92 @@
+"""Say whether an agent has a model that it can ask.
+
+A model counts as away for a while after a prompt has found it unavailable. Nobody sits beside a
+member of a fleet, so there the node also tries the ports of the models on its own machine.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Final, NoReturn
+
+import trio
+
+from akshi_mesh.api.readiness import Lack
+from akshi_mesh.features.inference.router import Router
+from akshi_mesh.features.inference.routes import RouteSpec, is_loopback
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+from sandbox.ports import SecretsPort
+from sandbox.rules.endpoint import Url
+
+LOOK_S: Final = 3.0  # between two tries of a port
+CONNECT_S: Final = 1.0  # a server that is slower than this is only busy
+_TEST: Final = "akshi-node models test"
+
+
+async def is_refused(url: Url) -> bool:
+    """Return True if nothing listens at the port of `url`. No byte is sent."""
+    with trio.move_on_after(CONNECT_S):
+        try:
+            stream = await trio.open_tcp_stream(url.host, url.port)
+        except OSError:
+            return True
+        await trio.aclose_forcefully(stream)
+    return False
+
+
+@dataclass(eq=False, repr=False)
+class ModelNeeds:
+    """The models that agents need.
+
+    Attributes:
+        missing_secrets: yields the secrets of a route that have no value, or are revoked.
+        is_watched: returns True if ports are to be tried.
+    """
+
+    router: Router
+    secrets: SecretsPort
+    _: KW_ONLY
+    missing_secrets: Callable[[str], Iterable[Lack]]
+    is_watched: Callable[[], bool]
+    _closed: set[Url] = field(default_factory=set)
+
+    def lacks(self, agent: AgentSpec) -> Iterator[Lack]:
+        """Yield why an agent that may ask models can use none of its own."""
+        if Capability.INFERENCE not in agent.capabilities:
+            return
+        found = [self._lack(agent, route) for route in self.router.routes_of(agent.name)]
+        if not found:
+            hint = "akshi-node models add PROVIDER"
+            yield Lack(state="no-model", why="this node has no model", hint=hint)
+        elif all(found) and found[0] is not None:
+            yield found[0]
+
+    def _lack(self, agent: AgentSpec, route: RouteSpec) -> Lack | None:
+        if lack := next(iter(self.missing_secrets(route.user)), None):
+            return lack
+        if route.needs_key and not self.secrets.names_for(route.user, route.url, "POST"):
+            why = f"the key of model {route.name} is not here"
+            return Lack(state="no-secret", why=why, hint="akshi-node secrets list")
+        price = route.price
+        if price and (price.million_in.micro or price.million_out.micro) and not agent.spend:
+            why = f"model {route.name} has a price, and the agent has no budget"
+            hint = f"akshi-node agents allow {agent.name} --budget 2.00{price.million_in.currency}"
+            return Lack(state="no-model", why=why, hint=hint)
+        if route.base_url in self._closed:
+            why = f"the server of model {route.name} does not run at {route.base_url.origin}"
+            return Lack(state="no-model", why=why, hint=f"start it; then: {_TEST}")
+        if self.router.is_away(agent.name, route.name):
+            why = f"model {route.name} was unavailable at its last prompt"
+            return Lack(state="no-model", why=why, hint=_TEST)
+        return None
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Try the ports, until cancelled."""
+        task_status.started()
+        while True:
+            states = self.router.states.values() if self.is_watched() else ()
+            urls = {one.spec.base_url for one in states if is_loopback(one.spec.base_url)}
+            self._closed = {url for url in urls if await is_refused(url)}
+            await trio.sleep(LOOK_S)

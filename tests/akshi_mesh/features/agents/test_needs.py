@@ -1,0 +1,67 @@
+"""An agent that lacks its model, secret, folder or server says so, until it has it."""
+
+import socket
+
+from akshi_mesh.config.load import load_config
+from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents.running.needs import AgentNeeds
+from tests.akshi_mesh.features.deploy.packing import package
+from tests.promises import world
+
+ROUTE = """
+[[router.routes]]
+name = "small"
+provider = "ollama"
+model = "qwen3"
+base_url = "http://127.0.0.1:{port}"
+"""
+SECRET = """
+[[secrets]]
+name = "weather"
+endpoint = "https://weather.example"
+"""
+SERVER = '[[agents.mcp_servers]]\nname = "files"\nargv = ["no-such-program"]\n'
+
+
+def test_each_lack_is_named_with_its_remedy_and_ends_with_it(tmp_path):
+    def lacks():
+        found = node.process.client.call(operations.list_)
+        return {one["name"]: [lack["state"] for lack in one["lacks"]] for one in found}
+
+    folder, hosts = tmp_path / "notes", '[agents.endpoints]\nallowed = ["weather.example"]\n'
+    with socket.socket() as model, world.directory() as parent:
+        model.bind(("127.0.0.1", 0))  # it refuses until it listens
+        config = [
+            SECRET + ROUTE.format(port=model.getsockname()[1]),
+            world.agent("plain", "echo"),
+            world.agent("thinker", "echo", capabilities=["inference"]),
+            world.agent("reader", "echo", capabilities=["filesystem"], files=[str(folder)]),
+            world.agent("fetcher", "echo", capabilities=["http_fetch"]) + hosts,
+            world.agent("tooler", "echo", capabilities=["mcp"]) + SERVER,
+        ]
+        node = world.node(parent, "ann", "\n".join(config))
+        node.must("fleet", "init", "--no-broker")
+        with world.running(node):
+            wanted = {"thinker": ["no-model"], "reader": ["no-folder"], "fetcher": ["no-secret"]}
+            wanted |= {"tooler": ["no-server"], "plain": []}
+            world.wait_until(lambda: lacks() == wanted, "the lacks")
+            listed = node.must("agents", "list")
+            assert f"no-folder: its folder {folder} does not exist" in listed.out
+            assert "akshi-node secrets set weather" in listed.err
+            model.listen()
+            folder.mkdir()
+            assert not node.type("secrets", "set", "weather", stdin=b"k-9f8e7d6c5b4a3210").code
+            wanted |= {"thinker": [], "reader": [], "fetcher": []}
+            world.wait_until(lambda: lacks() == wanted, "the remedies")
+
+
+def test_a_package_lacks_the_folder_and_the_server_that_only_the_owner_gives(tmp_path):
+    node = world.node(tmp_path, "ann")
+    file = package(tmp_path, "clerk", "1", "filesystem", "mcp", servers=frozenset({"files"}))
+    node.must("agents", "add", file, "--no-trial")
+    home = node.process.home
+    (spec,) = load_config(home.config_path, home=home.path).agents
+    assert [one["hint"] for one in AgentNeeds(home, ()).lacks(spec)] == [
+        "akshi-node agents allow clerk filesystem:DIR",
+        "akshi-node mcp add files --agent clerk -- COMMAND",
+    ]
