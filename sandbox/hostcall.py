@@ -19,7 +19,7 @@ to.
 
 import struct
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from typing import Final, Protocol, Self
 
@@ -335,8 +335,9 @@ def decode(payload: bytes | memoryview) -> Frame:
             case FrameKind.READY:
                 frame: Frame = Ready(_flag(body), _text(body[1:], bytes_max=WHY_BYTES_MAX))
             case FrameKind.RUN:
-                numbers = _RUN.unpack_from(body)[:-1]
-                limits = replace(AttemptLimits(*numbers), renews_fuel=_flag(body[_RUN.size - 1 :]))
+                fuel, memory, memories, instances, tables, elements, _ = _RUN.unpack_from(body)
+                renews = _flag(body[_RUN.size - 1 :])
+                limits = AttemptLimits(fuel, memory, memories, instances, tables, elements, renews)
                 frame = Run(limits, _text(body[_RUN.size :]))
             case FrameKind.CALL:
                 frame = _decode_call(body)

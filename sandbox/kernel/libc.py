@@ -7,6 +7,8 @@ import ctypes
 import errno
 import os
 import sys
+from collections.abc import Callable
+from functools import partial
 
 LINUX = sys.platform == "linux"
 
@@ -39,6 +41,16 @@ def syscall(number: int, *arguments: int | ctypes.Array[ctypes.c_char] | bytes |
     _require_linux()
     plain = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
     return _checked(_libc.syscall(ctypes.c_long(number), *plain))
+
+
+def prepared(number: int, *arguments: int | ctypes.c_ulong | bytes | None) -> Callable[[], int]:
+    """Return a function that makes this system call, and returns -1 if it fails.
+
+    It touches few objects, so a fork that calls it copies few pages.
+    """
+    _require_linux()
+    plain = [ctypes.c_ulong(a) if isinstance(a, int) else a for a in arguments]
+    return partial(_libc.syscall, ctypes.c_long(number), *plain)
 
 
 def memfd_create(name: str) -> int:

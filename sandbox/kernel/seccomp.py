@@ -33,7 +33,7 @@ _NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
 _X32_BIT = 0x4000_0000
 _PROT_EXEC = 4
 _MAP_SHARED = 1  # also part of MAP_SHARED_VALIDATE
-_SET_MODE_FILTER, _GET_ACTION_AVAIL = 1, 2
+SET_MODE_FILTER, _GET_ACTION_AVAIL = 1, 2
 
 Program = list[tuple[int, int, int, int]]
 
@@ -191,7 +191,7 @@ def allowlist(of: Table, *, own_pid: int | None, more: Program | None = None) ->
         program += [(IF_EQUAL, 0, 1, of.numbers["tgkill"]), (RETURN, 0, 0, REFUSE)]
     else:
         program += only_if(of.numbers["tgkill"], {low(0): own_pid})
-    program += only_if(of.numbers["seccomp"], {low(0): _SET_MODE_FILTER, low(1): 0})
+    program += only_if(of.numbers["seccomp"], {low(0): SET_MODE_FILTER, low(1): 0})
     return [*program, *(more or []), (RETURN, 0, 0, KILL_PROCESS)]
 
 
@@ -310,7 +310,12 @@ def install(of: Table, program: Program, *, flags: int = 0) -> int:
 
     Returns the descriptor of the listener, if `flags` ask for one.
     """
+    _code, head = assembled(program)
+    return libc.syscall(of.numbers["seccomp"], SET_MODE_FILTER, flags, head)
+
+
+def assembled(program: Program) -> tuple[ctypes.Array[ctypes.c_char], bytes]:
+    """Return the code of `program`, and the argument for `seccomp`, which points into the code."""
     code = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *line) for line in program))
     # struct sock_fprog: a u16 count, padding, a pointer.
-    head = struct.pack("@HP", len(program), ctypes.addressof(code))
-    return libc.syscall(of.numbers["seccomp"], _SET_MODE_FILTER, flags, head)
+    return code, struct.pack("@HP", len(program), ctypes.addressof(code))

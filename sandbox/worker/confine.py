@@ -115,13 +115,6 @@ def shut(
         seccomp.install(lock, seccomp.allowlist(lock, own_pid=os.getpid(), more=more))
 
 
-def shut_fork(lock: seccomp.Table) -> None:
-    """Take from a new fork all that its template may do besides. Raises OSError."""
-    no_processes()
-    open_files(0)
-    seccomp.install(lock, seccomp.after_fork(lock, own_pid=os.getpid()))
-
-
 def shut_off_new_code(lock: seccomp.Table | None) -> None:
     """Forbid new executable pages. Call this when the component is loaded."""
     if lock is not None:

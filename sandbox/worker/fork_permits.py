@@ -13,7 +13,6 @@ import errno
 import fcntl
 import os
 import select
-import signal
 import socket
 import struct
 from collections.abc import Container
@@ -48,11 +47,6 @@ def hand_over(lock: seccomp.Table, orders: socket.socket) -> None:
     listener = _listen(lock)
     socket.send_fds(orders, [b"."], [listener])
     os.close(listener)
-
-
-def announce(number: int) -> None:
-    """In a new fork: die with the zygote, which so learns who the fork of order `number` is."""
-    libc.prctl(libc.PR_SET_PDEATHSIG, signal.SIGKILL, number)
 
 
 def _listen(lock: seccomp.Table) -> int:

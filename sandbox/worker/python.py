@@ -14,7 +14,7 @@ from typing import Final
 from wasmtime import component
 
 from sandbox.hostcall import Answer, AttemptLimits, Call, Frame, GuestReturned, Run
-from sandbox.kernel import libc
+from sandbox.kernel import huge_pages, libc
 from sandbox.worker import confine, contract, settings
 from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
@@ -62,6 +62,7 @@ class PythonRuntime:
         facts = os.fstat(code)
         if self._file == (facts.st_dev, facts.st_ino):
             return
+        huge_pages.gather(code)
         engine, before = self.engine.engine, _descriptors()
         if libc.LINUX:
             path = f"/proc/self/fd/{code}"

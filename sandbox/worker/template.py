@@ -11,15 +11,26 @@ import gc
 import os
 import socket
 from collections.abc import Callable
-from dataclasses import dataclass
 from typing import Final, NoReturn, Protocol
 
 from sandbox.errors import Fault
-from sandbox.hostcall import AttemptLimits, Faulted, GuestReturned, Ready, Run
-from sandbox.kernel import libc, seccomp
+from sandbox.hostcall import (
+    Answer,
+    AttemptLimits,
+    Call,
+    Faulted,
+    FrameKind,
+    GuestReturned,
+    Parser,
+    Ready,
+    Run,
+    encode,
+)
+from sandbox.kernel import seccomp
 from sandbox.worker import child, confine, fork_permits
 from sandbox.worker.calls import Argument, GuestCalls, is_import_note
 from sandbox.worker.channel import Channel
+from sandbox.worker.forking import Forking
 
 _DOES: Final = {
     "task.now": "reads the clock",
@@ -31,14 +42,6 @@ _DOES: Final = {
 
 class TemplateGuest(Protocol):
     def run_with(self, calls: GuestCalls, limits: AttemptLimits) -> GuestReturned | Faulted: ...
-
-
-@dataclass(frozen=True, slots=True)
-class _Sockets:
-    """What a template has open: the channel to the node, and that for the zygote's orders."""
-
-    channel: int
-    orders: socket.socket
 
 
 def serve(
@@ -60,7 +63,7 @@ def serve(
         seccomp.install(lock, seccomp.no_new_code(lock, is_last=False))
         order = channel.receive()
         assert isinstance(order, Run), "the node speaks out of turn"
-        calls = _ForkingCalls(channel, _Sockets(parameters.channel, orders), lock)
+        calls = _ForkingCalls(channel, Forking(lock, orders, (parameters.channel,)))
         end = guest.run_with(calls, order.limits)
         calls.become_fork("")  # if the imports have trapped, each task says so
         channel.send(end)
@@ -71,10 +74,9 @@ def serve(
 class _ForkingCalls(GuestCalls):
     """Host calls whose first one returns only in forks, each with its own channel and task."""
 
-    def __init__(self, channel: Channel, sockets: _Sockets, lock: seccomp.Table) -> None:
+    def __init__(self, channel: Channel, forking: Forking) -> None:
         super().__init__(channel, "")
-        self._sockets = sockets
-        self._lock = lock
+        self._forking = forking
         self._importing = ""
         self._is_fork = False
 
@@ -90,32 +92,20 @@ class _ForkingCalls(GuestCalls):
         """Return only in a fork that is in its jail and has its task. Raises NodeGone."""
         if self._is_fork:
             return
+        _rehearse()
         gc.freeze()  # a collection in a fork would copy the pages of these objects
         self._channel.send(Ready(jailed=True, early_call=early_call))
-        number, descriptor = self._fork_when_ordered()
-        try:
-            self._channel.move_to(descriptor)
-            os.close(self._sockets.channel)
-            self._sockets.orders.close()
-            fork_permits.announce(number)
-            confine.shut_fork(self._lock)
-        except BaseException:  # no guest code may run in a jail that is half open
-            os._exit(child.EXIT_BUG)
+        self._channel.move_to(self._forking.fork_when_ordered())
         self._is_fork = True
         order = self._channel.receive()
         assert isinstance(order, Run), "the node speaks out of turn"
         self._task = order.task
 
-    def _fork_when_ordered(self) -> tuple[int, int]:
-        """Return, in each new fork, the number of its order and its channel."""
-        clone = seccomp.forking_numbers(self._lock).clone
-        while True:
-            data, descriptors, _, _ = socket.recv_fds(self._sockets.orders, 4, 1)
-            if not descriptors:
-                raise confine.NodeGone
-            try:
-                if libc.syscall(clone, seccomp.CLONE_FLAGS, 0, 0, 0, 0) == 0:
-                    return int.from_bytes(data), descriptors[0]
-            except OSError:
-                pass  # the zygote sees the end of the channel
-            os.close(descriptors[0])
+
+def _rehearse() -> None:
+    """Read and write frames, so that Python fills its caches here and not in each fork."""
+    parser = Parser(frozenset(FrameKind))
+    call = Call.of_guest(0, "inference.prompt", ('{"a": [1, "b"]}',))
+    for frame in (Run(AttemptLimits(1), ""), call, Answer(0, ""), GuestReturned(True, "", 0)):
+        parser.feed(encode(frame))
+        parser.next()

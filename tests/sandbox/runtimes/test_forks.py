@@ -1,6 +1,7 @@
 """Each task of a Python agent is a fork of its template, and shares nothing with other tasks."""
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -8,6 +9,7 @@ import trio
 import trio.testing
 
 from sandbox.errors import WorkerLost
+from sandbox.hostcall import Answer
 from sandbox.runtimes.wasm import forks
 from sandbox.runtimes.wasm import runtime as wasm_runtime
 from sandbox.worker.confine import Jail
@@ -46,6 +48,48 @@ async def test_tasks_share_no_state_and_no_randomness(python, has_templates):
     assert python.runtime.early_call(python.cid) == ""
     worker.close()
     await wait_no_process(python.zygote)
+
+
+LEAVES = """\
+import builtins, gc, time
+def answer(task):
+    mark = task.text[::-1]
+    found = [one for held in gc.get_objects() for one in gc.get_referents(held)
+             if type(one) is str and one.startswith("left by") and len(one) > 7 and one != mark]
+    builtins.left = [mark]
+    return f"{found} {round(1000 * time.time())}"
+"""
+
+
+class AheadHost(Host):
+    """Sends the answers to further calls with the first one, as in a replay."""
+
+    def answers(self, call):
+        ahead = [Answer(number, "7") for number in range(1, 9)]
+        return [*ahead, *super().answers(call)] if call.number == 0 else []
+
+
+@pytest.mark.parametrize("has_templates", [True, False], ids=["forks", "plain"])
+async def test_a_task_sees_no_object_and_no_answer_of_the_one_before(python, has_templates):
+    python.zygote.has_templates = has_templates
+    worker = await python.worker(LEAVES)
+    assert await python.run(worker, "left by ann"[::-1], AheadHost()) == "[] 7"
+    assert await python.run(worker, "left by bob"[::-1], Host(now_ms=9)) == "[] 9"
+    worker.close()
+
+
+async def test_a_fork_has_lost_what_only_its_template_may_do(python):
+    def facts(pid):
+        filters = re.search(r"Seccomp_filters:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
+        limits = Path(f"/proc/{pid}/limits").read_text()
+        return int(filters[1]), re.findall(r"Max (?:processes|open files) +(\w+) +(\w+)", limits)
+
+    worker = await python.worker(ECHO)
+    template = worker.pid
+    await python.begin(worker)
+    await worker.receive()
+    assert facts(worker.pid) == (facts(template)[0] + 1, [("0", "0")] * 2)
+    worker.close()
 
 
 @pytest.mark.parametrize(

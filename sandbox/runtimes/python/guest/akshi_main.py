@@ -30,6 +30,7 @@ from wit_world.imports import task as _task
 _LINE_CHARS_MAX = 2_048  # the node cuts longer lines of the log
 _WHY_CHARS_MAX = 1_900  # of a traceback for the sender; the log has all of it
 _OURS = frozenset({"akshi.py", "akshi_main.py", "akshi_loop.py", "akshi_calls.py"})
+_ANY_TASK = '{"id": "", "from": "", "message": {"role": "", "parts": [{"text": ""}]}}'
 
 
 class _LogLines(io.RawIOBase):
@@ -129,24 +130,39 @@ def _answer(main: str, finder) -> str:
     akshi._awaited, akshi._together = akshi_calls.awaited, akshi_jobs.together
     try:
         agent = _imported(main, finder)
+        world = getattr(agent, "WitWorld", None) or _world_of(getattr(agent, "answer", None))
         akshi_chance.begin()
         task = _task.get()
-        if world := getattr(agent, "WitWorld", None):
-            return world().run(task)
-        answer = getattr(agent, "answer", None)
-        if not callable(answer):
+        if world is None:
             raise Err(f"{main}.py has no function `answer(task)`")
-        if inspect.iscoroutinefunction(answer):
-            return akshi.agent(lambda task: asyncio.run(answer(task)))().run(task)
-        return akshi.agent(answer)().run(task)
+        return world().run(task)
     except Err as failure:
         raise Err(_whole(failure.value)) from None
     except BaseException as bug:
         raise Err(_explained(bug)) from None
 
 
+def _world_of(answer):
+    """Return the class that runs `answer`, or None. The template does this once for all tasks."""
+    import akshi
+
+    if not callable(answer):
+        return None
+    if inspect.iscoroutinefunction(answer):
+        return akshi.agent(lambda task: asyncio.run(answer(task)))
+    return akshi.agent(answer)
+
+
+def _rehearse() -> None:
+    """Answer a made-up task, so that Python fills its caches here and not in each fork."""
+    import akshi
+
+    akshi.agent(lambda task: task.text)().run(_ANY_TASK)
+
+
 def _imported(main: str, finder):
     """Import the agent. This happens once, in its template, up to the first host call."""
+    _rehearse()
     akshi_imports.watch(finder)
     try:
         agent = importlib.import_module(main)
