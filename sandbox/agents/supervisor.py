@@ -188,8 +188,12 @@ class Supervisor:
         """Return the tasks that were passed to `run_task`, and that no worker has begun."""
         return [task_id for runner in self._runners.values() for task_id in runner.waiting]
 
+    def conditions(self) -> dict[str, Condition]:
+        """Return the condition of every agent, by name."""
+        return {name: runner.condition for name, runner in self._runners.items()}
+
     def status(self) -> list[AgentStatus]:
-        """Return the status of every agent, sorted by name."""
+        """Return the status of every agent, sorted by name. This reads /proc for each process."""
         return [self._runners[name].status for name in sorted(self._runners)]
 
     def agent(self, name: str) -> Agent:

@@ -7,7 +7,7 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.process.containment import contained
-from sandbox.agents.agent import AgentStatus, Condition
+from sandbox.agents.agent import Condition
 from sandbox.agents.supervisor import Supervisor
 from sandbox.pacing.ticks import wait_tick
 from sync.clock import Moment
@@ -45,22 +45,22 @@ class WaitReporter:
         waits: dict[bytes, WaitReason] = {}
         for task_id in self.asking():
             waits[task_id] = WaitReason.APPROVAL
-        for agent in self.supervisor.status():
-            waits = self._for_agent(agent) | waits
+        for agent, condition in self.supervisor.conditions().items():
+            waits = self._for_agent(agent, condition) | waits
         waits = {task_id: wait for task_id, wait in waits.items() if not self.is_held(task_id)}
         notices = self.mesh.tasks.waits
         if due := notices.due(waits):
             with self.mesh.transaction():
                 self.mesh.after_commit(notices.tell(due, waits, self.clock()))
 
-    def _for_agent(self, agent: AgentStatus) -> dict[bytes, WaitReason]:
+    def _for_agent(self, agent: str, condition: Condition) -> dict[bytes, WaitReason]:
         """Return the tasks that have waited long for the agent itself."""
         received = self.store.received
-        if agent.condition is Condition.STOPPED or not received.queues(agent.name):
+        if condition is Condition.STOPPED or not received.queues(agent):
             return {}  # the list of agents says that it is stopped
         before_ms = self.clock().wall_ms - SLOW_MS
-        tasks = received.lasting(agent.name, before_ms=before_ms, limit=LOOKED_AT_MAX)
+        tasks = received.lasting(agent, before_ms=before_ms, limit=LOOKED_AT_MAX)
         is_running = self.mesh.tasks.receiver.is_running
-        if agent.condition is not Condition.READY:
+        if condition is not Condition.READY:
             return dict.fromkeys(tasks, WaitReason.START)
         return {task_id: WaitReason.QUEUE for task_id in tasks if not is_running(task_id)}
