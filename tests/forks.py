@@ -29,8 +29,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
-import trio
-
 from sandbox.kernel import libc
 from sandbox.runtimes.wasm.zygote import COMMAND, Zygote
 from testnet.processes import NodeProcess
@@ -63,10 +61,10 @@ class ForkedNode(NodeProcess):
 class ForkedZygote(Zygote):
     """A zygote that is forked, for tests of what agents do. Tests of the jail use `Zygote`."""
 
-    def _execute(self) -> tuple["subprocess.Popen[bytes]", trio.socket.SocketType]:
+    def _execute(self) -> tuple["subprocess.Popen[bytes]", socket.socket]:
         ours, theirs = socket.socketpair()
         with theirs:
-            return Fork(COMMAND, stdout=theirs.fileno()), trio.socket.from_stdlib_socket(ours)
+            return Fork(COMMAND, stdout=theirs.fileno()), ours
 
 
 def run(

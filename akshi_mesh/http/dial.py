@@ -105,13 +105,16 @@ async def first_connected(url: Url, addresses: Sequence[Address]) -> trio.socket
         try:
             connected.append(await _connected(address, url.port))
         except (OSError, trio.TooSlowError) as failure:
-            whys.append(
-                cause_of(failure) if isinstance(failure, OSError) else "no connection in 10 s"
-            )
+            whys.append(_why(failure))
             failed.set()
         else:
             nursery.cancel_scope.cancel()
 
+    if len(addresses) == 1:  # a race of one would cost more than its connection
+        try:
+            return await _connected(addresses[0], url.port)
+        except (OSError, trio.TooSlowError) as failure:
+            raise RequestFailed(f"{url.host} port {url.port}: {_why(failure)}") from failure
     try:
         async with trio.open_nursery() as nursery:
             for address in addresses:
@@ -124,6 +127,10 @@ async def first_connected(url: Url, addresses: Sequence[Address]) -> trio.socket
     finally:
         for loser in connected:
             loser.close()
+
+
+def _why(failure: OSError | trio.TooSlowError) -> str:
+    return cause_of(failure) if isinstance(failure, OSError) else "no connection in 10 s"
 
 
 async def _connected(address: Address, port: int) -> trio.socket.SocketType:

@@ -46,7 +46,7 @@ from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 
 LINGER_S = LONG_WAIT_MS / 1_000
 # Of all tasks of a node; beyond this, one that waits gives up its own. Each takes three files.
-PROCESSES_MAX = 192
+PROCESSES_MAX = 256
 KEPT_MAX = 64  # of these processes, so that most are left for tasks that wait for seconds
 # With more calls or more CPU time, a task is kept.
 REPLAYED_CALLS_MAX: Final = 32

@@ -28,6 +28,7 @@ PIECE_CHARS: Final = 8_192  # 0.2 ms for small values, 0.75 ms for integers of o
 DIGITS_MAX: Final = 20  # of an integer with 64 bits; the time to read one grows with the square
 WRITE_DEPTH_MAX: Final = 900  # Python cannot read much deeper values
 
+_WRITTEN_AT_ONCE: Final = 64  # short pieces; 0.2 ms
 _BLANKS: Final = re.compile(r"[ \t\n\r]*")
 _CLOSING: Final = {"[": "]", "{": "}"}
 _ESCAPE_CHARS: Final = len(r"\u0000")
@@ -65,13 +66,16 @@ async def write(value: object, *, bytes_max: float = math.inf) -> str:
         MalformedInput: the value has invalid Unicode or an infinite number, nests deeper than
             WRITE_DEPTH_MAX, or would have more than `bytes_max` bytes in UTF-8.
     """
-    pieces, size = [], 0
+    pieces, size, settled_at = [], 0, 0
     for piece in _pieces_of(value):
         pieces.append(piece)
         size += len(piece.encode())
         if size > bytes_max:
             raise MalformedInput(f"over {bytes_max} bytes as JSON")
-        await settle()
+        # In a share that is overdrawn, each `settle` is a sleep, which costs more than a comma.
+        if size - settled_at >= PIECE_CHARS or len(pieces) % _WRITTEN_AT_ONCE == 0:
+            settled_at = size
+            await settle()
     return "".join(pieces)
 
 

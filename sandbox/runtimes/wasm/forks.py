@@ -70,11 +70,14 @@ class Template:
         if template is None:
             assert self._limits is not None, "`worker` came first"
             return await self.start(self._limits, Purpose.PYTHON_WORK)
-        async with self._ordering:
+        await _acquire(self._ordering, task := trio.lowlevel.current_task())
+        try:
             with trio.move_on_after(FORK_S_MAX), contextlib.suppress(StartFailed):
                 return await self.zygote.fork(
                     Purpose.FORK, (), memory_bytes=0, accepted=FROM_WORKER, template=template
                 )
+        finally:
+            self._ordering.release_on_behalf_of(task)
         template.kill()  # the zygote then ends what it may have forked without telling
         raise StartFailed(why="its template did not fork", how=Exit())
 
@@ -167,7 +170,7 @@ class ForkedWorker:
         try:
             with trio.CancelScope() as self._forking:
                 if not self._is_killed:
-                    await self._template.room.acquire_on_behalf_of(self)
+                    await _acquire(self._template.room, self)
                     self._has_room = True
                     self._process = await self._template.fork()
         except (StartFailed, ZygoteLost, InvalidAgent, JailMissing) as failure:
@@ -190,3 +193,11 @@ class ForkedWorker:
         if self._has_room:
             self._has_room = False
             self._template.room.release_on_behalf_of(self)
+
+
+async def _acquire(limiter: trio.CapacityLimiter, borrower: object) -> None:
+    """Take a token; if one is free, without a turn of the loop."""
+    try:
+        limiter.acquire_on_behalf_of_nowait(borrower)
+    except trio.WouldBlock:
+        await limiter.acquire_on_behalf_of(borrower)

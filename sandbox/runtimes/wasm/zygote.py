@@ -179,7 +179,7 @@ class Zygote:
         self._command = tuple(command)
         self.jail_required = jail_required
         self.has_templates = False  # whether the kernel supports them; known once it has started
-        self._control: trio.socket.SocketType | None = None
+        self._control: socket.socket | None = None
         self._pending: dict[int, _PendingChild] = {}
         self._workers: dict[int, WorkerProcess] = {}
         self._next_number = 0
@@ -209,11 +209,13 @@ class Zygote:
         ready_once, self._is_running = False, True
         while True:
             process, control = self._execute()
+            control.setblocking(False)  # trio's sockets take a turn of the loop for each call
             try:
                 why = await self._serve(control, None if ready_once else task_status)
                 ready_once = ready_once or self._up.is_set()
             finally:
                 self._control = None
+                trio.lowlevel.notify_closing(control)
                 control.close()
                 process.kill()
                 process.wait()
@@ -247,7 +249,8 @@ class Zygote:
             StartFailed: no process could be started.
             ZygoteLost: the zygote has ended; try again.
         """
-        await self._up.wait()
+        if not self._up.is_set():
+            await self._up.wait()
         number, pending = self._next_number, _PendingChild(accepted)
         self._next_number = (self._next_number + 1) % (1 << 32)
         self._pending[number] = pending
@@ -287,17 +290,22 @@ class Zygote:
     async def _send(self, order: bytes, payload: Sequence[int]) -> None:
         descriptors = b"".join(number.to_bytes(4, sys.byteorder) for number in payload)
         ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, descriptors)]
-        async with self._sending:
-            control = self._control
-            if control is None:
-                raise ZygoteLost(why="it is being replaced")
+        while (control := self._control) is not None:
             try:
-                sent = await control.sendmsg([order], ancillary)
-            except OSError as lost:
+                try:
+                    sent = control.sendmsg([order], ancillary)
+                except BlockingIOError:
+                    async with self._sending:  # only one task may wait for a socket
+                        if control is self._control:
+                            await trio.lowlevel.wait_writable(control)
+                    continue
+            except (OSError, trio.ClosedResourceError) as lost:
                 raise ZygoteLost(why="its control socket is closed") from lost
-        assert sent == len(order), "a stream socket takes these few bytes whole"
+            assert sent == len(order), "a stream socket takes these few bytes whole"
+            return
+        raise ZygoteLost(why="it is being replaced")
 
-    def _execute(self) -> tuple[subprocess.Popen[bytes], trio.socket.SocketType]:
+    def _execute(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         ours, theirs = socket.socketpair()
         with theirs:
             # This blocks for the 1 to 2 ms of an exec; trio would use a thread.
@@ -311,17 +319,20 @@ class Zygote:
                 close_fds=True,
                 start_new_session=True,  # only the node handles signals of the terminal
             )
-        return process, trio.socket.from_stdlib_socket(ours)
+        return process, ours
 
     async def _serve(
-        self, control: trio.socket.SocketType, task_status: trio.TaskStatus[None] | None
+        self, control: socket.socket, task_status: trio.TaskStatus[None] | None
     ) -> str:
         """Handle reports until the zygote ends; return the reason."""
         while True:
+            await trio.lowlevel.wait_readable(control)
             try:
-                data, ancillary, _, _ = await control.recvmsg(
+                data, ancillary, _, _ = control.recvmsg(
                     REPORT_BYTES, socket.CMSG_SPACE(4 * _DESCRIPTORS_MAX), _CLOSE_ON_EXEC
                 )
+            except BlockingIOError:  # the kernel may report readiness by mistake
+                continue
             except ConnectionResetError:
                 return "it closed its control socket"
             if len(data) != REPORT_BYTES:
@@ -353,10 +364,11 @@ class Zygote:
             pending.failure = StartFailed(why=f"no process: {os.strerror(report.value)}")
         else:
             channel, pidfd = descriptors
+            connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, fileno=channel)
             worker = WorkerProcess(
                 pid=report.value,
                 pidfd=pidfd,
-                channel=WorkerChannel(socket.socket(fileno=channel)),
+                channel=WorkerChannel(connected),
                 accepted=pending.accepted,
                 number=report.number,
             )
