@@ -36,6 +36,7 @@ from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, why_no_variable
+from sandbox.builtin import ASSISTANT, BUILTINS
 from sandbox.errors import MalformedInput
 from sandbox.rules.secrets import (
     CREDENTIAL_NAME,
@@ -380,12 +381,26 @@ def _checked(function: Any, *arguments: object, **named: object) -> Any:
         raise UsageError(str(malformed)) from malformed
 
 
+def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
+    """Return True if the server is for the built-in assistant, which the file does not have yet."""
+    names = [agent["name"] for agent in edit.get(("agents",), [])]
+    has_only_others = named is None and bool(names) and not _users_of_tools(edit)
+    return ASSISTANT not in names and (named == ASSISTANT or has_only_others)
+
+
+def _users_of_tools(edit: ConfigEdit) -> list[str]:
+    """Return the names of all agents, except the built-in ones that never call a tool."""
+    without = [key for key, one in BUILTINS.items() if Capability.MCP not in one.needs]
+    return [one["name"] for one in edit.get(("agents",), []) if one.get("builtin") not in without]
+
+
 def _agent(edit: ConfigEdit, named: str | None) -> str:
     names: list[str] = [agent["name"] for agent in edit.get(("agents",), [])]
-    if named in names or (named is None and len(names) == 1):
-        return named or names[0]
+    users = _users_of_tools(edit) or names
+    if named in names or (named is None and len(users) == 1):
+        return named or users[0]
     if named is None and names:
-        raise UsageError(f"name the agent with --agent: {', '.join(names)}")
+        raise UsageError(f"name the agent with --agent: {', '.join(users)}")
     which = f" {named[:80]!r}" if named else ""
     others = f" (it has {', '.join(names)})" if names else ""
     raise UsageError(

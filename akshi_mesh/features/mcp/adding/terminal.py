@@ -6,7 +6,7 @@ import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,21 +15,29 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
+from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import reloading
 from akshi_mesh.errors import Refused, UsageError
+from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import steps
 from akshi_mesh.features.mcp.adding.recipe import JSON_STARTS, Recipe, from_json, from_words
 from akshi_mesh.features.mcp.operations import McpToolInfo, ServerTrial, hints_reading
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.node import operations as node_operations
+from sandbox.builtin import ASSISTANT
 
 JSON_BYTES_MAX: Final = 1 << 20
 
 
 def add(session: Session, new: steps.NewServer, words: Sequence[str]) -> None:
     """Add the server that `words` name, or change nothing."""
-    added = steps.add(_setup(session), new, partial(_recipe, new.name, words))
+    setup, recipe = _setup(session), cache(partial(_recipe, new.name, words))
+    (edit := ConfigEdit(setup.config_path)).check()
+    if steps.needs_assistant(edit, new.agent):
+        recipe()  # a mistake in it changes nothing
+        _add_assistant(session)
+    added = steps.add(setup, new, recipe)
     name = f"{added.agent}/{added.server}"
     result = {"agent": added.agent, "server": new.name, "file": added.file, "tools": added.tools}
     counted = f" with {output.plural(len(added.tools), 'tool')}" if added.is_tried else ""
@@ -38,6 +46,20 @@ def add(session: Session, new: steps.NewServer, words: Sequence[str]) -> None:
         output.hint("akshi-node run")
     if not added.is_tried:
         output.hint(f"akshi-node mcp reads {added.agent}/{added.server}")
+
+
+def _add_assistant(session: Session) -> None:
+    """Add the built-in assistant as `agents add assistant` does."""
+    is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
+    with output.progress(f"adds {ASSISTANT}"):
+        session.call(
+            agents_operations.add_builtin,
+            ASSISTANT,
+            ASSISTANT,
+            labels=is_person,
+            approval_s=agents_operations.PERSON_APPROVAL_S if is_person else None,
+        )
+    output.note(f"the built-in agent {ASSISTANT} is added: it asks your model, and uses the tools")
 
 
 def give(session: Session, agent: str, name: str, other: str) -> None:
