@@ -42,6 +42,7 @@ class Feature(Enum):
     MAIL = ("mail", "exchange tasks by mail")
     FORGET = ("forget", "delete a conversation")
     DEPLOY = ("deploy", "take the deployment of an agent")
+    CALLS = ("calls", "tell an own device the calls of its tasks")
     ALWAYS = ("always", "allow a request of another node always")
     READINESS = ("readiness", "hear that a member of a pool is unable or failing")
     DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")

@@ -153,6 +153,17 @@ async def of_tasks(
     return await audit.of_tasks(task_ids, since_ms=since_ms, until_ms=until_ms, limit=limit)
 
 
+@operations.reads()
+async def calls_at(
+    audit: "AuditService", who: str, task_id: str, *, since_ms: int, until_ms: int
+) -> list[AuditLine] | None:
+    """Ask a node for the calls of a task that you sent it; nothing if it does not answer.
+
+    It tells them only to an own device, and leaves out the calls of models.
+    """
+    return await audit.calls_at(who, task_id, since_ms=since_ms, until_ms=until_ms)
+
+
 @operations.changes()
 async def checkpoint(audit: "AuditService") -> SignedCheckpoint:
     """Sign what is in the audit log now. The disk holds it before the answer."""

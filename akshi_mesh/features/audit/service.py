@@ -16,6 +16,7 @@ from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.audit_log import AuditLog, as_store_error
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.audit import receipts
+from akshi_mesh.features.audit.calls import CALLS, READ_MAX, CallsExchange
 from akshi_mesh.features.audit.config import AuditConfig
 from akshi_mesh.features.audit.export import shown
 from akshi_mesh.features.audit.operations import (
@@ -50,6 +51,7 @@ from sync.clock import is_correction
 from sync.errors import StoreError
 from sync.journal.messages import ForkFound
 from sync.storage.database import Database
+from sync.support import Feature
 
 if TYPE_CHECKING:
     from akshi_mesh.stopped_node import StoppedNode
@@ -146,6 +148,7 @@ class AuditService(AuditLog, StoredAudit):
     reconciler: Callable[[], Reconciler]  # a function, since the reconciler needs this log itself
     peer_of: Callable[[str], bytes | None]  # returns the key of a DID or a name; None for this node
     reach: Callable[[bytes], Awaitable[None]] | None = None  # tries to link to a member of a fleet
+    calls: CallsExchange = field(init=False)  # `build` sets it
     last_check: AuditCheck | None = None  # since the node started
 
     def __post_init__(self) -> None:
@@ -172,6 +175,17 @@ class AuditService(AuditLog, StoredAudit):
         self.last_check = checked = await self._read(check)
         return checked
 
+    async def calls_at(
+        self, who: str, task_id: str, *, since_ms: int, until_ms: int
+    ) -> list[AuditLine] | None:
+        """Return what the node `who` tells of a task. Raises as `of_tasks`."""
+        if who == "self" or (peer := self.peer_of(who)) is None:
+            return await self.of_tasks(
+                [task_id], since_ms=since_ms, until_ms=until_ms, limit=READ_MAX
+            )
+        (wanted,) = _whole_ids([task_id])
+        return await self.calls.ask(peer, wanted, since_ms=since_ms, until_ms=until_ms)
+
     async def of_tasks(
         self, task_ids: Sequence[str], *, since_ms: int, until_ms: int | None, limit: int
     ) -> list[AuditLine]:
@@ -180,12 +194,7 @@ class AuditService(AuditLog, StoredAudit):
         Raises:
             BadRequest: an id is not a whole one.
         """
-        try:
-            wanted = [bytes.fromhex(task_id) for task_id in task_ids]
-        except ValueError as malformed:
-            raise BadRequest(str(malformed)) from malformed
-        if any(len(task_id) != ID_BYTES for task_id in wanted):
-            raise BadRequest(f"the id of a task has {2 * ID_BYTES} hex digits")
+        wanted = _whole_ids(task_ids)
         until_ms = self.wall_ms() if until_ms is None else until_ms
 
         def read() -> list[AuditLine]:
@@ -404,6 +413,16 @@ async def _reach_member(node: NodeContext, peer: bytes) -> None:
             await node.links.reach(peer)
 
 
+def _whole_ids(task_ids: Sequence[str]) -> list[bytes]:
+    try:
+        found = [bytes.fromhex(task_id) for task_id in task_ids]
+    except ValueError as malformed:
+        raise BadRequest(str(malformed)) from malformed
+    if any(len(task_id) != ID_BYTES for task_id in found):
+        raise BadRequest(f"the id of a task has {2 * ID_BYTES} hex digits")
+    return found
+
+
 def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
     """Construct the log of a running node, and the store of receipts that the engine fills."""
 
@@ -454,7 +473,20 @@ def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
     node.router.on_fork.fill(service.note_fork)
     node.early_runs.append(maintenance.run)
     node.follow(use)
+    service.calls = _calls(node, service)
     return service, store
+
+
+def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
+    exchange = CallsExchange(
+        service.of_tasks,
+        send=lambda peer, body: node.links.send(peer, CALLS, body),
+        answers=lambda peer: node.mesh.support.supports(peer, Feature.CALLS),
+        is_own_device=lambda peer: peer in node.trust.store.own_devices(),
+    )
+    node.router.on_message[CALLS] = exchange.take
+    node.runs.append(exchange.run)
+    return exchange
 
 
 def build_offline(node: "StoppedNode") -> StoredAudit:

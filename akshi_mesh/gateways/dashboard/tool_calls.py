@@ -1,12 +1,13 @@
 """Find the tools that ran for the tasks of a conversation.
 
-They come from this node's audit log. So an agent on another node shows none: what it has done
-there is for the owner of that node.
+They come from the audit log of the agent's node. Another node tells them only to an own device.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
+from akshi_mesh.api.errors import ControlError
 from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.task.operations import TaskState, Turn
 from akshi_mesh.gateways.dashboard.host_calls import ShownCall, host_calls
@@ -14,7 +15,6 @@ from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.process.machine_clock import wall_ms
 
 TASKS_MAX: Final = 20  # the latest of a conversation; each is one search in the log
-RECORDS_MAX: Final = 1_000  # of one task
 KEPT_MAX: Final = 128  # tasks in `_ended`
 SETTLED_MS: Final = 5_000  # after an answer, all records of its task are in the log
 _NO_TOOLS: Final = ("inference.", "mcp.list-", "a2a.wait", "a2a.cancel")
@@ -25,20 +25,22 @@ async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCal
     """Return the calls of the latest tasks, by task."""
     began = {turn["task_id"]: turn["at_ms"] for turn in reversed(turns)}
     last = list({turn["task_id"]: turn for turn in turns}.values())
-    found: dict[str, list[ShownCall]] = {}
-    for turn in last[-TASKS_MAX:]:
-        task_id = turn["task_id"]
-        if task_id in _ended:
-            found[task_id] = _ended[task_id]
+    found = {task_id: _ended[task_id] for task_id in began if task_id in _ended}
+    for turn in reversed(last[-TASKS_MAX:]):
+        if (task_id := turn["task_id"]) in found:
             continue
-        until_ms = turn["at_ms"] + SETTLED_MS if turn["kind"] == "answer" else None
-        lines = await view.call(
-            audit_operations.of_tasks,
-            [task_id],
-            since_ms=began[task_id],
-            until_ms=until_ms,
-            limit=RECORDS_MAX,
-        )
+        until_ms = turn["at_ms"] + SETTLED_MS if turn["kind"] == "answer" else wall_ms()
+        lines = None
+        with suppress(ControlError):  # a pool, or a node that is not trusted any more
+            lines = await view.call(
+                audit_operations.calls_at,
+                view.path["node"],
+                task_id,
+                since_ms=began[task_id],
+                until_ms=until_ms,
+            )
+        if lines is None:
+            break
         found[task_id] = list(filter(_is_tool, host_calls(lines)))
         has_ended = not turn["state"] or TaskState(turn["state"]).is_final
         if has_ended and wall_ms() > turn["at_ms"] + SETTLED_MS:

@@ -1,0 +1,47 @@
+"""The messages that tell an own device the calls of its task."""
+
+import random
+from contextlib import suppress
+
+import trio
+
+from akshi_mesh.features.audit.calls import (
+    ANSWER_S,
+    DETAIL_BYTES_MAX,
+    TOLD_MAX,
+    CallRecord,
+    CallsExchange,
+    CallsMessage,
+)
+from identity.errors import Malformed
+
+TASK = bytes(32)
+
+
+def answer(*records):
+    return CallsMessage(TASK, 0, 1, is_answer=True, records=records)
+
+
+def test_the_largest_answer_fits_into_a_message():
+    record = CallRecord(2**52, "e" * 48, "f" * 48, 2**52, 2**52, "d" * DETAIL_BYTES_MAX)
+    largest = answer(*[record] * TOLD_MAX)
+    assert CallsMessage.decode(largest.encode()) == largest
+
+
+def test_any_bytes_are_a_message_or_malformed():
+    chance, message = random.Random(1), answer(CallRecord(1, "done", "a.b", 1, 1, "c")).encode()
+    for _ in range(2_000):
+        data = bytearray(message)
+        data[chance.randrange(len(data))] = chance.randrange(256)
+        with suppress(Malformed):
+            assert CallsMessage.decode(bytes(data)).encode() == data
+
+
+async def test_only_the_peer_that_was_asked_can_answer(autojump_clock, nursery):
+    async def another_answers():
+        exchange.take(b"mallory", answer().encode())
+
+    exchange = CallsExchange(None, send=lambda *_: True, answers=bool, is_own_device=bool)
+    nursery.start_soon(another_answers)
+    assert await exchange.ask(b"bob", TASK, since_ms=0, until_ms=1) is None
+    assert trio.current_time() == ANSWER_S
