@@ -193,3 +193,17 @@ SENDER_TRANSITIONS: Final[Mapping[SenderPhase, Mapping[SenderEvent, SenderPhase]
     # The first result counts; a repeated one is only acknowledged.
     SenderPhase.ANSWERED: {},
 }
+
+
+class WaitReason(enum.StrEnum):
+    """A reason for waiting, in the words of a PROGRESS; they say nothing of any request."""
+
+    APPROVAL = "it waits for an approval"
+    SUBTASK = "it waits for an approval for a subtask of its agent"
+    START = "it waits for the compilation or the start of its agent"
+    QUEUE = "it waits for a place in the queue"
+
+    @classmethod
+    def of(cls, text: str) -> Self | None:
+        """Return the reason that the text of a PROGRESS names, or None."""
+        return next((one for one in cls if one == text), None)

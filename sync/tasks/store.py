@@ -273,6 +273,20 @@ class SentTable:
         )
         return [row[0] for row in rows]
 
+    def origins_told(self, words: str, *, limit: int) -> list[bytes]:
+        """Return the tasks with an open subtask whose progress begins with `words`.
+
+        It looks only at the `limit` newest open tasks that this node has sent.
+        """
+        rows = self._db.rows(
+            "SELECT origin_task FROM tasks_sent WHERE number IN (SELECT number FROM tasks_sent"
+            " INDEXED BY tasks_sent_open WHERE ended_ms IS NULL ORDER BY number DESC LIMIT ?)"
+            " AND origin_task IS NOT NULL"
+            " AND instr(json_extract(progress, '$.status.message.parts[0].text'), ?) = 1",
+            (limit, words),
+        )
+        return [row[0] for row in rows]
+
     def overdue(self, status: DeliveryStatus, before_ms: int, limit: int) -> list[SentTask]:
         """Return unfinished tasks that expired at `before_ms` or earlier, oldest first."""
         return self._where(

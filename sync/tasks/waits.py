@@ -4,31 +4,18 @@ The words are the text of a PROGRESS, so every release shows them. Spec: docs/sp
 """
 
 from collections.abc import Iterable, Mapping
-from enum import StrEnum
 from itertools import islice
-from typing import Final, Self
+from typing import Final
 
 from identity.envelope import Kind
 from sync.clock import Moment
 from sync.tasks import messages
 from sync.tasks.events import Effect
 from sync.tasks.outbox import Outbox
+from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
 
 TOLD_AT_ONCE: Final = 32  # each needs a signature; the others follow with the next call
-
-
-class WaitReason(StrEnum):
-    """A reason for waiting."""
-
-    APPROVAL = "it waits for an approval"
-    START = "it waits for the compilation or the start of its agent"
-    QUEUE = "it waits for a place in the queue"
-
-    @classmethod
-    def of(cls, text: str) -> Self | None:
-        """Return the reason that the text of a PROGRESS names, or None."""
-        return next((one for one in cls if one == text), None)
 
 
 class WaitNotices:

@@ -180,7 +180,7 @@ def _pay_once(alice, agent, text):
     return task_id
 
 
-def _charge(payee):
+def charge_call(payee):
     # In no order and with spaces: the first release hashed this text.
     cost = {"rail": "ledger", "amount_micros": 300_000, "payee": payee, "currency": "EUR"}
     return ["spend.charge", json.dumps(cost)]
@@ -214,8 +214,8 @@ def live(work, commit, *, with_python):
         calls = [
             ["task.now"],
             ["journal.append", "paid", "once"],
-            _charge("baker"),
-            _charge("grocer"),
+            charge_call("baker"),
+            charge_call("grocer"),
         ]
         unfinished = {"clerk": _pay_once(alice, "clerk", json.dumps(calls))}
         if alice.has_python:

@@ -3,6 +3,7 @@
 `make releases` runs this file, which installs each release from the history.
 """
 
+import json
 import subprocess
 from pathlib import Path
 
@@ -14,7 +15,15 @@ from sync.support import RELEASE
 from tests.akshi_mesh.features.deploy.packing import package
 from tests.memberships import Signers, members_of
 from tests.releases.nodes import FIXTURES, RELEASES, Node, python_of, wait_for
-from tests.releases.record import GUEST_CONFIG, add_agent, deploy_guest, dialling, new_node, trust
+from tests.releases.record import (
+    GUEST_CONFIG,
+    add_agent,
+    charge_call,
+    deploy_guest,
+    dialling,
+    new_node,
+    trust,
+)
 from tests.releases.test_aliases import PROGRAM
 
 pytestmark = pytest.mark.slow("releases")
@@ -120,6 +129,26 @@ def test_a_release_takes_a_task_with_a_label_and_its_answer_is_unknown(release, 
         assert "wrote (agent:old/echo) and private data (agent:old/echo)" in question["why"]
         new.approve(question)
         assert new.answer(task) == "ping"
+
+
+@pytest.mark.parametrize("release", [FIRST, "87278921"])
+def test_a_release_as_an_own_device_approves_and_keeps_a_forgotten_conversation(release, tmp_path):
+    new, old = new_node(tmp_path / "new"), new_node(tmp_path / "old", release)
+    trust(new, old, "old")
+    trust(old, new, "new")
+    new.command("trust", "add", "old", "--approves", "--cap", "spend", "--spend", "9.00EUR/day")
+    with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
+        task = old.send("new/clerk", json.dumps([charge_call("baker")]))
+        question = old.question(task, "baker")
+        told = "it waits for an approval"
+        wait_for(lambda: told in json.dumps(old.post("task_get", task_id=task)))
+        old.approve(question)
+        assert '"ok"' in old.answer(task)
+        new.command("task", "send", "old/echo", "ping", "--conversation", "trip")
+        forgotten = new.post("task_forget", target="old/echo", context_id="trip")
+        assert "cannot delete it" in forgotten["why"]
+        assert new.post("audit_calls_at", who="old", task_id=task, since_ms=0, until_ms=1) is None
+        assert old.post("status")["refusals"] == {}
 
 
 def check_that_a_deployment_names_the_upgrade(new, folder):

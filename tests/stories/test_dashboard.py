@@ -9,6 +9,7 @@ import os
 import shutil
 import sys
 import threading
+import tomllib
 from contextlib import contextmanager
 from functools import partial
 from http.server import HTTPServer, SimpleHTTPRequestHandler
@@ -198,8 +199,19 @@ def test_an_assistant_gets_tools(directory, visit):
         press(page, "Go on")
         sees(page, "It costs nothing")
         page.goto(f"{home_of(page)}/agents/~new")
+        page.get_by_label("Instructions").fill(told := f'Say "ø".\n\n{SCRIPT}')
         press(page, "Add assistant")
         expect(page.get_by_label("Message")).to_be_visible()
+        page.goto(f"{home_of(page)}/agents/assistant")
+        page.get_by_label("Model", exact=True).select_option(index=1)
+        page.get_by_label("may run Python").check()
+        press(page, "Save")
+        sees(page, "Saved.")
+        look(page, "assistant")
+        assistant, python = tomllib.loads(home.process.config.read_text())["agents"][1:]
+        assert (assistant["instructions"], python["builtin"]) == (told, "python")
+        assert assistant["model"] == page.get_by_label("Model", exact=True).input_value()
+        assert assistant["approval"] == {"timeout_secs": 86_400}
 
         page.goto(f"{home_of(page)}/tools/new?agent=assistant")
         page.get_by_label("Name", exact=True).fill("sums")

@@ -2,12 +2,13 @@
 
 import base64
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller, Operations
+from sync.tasks.states import WaitReason
 
 if TYPE_CHECKING:
     from akshi_mesh.features.approvals.service import ApprovalService
@@ -193,6 +194,16 @@ async def watch(approvals: "ApprovalService", *, after: str = "") -> AsyncIterat
     if after and not (after.isascii() and after.isdigit()):
         raise BadRequest("'after' wants the cursor of a change")
     return approvals.watch(int(after) if after else None)
+
+
+def is_about(info: ApprovalInfo, task_ids: Collection[str], *, why: str) -> bool:
+    """Return True if one of our tasks, which waits because of `why`, may wait for this question.
+
+    Only the other node knows the ids of the subtasks there. So while a task waits for a subtask,
+    each question counts that is asked for this node through other agents.
+    """
+    is_for_us = bool(info["chain"]) and info.get("names", {}).get(info["originator"]) == "self"
+    return info["task_id"] in task_ids or (is_for_us and why.startswith(WaitReason.SUBTASK))
 
 
 def is_always(info: ApprovalInfo) -> bool:

@@ -37,13 +37,18 @@ def rule_of(info: ApprovalInfo) -> tuple[str, str]:
         Denied: no entry would name the destination of the call.
     """
     scope = scope_of(info)
-    if not info["why"].startswith(labels.BEGINS):
+    if not is_of_label(info):
         return info["capability"], scope
     try:
         return LABELS, "\n".join(_narrowest(info, scope))
     except MalformedInput as unfit:
         why = f"no rule can be made of this question: {unfit.why}; answer it once"
         raise Denied(why, hint="write a line of allow under [agents.labels]") from unfit
+
+
+def is_of_label(info: ApprovalInfo) -> bool:
+    """Return True if the label of its task is the reason for the question."""
+    return info["why"].startswith(labels.BEGINS)
 
 
 def _narrowest(info: ApprovalInfo, scope: str) -> tuple[str, ...]:

@@ -8,7 +8,7 @@ this node's operator ──▶ RemoteApprovals ◀── questions of other node
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import NoReturn
 
@@ -41,7 +41,7 @@ from akshi_mesh.features.approvals.remote import (
     RemoteApproval,
     RemoteApprovals,
 )
-from akshi_mesh.features.approvals.rules import RuleFile, rule_of
+from akshi_mesh.features.approvals.rules import LABELS, RuleFile, is_of_label, rule_of
 from akshi_mesh.features.approvals.wording import in_short
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.node_context import NodeContext, Waiting
@@ -437,8 +437,8 @@ class ApprovalService:
         if seen is None or not seen.offer:
             raise Denied(f"only {info['name']} itself can change the rules of its agents")
         file = f"runtime.toml on {info['name']}"
-        after = f"allow {seen.offer}"
-        return AlwaysRule(file, info["agent"], "", after, "", seen.offer)
+        rule = AlwaysRule(file, info["agent"], "", f"allow {seen.offer}", "", seen.offer)
+        return replace(rule, section=f"agents.{LABELS}") if is_of_label(info) else rule
 
     async def _allow_for_device(
         self, peer: bytes, answer: ApprovalAnswer, rule: AlwaysRule

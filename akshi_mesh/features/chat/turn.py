@@ -154,7 +154,7 @@ class ChatTurn:
         waiting = [one for one in self._session.call(approvals.list_) if one["answer"] is None]
         spans = self._session.call(tasks.spans, self.task["id"]) if waiting else []
         ours = {span.id for span in spans}
-        return [info for info in waiting if info["task_id"] in ours]
+        return [info for info in waiting if approvals.is_about(info, ours, why=self.task["why"])]
 
     def _offer(self, info: ApprovalInfo) -> None:
         """Show a whole request, and take the answer. No line of a pipe can allow anything."""

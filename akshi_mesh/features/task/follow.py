@@ -149,7 +149,7 @@ def _wait(
                 preview.printer.end_line()
             output.note(f"task {task['id'][:8]} waits: {last_reason}")
             is_there = task["direction"] == "sent"  # an own device can answer it here
-            if hint := (is_there and _question(session, task["id"])) or task["hint"]:
+            if hint := (is_there and _question(session, task)) or task["hint"]:
                 output.hint(hint)
     except KeyboardInterrupt:
         if preview is not None:
@@ -171,16 +171,17 @@ def _is_compiled_for(session: Session, task: TaskInfo) -> bool:
     )
 
 
-def _question(session: Session, task_id: str) -> str:
+def _question(session: Session, task: TaskInfo) -> str:
     """Return the command that shows the question a task waits for, or an empty string."""
     waiting = session.call(approvals_operations.list_)
-    ids = (info["id"] for info in waiting if info["task_id"] == task_id)
+    is_about = approvals_operations.is_about
+    ids = (info["id"] for info in waiting if is_about(info, [task["id"]], why=task["why"]))
     return next((f"akshi-node approvals show {question}" for question in ids), "")
 
 
 def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
     """Return the error for a task that has not ended in time, with what it waits for."""
-    question = _question(session, task["id"])
+    question = _question(session, task)
     why = task["why"] or ("a person is asked" if question else "")
     return Unreachable(
         f"no answer within {timeout}; task {task['id']} is {TaskState(task['state']).word}"

@@ -12,10 +12,11 @@ from sandbox.agents.supervisor import Supervisor
 from sandbox.pacing.ticks import wait_tick
 from sync.clock import Moment
 from sync.engine import SyncEngine
+from sync.tasks.states import WaitReason
 from sync.tasks.store import TaskStore
-from sync.tasks.waits import WaitReason
 
 SLOW_MS: Final = 5_000  # a shorter wait for an agent is not worth two messages
+SUBTASKS_MAX: Final = 1_000  # the newest open ones; a look at them takes a millisecond
 LOOKED_AT_MAX: Final = 256  # tasks of one agent; later ones are told when they have moved up
 
 
@@ -39,12 +40,14 @@ class WaitReporter:
         while True:
             await wait_tick()
             with contained("task.waits_not_told"):
-                self._report()
+                self.report()
 
-    def _report(self) -> None:
-        waits: dict[bytes, WaitReason] = {}
-        for task_id in self.asking():
-            waits[task_id] = WaitReason.APPROVAL
+    def report(self) -> None:
+        """Tell senders what has changed since the last call."""
+        # The words for a subtask begin with those for an approval, so they rise one hop a second.
+        origins = self.store.sent.origins_told(WaitReason.APPROVAL, limit=SUBTASKS_MAX)
+        waits = dict.fromkeys(origins, WaitReason.SUBTASK)
+        waits |= dict.fromkeys(self.asking(), WaitReason.APPROVAL)
         for agent, condition in self.supervisor.conditions().items():
             waits = self._for_agent(agent, condition) | waits
         waits = {task_id: wait for task_id, wait in waits.items() if not self.is_held(task_id)}

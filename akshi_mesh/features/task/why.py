@@ -34,9 +34,8 @@ from sync.tasks.lists import (
 from sync.tasks.messages import CLOCK_AHEAD, HELD, REFUSED_RIGHT, status_text
 from sync.tasks.receiver import WHY_CHARACTERS_MAX
 from sync.tasks.running import RunningTasks
-from sync.tasks.states import FINAL_STATES, DeliveryStatus, TaskState
+from sync.tasks.states import FINAL_STATES, DeliveryStatus, TaskState, WaitReason
 from sync.tasks.views import Fact, TaskView
-from sync.tasks.waits import WaitReason
 
 AGENTS = "akshi-node agents list"
 SLOW_START_MS = 5_000  # a task that is older says that its agent on a peer is starting
@@ -222,8 +221,9 @@ class Explainer:
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
             return why, f"on the other machine: {AGENTS}"
-        why, hint = self._waits_here(view)
-        return (why, hint) if why else self._waits_as_told(view)
+        here, told = self._waits_here(view), self._waits_as_told(view)
+        is_exact = told[0].startswith(WaitReason.SUBTASK) and not here[1]  # more than "parked"
+        return here if here[0] and not is_exact else told
 
     def placed(self, view: TaskView, progress: str) -> str:
         """Return the text of a progress; a reason for waiting gets the name of its machine."""
@@ -235,11 +235,9 @@ class Explainer:
     def _waits_as_told(self, view: TaskView) -> tuple[str, str]:
         """Return the reason that the node of the agent has sent last, and the command for it."""
         wait = (
-            WaitReason.of(status_text(view.progress))
-            if view.progress and not view.is_ended
-            else None
+            None if view.is_ended else view.progress and WaitReason.of(status_text(view.progress))
         )
-        if wait is None or (wait is WaitReason.APPROVAL and not self._is_there(view)):
+        if not wait or (wait is WaitReason.APPROVAL and not self._is_there(view)):
             return "", ""  # this node knows its own questions better
         if self._waits_there(view):  # a lost link is the later news
             return "", ""

@@ -116,7 +116,8 @@ class OpenTask:
             progress = "" if info["question"] else (await anext(steps)).event["text"]
         asked = await view.call(approvals_operations.list_)
         ours = {span.id for span in await view.call(operations.spans, task_id)} if asked else set()
-        waiting = [one for one in asked if one["task_id"] in ours and one["answer"] is None]
+        about = (one for one in asked if approvals_operations.is_about(one, ours, why=info["why"]))
+        waiting = [one for one in about if one["answer"] is None]
         return cls(info, info["piece"], progress, waiting[:APPROVALS_MAX])
 
     @property
@@ -144,7 +145,7 @@ async def conversation(view: View) -> Response:
         name=name,
         conversations=earlier,
         title=(await view.call(operations.conversation, target, name))["title"] if turns else "",
-        tools=await tools_of(view, turns) if view.path["node"] == "self" else {},
+        tools=await tools_of(view, turns),
         task=task,
         diff_key=diff_key,
         diff=diff,

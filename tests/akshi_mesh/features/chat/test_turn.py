@@ -9,6 +9,7 @@ from tests.akshi_mesh.cli.test_progress import Screen
 from tests.akshi_mesh.features.task.world import TASK_ID, info
 
 REQUEST = {"id": "apr-0001", "name": "self", "task_id": TASK_ID, "answer": None, "answer_state": ""}
+REQUEST["chain"] = []
 
 
 def test_the_words_before_a_request_for_approval_are_shown_before_it(monkeypatch):

@@ -124,6 +124,21 @@ async def test_one_right_is_taken_and_another_given() -> None:
     assert asked[trust.add.name] == {"did": PEER, "allow": ["journal:notes"], "caps": []}
 
 
+@pytest.mark.parametrize("approves", [False, True])
+async def test_the_page_of_a_peer_gives_or_takes_the_right_to_answer(approves) -> None:
+    api = hostile_node()
+    trusted = TrustedInfo(PEER, "bob", None, (), (), None, None, "trusted", approves=approves)
+    done = {trust.remove: {"note": ""}, trust.add: trusted}
+    api.changed = {**api.changed, trust.list_: [trusted], **done}
+    async with serving(api) as browser:
+        await browser.log_in()
+        page = (await browser.ask(f"/peers/{PEER}")).text
+        assert ('/approves"' in page, 'name="approves"' in page) == (approves, not approves)
+        form = {"csrf": await browser.csrf("/tasks"), "approves": "on"}
+        await browser.ask(f"/peers/{PEER}/{'approves' if approves else 'allow'}", form=form)
+    assert dict(api.calls)[(trust.remove if approves else trust.add).name]["approves"] is True
+
+
 async def test_an_unknown_peer_has_no_page() -> None:
     async with serving(hostile_node()) as browser:
         await browser.log_in()

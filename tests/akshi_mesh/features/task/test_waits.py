@@ -1,0 +1,55 @@
+"""Senders are told why their tasks wait: between two engines, without a node."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.features.task.waits import WaitReporter
+from sandbox.agents.agent import Condition
+from sync.tasks.messages import status_text
+from sync.tasks.states import WaitReason
+from tests.sync.task_nodes import linked, pair, pass_time
+
+
+def told(ann, bob, task_id, *, condition=Condition.READY, asking=()):
+    """Let bob look at his tasks once, and return the last progress that ann has."""
+    mesh = SimpleNamespace(
+        tasks=bob.tasks, transaction=bob.db.transaction, after_commit=bob.perform
+    )
+    agents = SimpleNamespace(conditions=lambda: {"echo": condition})
+    WaitReporter(
+        mesh,
+        bob.store,
+        agents,
+        asking=lambda: asking,
+        is_held=lambda _: "",
+        clock=lambda: bob.clock.now,
+    ).report()
+    pass_time(1, ann, bob)
+    progress = ann.store.sent.get(task_id).progress
+    return progress and status_text(progress)
+
+
+@pytest.fixture
+def nodes():
+    linked(*(both := pair()))
+    return both
+
+
+def test_a_slow_start_is_told_and_then_its_end(nodes):
+    ann, bob = nodes
+    task_id = ann.submit(bob)
+    pass_time(1, ann, bob)
+    assert told(ann, bob, task_id, condition=Condition.STARTING) is None
+    pass_time(5, ann, bob)
+    assert told(ann, bob, task_id, condition=Condition.STARTING) == WaitReason.START
+    assert told(ann, bob, task_id, asking=[task_id]) == WaitReason.APPROVAL
+    assert told(ann, bob, task_id) == ""
+
+
+def test_only_a_task_without_a_place_is_told_of_the_queue(nodes):
+    ann, bob = nodes
+    ids = [ann.submit(bob, f"{number}") for number in range(12)]
+    pass_time(6, ann, bob)
+    assert ids[-1] not in bob.begun
+    assert (told(ann, bob, ids[0]), told(ann, bob, ids[-1])) == (None, WaitReason.QUEUE)
