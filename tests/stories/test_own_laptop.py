@@ -128,11 +128,12 @@ def test_after_the_tutorial_and_one_mcp_add_the_laptop_approves_a_write(tmp_path
             assert not (notes / "a.txt").exists()
             terminal.say("y", at="allow it?")
             terminal.see("you>")
-            print(*terminal.rows, sep="\n")
         assert (notes / "a.txt").read_text() == "buy milk\nbuy eggs"
         with browser(laptop.process.client.call(dashboard.open_)) as web:
             page = web.get("/chat/server/assistant?c=shop").text
-        assert re.search(r"<summary>Tools: files/write_file.*allowed by a person", page, re.DOTALL)
+        assert re.search(
+            r"<summary>Tools: files/write_file.*allowed by a person", page, re.DOTALL
+        ), page
 
 
 def test_the_laptop_answers_for_a_subtask_in_its_chat(home):

@@ -24,7 +24,8 @@ from sync.tasks.pools import key_of, node_of
 TITLE_CHARS_MAX: Final = 120
 ANSWER_S: Final = 3.0  # for the other node to delete its copy, while somebody waits
 AUDIT_KEEPS: Final = (
-    "the audit log keeps who asked when, what the agent did, and hashes of the messages"
+    "the audit log keeps who asked when, each address, path and tool that the agent used,"
+    " the answers to its requests, and hashes of the messages"
 )
 
 

@@ -5,6 +5,7 @@ They come from the audit log of the agent's node. Another node tells them only t
 
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 from akshi_mesh.api.errors import ControlError
@@ -41,7 +42,10 @@ async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCal
             )
         if lines is None:
             break
-        found[task_id] = list(filter(_is_tool, host_calls(lines)))
+        found[task_id] = [
+            replace(call, what=call.what.removeprefix(f"{call.function} "))
+            for call in filter(_is_tool, host_calls(lines))
+        ]
         has_ended = not turn["state"] or TaskState(turn["state"]).is_final
         if has_ended and wall_ms() > turn["at_ms"] + SETTLED_MS:
             _ended[task_id] = found[task_id]
