@@ -16,7 +16,7 @@ from pypdfium2 import raw
 
 from sandbox.reader import ocr
 from sandbox.reader.outline import Finding, NotReadable, Remark, TextSection, clean, pieces_of
-from sandbox.reader.pdf_letters import doubt_about, text_of
+from sandbox.reader.pdf_letters import is_garbled, text_of, unknown_in
 from sandbox.reader.pdf_notes import has_drawn_notes, notes_on
 
 PAGE_CHARS_MAX: Final = 100_000  # a page of a newspaper has 30,000
@@ -27,6 +27,9 @@ _DRAWN_PATHS_MIN: Final = 200  # letters that were turned into curves
 _DOTS_PER_INCH: Final = 300
 _PIXELS_MAX: Final = 16_000_000  # A3 at nearly that resolution
 _PICTURE: Final = "the text in a picture or a scan is not read"
+_GARBLED: Final = "a font does not say which letters it draws, so the text may be wrong"
+_SIGNS: Final = Remark("some signs, as in formulas, may be wrong", "check them in the file itself")
+_SIGNS_MIN: Final = 3  # on one page
 _WORD: Final = re.compile(r"\w+")
 
 
@@ -56,13 +59,15 @@ class PdfFile:
         """Return the text and the remarks of a page, counted from 1; those of the file with it."""
         found: list[Finding] = list(self._remarks()) if number == 1 else []
         try:
-            text, remark = self._page(number)
+            text, remarks = self._page(number)
         except (pypdfium2.PdfiumError, MemoryError):
-            text, remark = "", BROKEN_PAGE
+            text, remarks = "", [BROKEN_PAGE]
         if len(text) > PAGE_CHARS_MAX:
-            remark = Remark(f"only {PAGE_CHARS_MAX} characters are read", "print it on more pages")
+            why = f"only {PAGE_CHARS_MAX} characters are read"
+            remarks.append(Remark(why, "print it on more pages"))
         found += [TextSection(piece, number) for piece in pieces_of(clean(text[:PAGE_CHARS_MAX]))]
-        return found + ([remark._replace(page=number)] if remark else [])
+        # A book of mathematics has such signs on most pages, so that is said of the whole file.
+        return found + [one if one is _SIGNS else one._replace(page=number) for one in remarks]
 
     def _remarks(self) -> Iterator[Remark]:
         if self._pdf.get_formtype() == raw.FORMTYPE_XFA_FULL:
@@ -74,7 +79,7 @@ class PdfFile:
             why = f"the files attached to it are not read ({clean(names)[:200]})"
             yield Remark(why, "save them as files of their own")
 
-    def _page(self, number: int) -> tuple[str, Remark | None]:
+    def _page(self, number: int) -> tuple[str, list[Remark]]:
         page = self._pdf[number - 1]
         try:
             letters = page.get_textpage()
@@ -84,11 +89,13 @@ class PdfFile:
                 page = self._pdf[number - 1]
                 letters = page.get_textpage()
             text = text_of(letters)
-            doubt = doubt_about(letters, text)
-            remark = None
+            unknown = unknown_in(letters, text)
+            doubt = _GARBLED if is_garbled(text, unknown) else ""
+            remark = _SIGNS if unknown >= _SIGNS_MIN else None
             if doubt or (len(text) < _FEW_CHARS and _is_picture(page, has_text=bool(text.strip()))):
                 text, remark = self._recognise(page, text, doubt)
-            return "\n".join([text, *notes]), remark
+            lines = [text, *(one for one in notes if isinstance(one, str))]
+            return "\n".join(lines), [one for one in (remark, *notes) if isinstance(one, Remark)]
         finally:
             page.close()
 

@@ -3,6 +3,7 @@
 import re
 import sys
 import unicodedata
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ _LIGATURES: Final = re.compile("[\ufb00-\ufdff\ufe70-\ufefc\u2e80-\u2fdf]+")  # 
 _LEADER: Final = re.compile(r"(?:\. ?){5,}")  # of a table of contents: a token for each dot
 _HYPHEN: Final = re.compile(r"\ufffe(?=[A-ZÄÖÜ0-9])")  # at the end of a line, in "Baden-Baden"
 _NO_LETTER: Final = re.compile("[\0-\x08\x0e-\x1f\ue000-\uf8ff\ufffd]")
+_OF_FORMULAS: Final = re.compile("[\0-\x08\x0e-\x1f\u2200-\u22ff]")
 _HYPHEN_CODE: Final = 2
 _SAMPLES: Final = 48
 _UNKNOWN_SHARE: Final = 0.15  # formulas have up to 0.06 of such signs
@@ -91,15 +93,18 @@ def _false_blanks(letters: Any, text: str, start: int, end: int) -> list[int]:
     return [at for at in blanks if raw.FPDFText_IsGenerated(letters, at) == 1]
 
 
-def doubt_about(letters: Any, text: str) -> str:
-    """Return why the text of a page may be wrong, or nothing."""
-    count = letters.count_chars()
-    places = range(0, count, max(1, count // _SAMPLES))
-    unknown = sum(raw.FPDFText_HasUnicodeMapError(letters, at) == 1 for at in places)
-    if unknown > _UNKNOWN_SHARE * len(places) / 2:  # the sample is small, so count all
-        unknown = sum(raw.FPDFText_HasUnicodeMapError(letters, at) == 1 for at in range(count))
-    else:
-        unknown = 0
-    if max(unknown, len(_NO_LETTER.findall(text))) > _UNKNOWN_SHARE * count:
-        return "a font does not say which letters it draws, so the text may be wrong"
-    return ""
+def unknown_in(letters: Any, text: str) -> int:
+    """Return the number of signs on a page for which their font names no letter.
+
+    To ask for each costs as much as the page, so a sample or a sign of a formula must call for it.
+    """
+    count, is_unknown = letters.count_chars(), partial(raw.FPDFText_HasUnicodeMapError, letters.raw)
+    sample = range(0, count, max(1, count // _SAMPLES))
+    if not (_OF_FORMULAS.search(text) or 1 in map(is_unknown, sample)):
+        return 0
+    return list(map(is_unknown, range(count))).count(1)
+
+
+def is_garbled(text: str, unknown: int) -> bool:
+    """Return whether so many signs are no known letters that the words of a page are in doubt."""
+    return max(unknown, len(_NO_LETTER.findall(text))) > _UNKNOWN_SHARE * len(text)

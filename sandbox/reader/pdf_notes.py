@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from pypdfium2 import raw
 
-from sandbox.reader.outline import one_line
+from sandbox.reader.outline import Remark, one_line
 
 _LABEL_POINTS: Final = 250  # how far a label may reach from its field
 _SILENT: Final = (raw.FPDF_ANNOT_LINK, raw.FPDF_ANNOT_POPUP)  # a popup repeats its parent
@@ -17,15 +17,15 @@ _TICKED: Final = (raw.FPDF_FORMFIELD_CHECKBOX, raw.FPDF_FORMFIELD_RADIOBUTTON)
 Box = tuple[float, float, float, float]  # left, bottom, right, top
 
 
-def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str]:
-    """Yield a line for each filled field, with its label, and for each note."""
+def notes_on(page: Any, letters: Any, form: Any) -> Iterator[str | Remark]:
+    """Yield a line for each filled field and each note, and a remark for an attached file."""
     with _annotations(page) as annotations:
         fields = [_box_of(one) for kind, one in annotations if kind == raw.FPDF_ANNOT_WIDGET]
         for kind, one in annotations:
             if kind == raw.FPDF_ANNOT_WIDGET:
                 yield from _field(one, form, partial(_label, letters, _box_of(one), fields))
             elif kind == raw.FPDF_ANNOT_FILEATTACHMENT:
-                yield f"Attached file, not read: {_entry(one, b'Contents')}"
+                yield Remark("a file attached to it is not read", "save it as a file of its own")
             elif text := _entry(one, b"Contents"):
                 label = _label(letters, _box_of(one), []) if kind in _DRAWN else ""
                 yield f"{label or 'Note'}: {text}"

@@ -192,7 +192,7 @@ def _add(remarks: list[Remark], new: Remark) -> None:
     new = new._replace(last_page=new.last_page or new.page)
     if remarks and remarks[-1][:2] == new[:2] and 0 <= new.page - remarks[-1].last_page <= 1:
         remarks[-1] = remarks[-1]._replace(last_page=new.last_page)
-    else:
+    elif new not in remarks:
         remarks.append(new)
 
 

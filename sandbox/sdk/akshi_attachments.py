@@ -126,7 +126,7 @@ def _read(part: Json, room: int, *, is_new: bool) -> _File:
                 akshi.task.progress(f"reading {file.name}")
             document = akshi.files.text(part, after=after)
             whole.sections.extend(document.sections)
-            file.notes += map(str, document.notes)
+            file.notes = list(dict.fromkeys([*file.notes, *map(str, document.notes)]))
             after, calls = document.next, calls + 1
             chars += sum(len(one.text) for one in document.sections)
         file.is_cut = after is not None

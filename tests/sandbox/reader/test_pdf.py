@@ -155,6 +155,18 @@ def test_a_font_without_letters_is_named() -> None:
     assert why.startswith("a font does not say which letters it draws")
 
 
+def test_unknown_signs_are_named_once_and_an_attached_file_at_its_page() -> None:
+    font = b"<</Type/Font/Subtype/Type1/BaseFont/Helvetica/Encoding<</Differences[1/odd]>>>>"
+    page = line(b"The sum of the angles is always a\1 + b\1 + c\1 in this case")
+    assert read(pdf(page, page, font=font), "a.pdf")[1] == [
+        (0, 0, "some signs, as in formulas, may be wrong")
+    ]
+    clip = b"<</Subtype/FileAttachment/Rect[0 0 9 9]>>"
+    assert read(pdf(line(b"tea"), notes=clip), "a.pdf")[1] == [
+        (1, 1, "a file attached to it is not read")
+    ]
+
+
 @pytest.mark.parametrize("algorithm", ["RC4-128", "AES-128", "AES-256"])
 def test_a_pdf_is_read_unless_it_needs_a_password(algorithm) -> None:
     for password, found in [("", (["12 crowns"], [])), ("x", ([], [(0, 0, "it is encrypted")]))]:
