@@ -220,12 +220,16 @@ class WorkspaceService:
             async with trio.open_nursery() as nursery:
                 for place in moved:
                     self._sizes.forget(place)
-                    log.info("workspace.removed", agent=place.parent.name, id=place.name, why=why)
-                    nursery.start_soon(self.end_program, place)
+                    nursery.start_soon(self._end, place, why)
             for gone in moved.values():
                 await _erase(gone)
         finally:
             self._busy.difference_update(moved.values())
+
+    async def _end(self, place: Path, why: str) -> None:
+        if self.received is not None:  # a stopped node has no log, and no programs
+            log.info("workspace.removed", agent=place.parent.name, id=place.name, why=why)
+            await self.end_program(place)
 
     def _places(self, agent: str | None) -> list[Path]:
         places = self.store.places(agent)

@@ -14,6 +14,7 @@ from sandbox.agents.labelling import LabelTracker
 from sandbox.errors import PortRefused
 from sandbox.rules.labels import CLEAN, Label, LabelRules
 from tests.coding import git, repository, state_of
+from tests.promises.world import node
 from tests.sandbox.fakes import task
 
 
@@ -161,3 +162,12 @@ async def test_what_one_task_has_read_joins_the_next_one_in_its_workspace(server
     async with server.open("other") as workspace:
         workspace.keep_label(None)  # as a task without a label does
     assert (await label_after(CLEAN, "other")).private
+
+
+def test_the_commands_work_while_the_node_is_stopped(tmp_path):
+    stopped = node(tmp_path, "server")
+    place = stopped.home / "workspaces" / "removed-agent" / ("ab" * 10)
+    (place / "project").mkdir(parents=True)
+    assert stopped.must("workspace", "list").out.startswith("abababab  removed-agent")
+    (removed,) = stopped.must("workspace", "remove", "abab", "--json").objects
+    assert (removed["id"], place.exists()) == (place.name, False)
