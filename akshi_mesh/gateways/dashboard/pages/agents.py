@@ -114,7 +114,7 @@ async def agent(view: View) -> Response:
         picture=_picture(calls),
         rights=_rights(caps, info),
         repository=caps.workspace,
-        workspaces=await workspaces_of(view, name),
+        workspaces=await workspaces_of(view, name) if caps.workspace else [],
         log=[
             (time.strftime("%H:%M:%S", time.localtime(line.at_ms / 1_000)), _text_of(line))
             for line in log
