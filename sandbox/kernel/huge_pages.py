@@ -1,33 +1,45 @@
-"""Keep a file in memory in huge pages.
+"""Move memory into huge pages, as far as the kernel can and has some.
 
 The kernel maps, copies and unmaps neighbouring parts of a huge page in one step. With small pages,
-that work is a fifth of a fork's cost. Source: MADV_COLLAPSE in madvise(2), since Linux 6.1.
+that work is a quarter of a fork's cost. Source: MADV_COLLAPSE in madvise(2), since Linux 6.1.
 """
 
 import contextlib
-import mmap
 import os
+from pathlib import Path
 from typing import Final
 
-from sandbox.kernel import libc
+from sandbox.kernel import libc, seccomp
 
 HUGE_BYTES: Final = 2 << 20
 _MADV_COLLAPSE: Final = 25
-_MAP_FIXED: Final = 0x10
-_NUMBERS: Final = {"x86_64": (9, 28, 11), "aarch64": (222, 233, 215)}  # mmap, madvise, munmap
+_PROT_NONE, _PROT_READ = 0, 1
+_MAP_PRIVATE, _MAP_FIXED, _MAP_ANONYMOUS = 0x2, 0x10, 0x20
 
 
-def gather(descriptor: int) -> None:
-    """Move the content of a memfd into huge pages, as far as the kernel can and has some."""
-    if (numbers := _NUMBERS.get(os.uname().machine)) is None:
-        return
-    map_, advise, unmap = numbers
-    size = os.fstat(descriptor).st_size // HUGE_BYTES * HUGE_BYTES
+def gather_file(of: seccomp.Table, descriptor: int) -> None:
+    """Move the content of a memfd. Its mapping for this must begin with a huge page."""
+    size, map_ = os.fstat(descriptor).st_size, of.numbers["mmap"]
     with contextlib.suppress(OSError):
-        room = libc.syscall(map_, 0, size + HUGE_BYTES, 0, mmap.MAP_PRIVATE | mmap.MAP_ANON, -1, 0)
+        room = libc.syscall(
+            map_, 0, size + HUGE_BYTES, _PROT_NONE, _MAP_PRIVATE | _MAP_ANONYMOUS, -1, 0
+        )
         try:
-            at, flags = room + -room % HUGE_BYTES, mmap.MAP_PRIVATE | _MAP_FIXED
-            libc.syscall(map_, at, size, mmap.PROT_READ, flags, descriptor, 0)
-            libc.syscall(advise, at, size, _MADV_COLLAPSE)
+            at = room + -room % HUGE_BYTES
+            libc.syscall(map_, at, size, _PROT_READ, _MAP_PRIVATE | _MAP_FIXED, descriptor, 0)
+            _gather(of, at, at + size)
         finally:
-            libc.syscall(unmap, room, size + HUGE_BYTES)
+            libc.syscall(of.numbers["munmap"], room, size + HUGE_BYTES)
+
+
+def gather_heap(of: seccomp.Table) -> None:
+    """Move the heap of this process."""
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/self/maps").read_bytes().splitlines():
+            if line.endswith(b"[heap]"):
+                start, end = line.split()[0].split(b"-")
+                _gather(of, int(start, 16), int(end, 16))
+
+
+def _gather(of: seccomp.Table, start: int, end: int) -> None:
+    libc.syscall(of.numbers["madvise"], start, end - start, _MADV_COLLAPSE)

@@ -4,7 +4,7 @@ Its machine code and the first state of its memory are one sealed file. Workers 
 component and the file; each task gets its own private copy of the pages that it changes.
 """
 
-import hashlib
+import importlib
 import os
 from collections.abc import Callable
 from functools import cached_property
@@ -14,7 +14,7 @@ from typing import Final
 from wasmtime import component
 
 from sandbox.hostcall import Answer, AttemptLimits, Call, Frame, GuestReturned, Run
-from sandbox.kernel import huge_pages, libc
+from sandbox.kernel import huge_pages, libc, seccomp
 from sandbox.worker import confine, contract, settings
 from sandbox.worker.channel import Channel
 from sandbox.worker.guest import Guest, WasmEngine
@@ -25,6 +25,8 @@ RUNTIME_SHA256: Final = "00ced0e8ac2014ae7df861289319f090e7e23a047b165a6304b0572
 
 def jail_for_compiling(wasm: bytes) -> confine.Jail:
     """Allow threads for our own runtime, and for no other bytes."""
+    import hashlib  # not in the zygote: each fork would have the 15 mappings of OpenSSL
+
     is_ours = hashlib.sha256(wasm).hexdigest() == RUNTIME_SHA256
     return confine.Jail.THREADS if is_ours else confine.Jail.WORKER
 
@@ -44,6 +46,7 @@ class PythonRuntime:
 
     def compiler(self, threads: int) -> Callable[[bytes], bytes]:
         """Return the function that compiles a runtime; call this in the child, before its jail."""
+        importlib.import_module("hashlib")  # for `jail_for_compiling`, while files can be read
         os.environ["RAYON_NUM_THREADS"] = str(threads)
         alone, together = self.engine, WasmEngine(shares_memory=True, has_threads=True)
 
@@ -62,7 +65,8 @@ class PythonRuntime:
         facts = os.fstat(code)
         if self._file == (facts.st_dev, facts.st_ino):
             return
-        huge_pages.gather(code)
+        if (calls := seccomp.table()) is not None:
+            huge_pages.gather_file(calls, code)
         engine, before = self.engine.engine, _descriptors()
         if libc.LINUX:
             path = f"/proc/self/fd/{code}"
@@ -71,6 +75,8 @@ class PythonRuntime:
             data = os.pread(code, facts.st_size, 0)
             loaded = component.Component.deserialize(engine, data)
         contract.check(loaded, engine)
+        if calls is not None:
+            huge_pages.gather_heap(calls)
         self._loaded = loaded
         self.descriptors = frozenset(_descriptors() - before)
         self._file = facts.st_dev, facts.st_ino

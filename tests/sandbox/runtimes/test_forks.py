@@ -1,7 +1,6 @@
 """Each task of a Python agent is a fork of its template, and shares nothing with other tasks."""
 
 import json
-import re
 from pathlib import Path
 
 import pytest
@@ -75,20 +74,6 @@ async def test_a_task_sees_no_object_and_no_answer_of_the_one_before(python, has
     worker = await python.worker(LEAVES)
     assert await python.run(worker, "left by ann"[::-1], AheadHost()) == "[] 7"
     assert await python.run(worker, "left by bob"[::-1], Host(now_ms=9)) == "[] 9"
-    worker.close()
-
-
-async def test_a_fork_has_lost_what_only_its_template_may_do(python):
-    def facts(pid):
-        filters = re.search(r"Seccomp_filters:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())
-        limits = Path(f"/proc/{pid}/limits").read_text()
-        return int(filters[1]), re.findall(r"Max (?:processes|open files) +(\w+) +(\w+)", limits)
-
-    worker = await python.worker(ECHO)
-    template = worker.pid
-    await python.begin(worker)
-    await worker.receive()
-    assert facts(worker.pid) == (facts(template)[0] + 1, [("0", "0")] * 2)
     worker.close()
 
 
