@@ -43,11 +43,6 @@ SHORT_TASKS = 50
 ECHO_TURNS = 8  # of `SHORT_TASKS` for each of the two agents
 
 
-class _Many(NamedTuple):
-    seconds: float
-    peak_mb: float
-
-
 class _Waiting(NamedTuple):
     """The node of the agent while many tasks wait for a reply."""
 
@@ -141,12 +136,18 @@ class Rig:
             ),
         )
 
-    def _many(self, agent: str, count: int) -> _Many:
-        self.client.ask(f"there/{agent}", "wait 0")
+    def peak_mb(self, agent: str, count: int) -> float:
+        """Return the memory for tasks that come at once. To read it takes a good part of a core."""
         with _peak_mb(self._pid) as samples:
-            began_s = time.perf_counter()
-            self._send_all(agent, WAIT, int(count * self.scale), until="TASK_STATE_COMPLETED")
-            return _Many(time.perf_counter() - began_s, max(samples))
+            self._many(agent, count)
+        return max(samples)
+
+    def _many(self, agent: str, count: int) -> float:
+        """Return the seconds for `count` tasks that come at once."""
+        self.client.ask(f"there/{agent}", "wait 0")
+        began_s = time.perf_counter()
+        self._send_all(agent, WAIT, int(count * self.scale), until="TASK_STATE_COMPLETED")
+        return time.perf_counter() - began_s
 
     def _of_others(self, name: str, count: int) -> float:
         """Return the seconds in which the SDK `name` does `count` tasks that come at once."""
@@ -185,15 +186,13 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
     """Return the figures of real work. Those of DBOS have no goal; they are there to compare."""
 
     def many(agent: str, count: int) -> Callable[[], Sample]:
-        return lambda: Sample(
-            yardstick=rig.of_others("a2a", count), value=rig.many(agent, count).seconds
-        )
+        return lambda: Sample(yardstick=rig.of_others("a2a", count), value=rig.many(agent, count))
 
     def dbos(count: int) -> Callable[[], Sample]:
         return lambda: Sample(rig.of_others("dbos", count), rig.of_others("a2a", count))
 
     def beside_dbos() -> Sample:
-        return Sample(yardstick=rig.of_others("dbos", 1_000), value=rig.many("prompter", 1_000)[0])
+        return Sample(yardstick=rig.of_others("dbos", 1_000), value=rig.many("prompter", 1_000))
 
     def questions() -> Sample:
         return Sample(rig.questions_cpu_s(150, 1), rig.questions_cpu_s(15, 3))
@@ -217,7 +216,7 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
         Promise("tasks_1000", "s", 3, 2.5, many("prompter", 1_000)),
         Promise("tasks_1000_dbos", "s", NO_GOAL, NO_GOAL, dbos(1_000)),
         Promise("tasks_1000_vs_dbos", "s", 0.85, 0.5, beside_dbos),
-        Promise("tasks_1000_mb", "MB", 1_500, 500, lambda: Sample(rig.many("prompter", 1_000)[1])),
+        Promise("tasks_1000_mb", "MB", 1_500, 500, lambda: Sample(rig.peak_mb("prompter", 1_000))),
         Promise("native_tasks_200", "s", 2.5, 1.3, many("native_prompter", 200)),
         Promise("gathered_10", "s", 1.5, 1.1, gathered("gatherer")),
         Promise("native_gathered_10", "s", 1.5, 1.1, gathered("native_gatherer")),
