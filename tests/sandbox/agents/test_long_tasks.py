@@ -170,17 +170,24 @@ async def test_a_guest_that_is_ahead_of_a_refusal_does_nothing(
     autojump_clock, nursery, monkeypatch, what
 ):
     def labelled(call, answer):
-        if call.number == 3 and what == "stop":
+        if call.number == 8 and what == "stop":
             world.supervisor.agent(call.task.agent).stop("by its owner")
-        elif call.number == 3:
+        elif call.number == 8:
             return Fault(FaultCode.UNKNOWN, "its label cannot be stored")
         return answer
 
-    world = await parked_after(nursery, draws)
+    async def guest(process, _number):
+        await draws(process, 9)
+        return "".join([await process.call("task.progress", text) for text in texts])
+
+    texts = ["stored"]
+    world = await World(nursery, guest).begin()
+    await world.run(1)
+    texts.append("new")
     monkeypatch.setattr("sandbox.agents.open_call.OpenHostCall.labelled", labelled)
     (outcome,), _ = await world.run(1)
     assert outcome.code == {"label": "unknown", "stop": "agent-stopped"}[what]
-    assert world.node.state.progress == []
+    assert world.node.state.progress == ["stored"]
 
 
 def test_few_large_answers_are_sent_ahead():
