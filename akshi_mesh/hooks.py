@@ -60,6 +60,15 @@ class KeepSecret(Protocol):
     ) -> None: ...
 
 
+class Encoder(Protocol):
+    """The model of [embeddings]. Its `name` changes with its files, behind a `#`."""
+
+    name: str
+
+    def vectors(self, texts: Sequence[str]) -> list[list[float]]:
+        """Return a vector for each text. Blocks."""
+
+
 async def _ask_nobody(_peer: bytes) -> None:
     """Do nothing: the node has no directory."""
 
@@ -135,8 +144,10 @@ class NodeHooks:
     def __init__(self) -> None:
         # The schedule of each agent; `str` gives its rule.
         self.schedules: Hook[[], Mapping[str, object]] = Hook(dict)
-        # The names of the routes to models.
+        # The names of the routes to models; the model of [embeddings]; the one that agents get.
         self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
+        self.encoder: Hook[[], Encoder | None] = Hook(lambda: None)
+        self.vector_model: Hook[[], str] = Hook(str)
         # True if payments are stopped, and what each agent has spent.
         self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
         # The budget of a program with a token, such as `client.editor`.
@@ -153,7 +164,8 @@ class NodeHooks:
         self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
         # Deletes the workspace of the conversation with this key; False if a task works in it.
         self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook(_has_no_workspace)
-        # The state of each agent of this node.
+        # How far an agent has read its documents, if it has any; the state of each agent.
+        self.reading: Hook[[str], str] = Hook(lambda _agent: "")
         self.agent_infos: Hook[[], Sequence[AgentInfo]] = Hook()
         # Whether an agent with this name was installed here, and is not purged.
         self.has_agent_records: Hook[[str], bool] = Hook()

@@ -112,6 +112,7 @@ class NodeContext(ABC):
         self.listening: list[Run] = []  # services that begin when the node listens for peers
         self.gateways: list[Run] = []  # services that get the API as their argument
         self.observers: list[LinkObserver] = []  # services that send messages when links change
+        self.agent_added: list[Callable[[str], None]] = []  # or changed; called with its name
         self.agent_stopped: list[Callable[[str], None]] = []  # called with its name
         self.client_removed: list[Callable[[str], None]] = []  # called with its name
         # Called with the other node and the id of a task whose texts are deleted.

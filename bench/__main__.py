@@ -16,7 +16,7 @@ from functools import partial
 
 from akshi_mesh.config.model import TelemetryConfig
 from akshi_mesh.process.logs import configure_logs
-from bench import distance, fleet, mailboxes, pools, real_work, scale, steady, table
+from bench import distance, documents, fleet, mailboxes, pools, real_work, scale, steady, table
 from bench.figure import NO_GOAL, Promise, as_json
 from bench.peers import contest
 from bench.promises import PROMISES
@@ -50,6 +50,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 *pools.promises(options.long),
                 *scale.promises(options.long),
                 *mailboxes.promises(options.long),
+                *documents.promises(options.long),
             )
         wanted = set(options.only or [promise.key for promise in promises])
         if unknown := wanted - {promise.key for promise in promises}:

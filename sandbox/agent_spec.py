@@ -400,6 +400,11 @@ class AgentSpec:
         return self.has_workers or self.workers > 1 or self.has_old_defaults
 
     @property
+    def takes_turns(self) -> bool:
+        """Return whether only one task at a time uses the agent's database and journal."""
+        return not self.keeps_slots and self.builtin != "documents"  # its questions only read
+
+    @property
     def has_old_defaults(self) -> bool:
         """Return whether the agent has the defaults of release 0.1."""
         return self.defaults == OLD_DEFAULTS

@@ -4,7 +4,7 @@ Ids are lower-case hex. Fields that end in `_ms` are milliseconds since 1970 UTC
 in `_s` are seconds.
 """
 
-from typing import Literal, TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.readiness import Lack
 
@@ -59,6 +59,7 @@ class AgentInfo(TypedDict):
     an import of a Python agent that makes a host call: each task repeats the imports from there on.
     `defaults` is the release whose defaults the agent has, such as "0.1". An agent that `lacks`
     something runs, but takes no task of a pool. `failed_in_row` counts its last tasks that failed.
+    `reading` says how far an agent for documents has read its folders.
     """
 
     name: str
@@ -90,6 +91,7 @@ class AgentInfo(TypedDict):
     defaults: str
     lacks: list[Lack]
     failed_in_row: int
+    reading: NotRequired[str]
 
 
 class JournalInfo(TypedDict):

@@ -698,7 +698,9 @@ class WorkerSession(Generic[CallerT]):
             )
 
     async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
-        await self.worker.send(Run(limits, task_json(self.attempt.task)))
+        task, context = self.attempt.task, self.attempt.agent_context
+        by_owner = bool(context.spec.builtin) and task.sender == context.host_context.me
+        await self.worker.send(Run(limits, task_json(task, by_owner=by_owner and not task.chain)))
         frame = await self.worker.receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
@@ -846,10 +848,14 @@ def _completed(text: str) -> Outcome:
         return AttemptFailed("invalid-result", malformed.why)
 
 
-def task_json(task: TaskRun) -> str:
-    """Return the argument for the guest's `run`. The message is JSON already."""
+def task_json(task: TaskRun, *, by_owner: bool = False) -> str:
+    """Return the argument for the guest's `run`. The message is JSON already.
+
+    `by_owner` tells one of the node's own agents that the node or its owner has sent the task.
+    """
     sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
     head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
+    head += ',"by_owner":true' * by_owner
     return f'{{{head},"message":{task.message_json}}}'
 
 

@@ -20,7 +20,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from sandbox.capabilities.filesystem import FilePiece, GuestPath
+from sandbox.capabilities.filesystem import UNREADABLE, FilePiece, GuestPath
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.rules.secrets import Mask
@@ -29,6 +29,7 @@ FILE_BYTES_MAX = 1 << 20
 ANSWER_BYTES_MAX = 1 << 20
 ENTRIES_SCANNED_MAX = 100_000  # names in one directory: about 100 ms in a thread
 
+_KINDS = {stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}
 _OPENAT2 = 437  # the same number on x86_64 and aarch64
 _RESOLVE = 0x01 | 0x02 | 0x04 | 0x08  # NO_XDEV, NO_MAGICLINKS, NO_SYMLINKS, BENEATH
 _PLACE = getattr(os, "O_PATH", 0) | os.O_CLOEXEC
@@ -100,6 +101,8 @@ class Mount:
     def list_files(self, path: GuestPath, *, after: str, limit: int) -> str:
         """Return files and directories after the name `after`, sorted by name, as JSON.
 
+        With UNREADABLE before `after`, it also returns the names that a guest cannot read.
+
         Raises:
             ActFailed: no such directory, or one with more than ENTRIES_SCANNED_MAX entries.
         """
@@ -110,11 +113,11 @@ class Mount:
             try:
                 names = self._names(directory, _real(place), path, after)
                 # One more than requested tells whether there is another page.
-                page = heapq.nsmallest(limit + 1, names)
+                page = heapq.nsmallest(limit + 1, names, key=_as_text)
                 files = [_describe(name, directory) for name in page[:limit]]
             finally:
                 os.close(directory)
-        following = page[limit - 1] if len(page) > limit else None
+        following = _as_text(page[limit - 1]) if len(page) > limit else None
         return guest_json.write(
             {"files": [file for file in files if file is not None], "next": following}
         )
@@ -163,6 +166,7 @@ class Mount:
     def _names(self, directory: int, real: str, path: GuestPath, after: str) -> list[str]:
         """Return the names after `after` of files and directories that the agent may see."""
         names: list[str] = []
+        wants_all, after = after.startswith(UNREADABLE), after.removeprefix(UNREADABLE)
         with os.scandir(directory) as entries:
             for scanned, entry in enumerate(entries, start=1):
                 if scanned > ENTRIES_SCANNED_MAX:
@@ -172,8 +176,9 @@ class Mount:
                 if entry.is_dir(follow_symlinks=False):
                     is_ours = f"{real}/{entry.name}" not in self.hidden
                 else:
-                    is_ours = entry.is_file(follow_symlinks=False)
-                if is_ours and entry.name > after and _is_text(entry.name):
+                    is_ours = wants_all or entry.is_file(follow_symlinks=False)
+                name = _as_text(entry.name)
+                if is_ours and name > after and (wants_all or name == entry.name):
                     names.append(entry.name)
         return names
 
@@ -216,14 +221,16 @@ def _describe(name: str, directory: int) -> dict[str, object] | None:
         found = os.stat(name, dir_fd=directory, follow_symlinks=False)
     except FileNotFoundError:
         return None
-    if stat.S_ISDIR(found.st_mode):
-        return {"name": name, "kind": "directory", "bytes": 0}
+    if name != _as_text(name):
+        return {"name": _as_text(name), "kind": "misnamed", "bytes": 0}
+    if not stat.S_ISREG(found.st_mode):
+        return {"name": name, "kind": _KINDS.get(stat.S_IFMT(found.st_mode), "special"), "bytes": 0}
     return {"name": name, "kind": "file", **_measures(found)}
 
 
-def _is_text(name: str) -> bool:
-    """Return whether the name is valid UTF-8, so that a guest can use it."""
-    return name.isprintable() or not any("\ud800" <= character <= "\udfff" for character in name)
+def _as_text(name: str) -> str:
+    """Return a name with escapes for the bytes that are not UTF-8; a guest cannot open that."""
+    return name if name.isprintable() else os.fsencode(name).decode(errors="backslashreplace")
 
 
 @contextmanager

@@ -68,7 +68,7 @@ def slots_of(spec: AgentSpec) -> int:
     if spec.workspace and not spec.keeps_slots:
         return CONVERSATIONS_AT_ONCE
     has_data = bool(spec.capabilities & {Capability.DATABASE, Capability.JOURNAL})
-    if spec.keeps_slots or has_data or not spec.is_python:
+    if spec.keeps_slots or (has_data and spec.takes_turns) or not spec.is_python:
         return spec.workers
     return min(WORKERS_MAX, 2 * (os.cpu_count() or 1))
 
@@ -216,7 +216,7 @@ class Seat:
 
     async def take_turn(self) -> None:
         """Wait until no other task uses the agent's database or journal. Raises ActFailed."""
-        if self._spec.keeps_slots:
+        if not self._spec.takes_turns:
             return
         given, context = self._turn.ask(self._id), self._attempt.context
         if not given.is_set():

@@ -1,8 +1,8 @@
 """The agents that come with the node: `builtin = "NAME"` in runtime.toml.
 
 Each is a folder here with an `agent.py`. It runs in the sandbox like any Python agent, and the node
-never imports it. Its code and its libraries are those of the installed package, so they change with
-an upgrade, and nobody approves them.
+never imports it. Its code is that of the installed package, so it changes with an upgrade, and
+nobody approves it.
 """
 
 from collections.abc import Mapping
@@ -24,13 +24,11 @@ class Builtin:
 
     Attributes:
         needs: the capabilities without which it cannot work, each with what it does with it.
-        libraries: packages of pure Python among the node's dependencies, which it imports.
         limits: its defaults for [agents.limits], where they differ from those of other agents.
     """
 
     description: str
     needs: Mapping[Capability, str]
-    libraries: tuple[str, ...] = ()
     limits: tuple[tuple[str, float], ...] = ()
 
 
@@ -40,13 +38,12 @@ BUILTINS: Final[Mapping[str, Builtin]] = {
         {Capability.INFERENCE: "ask your model", Capability.MCP: "use the tools that you add"},
     ),
     "documents": Builtin(
-        "Answers from your text, Markdown and PDF files, and names its sources.",
+        "Answers from your documents, and names its sources.",
         {
             Capability.FILESYSTEM: "read your documents",
             Capability.DATABASE: "keep an index of them",
             Capability.INFERENCE: "show passages to your model",
         },
-        libraries=("pypdf",),
         # It reads for up to ten minutes, and reports its progress only between two pages.
         limits=(("fuel", 10**13), ("wall_clock_s", 300.0), ("database_mb", 2_048)),
     ),

@@ -555,9 +555,13 @@ class filesystem:
 
     @staticmethod
     def list_files(
-        path: str = "", *, after: str = "", limit: int = 1000
+        path: str = "", *, after: str = "", limit: int = 1000, unreadable: bool = False
     ) -> tuple[list[File], str | None]:
-        """Return the files in a directory, and the next `after`, or None at the end."""
+        """Return the files in a directory, and the next `after`, or None at the end.
+
+        With `unreadable`, it also has names of the kinds link, misnamed and special.
+        """
+        after = "//" * unreadable + after
         answer = json.loads(_call(_filesystem.list_files, path, after, limit))
         files = [
             File(one["name"], one["kind"], one["bytes"], one.get("modified_ms", 0))

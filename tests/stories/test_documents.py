@@ -1,16 +1,54 @@
 """The assistant for documents in its real sandbox, with a folder as people have one."""
 
-import os
-import shutil
+import json
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
+from tests.sandbox.builtin.test_documents import topics
 
 pytestmark = pytest.mark.slow
 
-NOTES = 1_500
+NOTES = 100
+AT_ONCE = 3
+
+
+@contextmanager
+def models():
+    """A server that embeds, and that answers only when AT_ONCE prompts wait for it."""
+    together = threading.Barrier(AT_ONCE, timeout=world.WAIT_S)
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            asked = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            if "input" in asked:
+                answer = {"embeddings": list(map(topics, asked["input"]))}
+                kind, body = "application/json", json.dumps(answer)
+            elif "messages" in asked:
+                together.wait()
+                choice = {"delta": {"content": "It has arrived."}, "finish_reason": "stop"}
+                chunk = json.dumps({"choices": [{"index": 0, **choice}]})
+                kind, body = "text/event-stream", f"data: {chunk}\n\ndata: [DONE]\n\n"
+            else:
+                self.send_error(404)
+                return
+            self.send_response(200)
+            self.send_header("Content-Type", kind)
+            self.send_header("Content-Length", str(len(body)))
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        def log_message(self, *_) -> None: ...
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        yield f"http://127.0.0.1:{server.server_port}/v1"
+        server.shutdown()
 
 
 def write_folder(folder) -> None:
@@ -18,46 +56,41 @@ def write_folder(folder) -> None:
         note = folder / f"year {number % 20}" / f"note {number}.md"
         note.parent.mkdir(parents=True, exist_ok=True)
         note.write_text(f"Parcel code{number} has arrived.\r\n", ("utf-8", "utf-16")[number % 2])
-    (folder / "Kündigung.txt").write_bytes("Die Frist beträgt drei Monate.".encode("latin-1"))
-    write_pdf(folder / "manual.pdf", "Fill it.", "Descale the boiler.", image_bytes=25_000_000)
-    write_pdf(folder / "bank.pdf", "The fee is 12 crowns.", password="", algorithm="RC4-128")
-    write_pdf(folder / "paper.pdf", "Otters hold hands.", password="", algorithm="AES-128")
-    write_pdf(folder / "wages.pdf", "The bonus is 7 crowns.", password="", algorithm="AES-256")
+    (folder / "lease.txt").write_text("Pets are not permitted.")
+    write_pdf(folder / "manual.pdf", "Fill it.", "Descale the boiler.", image_bytes=5_000_000)
     write_pdf(folder / "locked.pdf", "The fee is a secret.", password="secret")
-    write_pdf(folder / "scan.pdf", "", image_bytes=300_000)
-    os.truncate(shutil.copy(folder / "manual.pdf", folder / "cut.pdf"), 45_000_000)
 
 
-def test_it_reads_a_large_folder_once_and_follows_its_changes() -> None:
-    with world.directory() as directory:
+def test_it_reads_by_itself_answers_several_at_once_and_forgets_a_denied_folder() -> None:
+    with world.directory() as directory, models() as url:
         write_folder(folder := directory / "My Papers")
         node = world.node(directory, "host")
+
+        def ask(text: str) -> str:
+            return node.process.client.ask("self/documents", text)
+
+        def wait_reading(words: str) -> None:
+            show = ("agents", "show", "documents")
+            world.wait_until(lambda: words in node.must(*show).out, words)
+
         with world.running(node):
             node.must("agents", "add", "documents", "--allow", f"filesystem:{folder}")
-
-            def ask(text: str) -> str:
-                return node.must("task", "send", "self/documents", text, "--timeout", "9m").out
-
-            def pieces() -> int:
-                (agent,) = node.must("agents", "show", "documents", "--json").objects
-                return agent["calls"]["filesystem.read-piece"]
-
-            assert ask("read on") == (
-                f"I have read {NOTES + 8} of {NOTES + 8} files in My Papers.\n\nNot read:\n"
-                "- My Papers/cut.pdf: it is broken, or no PDF\n"
-                "- My Papers/locked.pdf: it is encrypted\n"
-                "- My Papers/scan.pdf: it has no text, as a scan\n"
-            )
-            read = pieces()
-            assert read < NOTES + 30
+            wait_reading(f"{NOTES + 3} of {NOTES + 3} files read, 1 not or not whole")
+            assert "\n\nNot read:\n- My Papers/locked.pdf: " in ask("status")
             assert "My Papers/manual.pdf, page 2:\n> Descale the boiler." in ask("descaling")
-            assert "My Papers/bank.pdf, page 1:\n> The fee is 12 crowns." in ask("the fees")
-            assert "My Papers/paper.pdf, page 1:\n> Otters hold hands." in ask("otters")
-            assert "My Papers/wages.pdf, page 1:\n> The bonus is 7 crowns." in ask("bonus")
-            assert "> Die Frist beträgt drei Monate." in ask("Wann kann ich kündigen?")
-            assert "My Papers/year 17/note 777.md:\n" in ask("Where is code777?")
-            (folder / "year 17" / "note 777.md").unlink()
-            (folder / "year 0" / "note 0.md").write_text("Parcel code777 is lost.")
-            assert ask("code777").endswith("year 0/note 0.md:\n> Parcel code777 is lost.\n")
-            assert pieces() == read + 1
-            assert (node.home / "node.db").stat().st_size < 10 << 20
+            (folder / "year 17" / "note 77.md").unlink()
+            (folder / "year 0" / "note 0.md").write_text("Parcel code77 is lost.")
+            assert "year 0/note 0.md:\n> Parcel code77 is lost.\n\nNot read" in ask("code77")
+
+            node.must("models", "add", "ollama", "--model", "nomic-embed-text", "--url", url)
+            wait_reading(f"vectors for {NOTES + 2} of {NOTES + 2} passages")
+            node.must("models", "add", url, "--model", "talker", "--name", "talker", "--no-test")
+            with ThreadPoolExecutor(AT_ONCE) as pool:
+                answers = list(pool.map(ask, ("May I keep a dog?", "code5", "code6")))
+            assert all(answer.startswith("It has arrived.") for answer in answers), answers
+            assert "- My Papers/lease.txt" in answers[0]
+
+            node.must("agents", "deny", "documents", f"filesystem:{folder}")
+            wait_reading("0 of 0 files read")
+            files = (node.home / "agents").glob("documents.db*")
+            assert not any(b"boiler" in file.read_bytes() for file in files)

@@ -330,6 +330,7 @@ class AgentService(StoppedAgents):
     cleaned: Callable[[str], str]  # removes secrets from a text
     lacks: Callable[[AgentSpec], list[Lack]] = lambda _: []  # what an agent needs and has not
     early_call: Callable[[str], str] = lambda _: ""  # as `WasmRuntime.early_call`
+    reading: Callable[[str], str] = lambda _: ""  # returns how far an agent has read its documents
 
     def __post_init__(self) -> None:
         self._developed: set[str] = set()  # agents that are not in runtime.toml
@@ -559,6 +560,7 @@ class AgentService(StoppedAgents):
             "defaults": spec.defaults or NEW_DEFAULTS,
             "lacks": self.lacks(spec),
             "failed_in_row": usage.failed_in_row,
+            "reading": self.cleaned(self.reading(agent.name)),
         }
 
 

@@ -133,7 +133,8 @@ def _put_route(edit: ConfigEdit, route: Mapping[str, Any], *, default: bool, rep
         edit.set((*ROUTES, names.index(name)), route)
     else:
         raise BadRequest(f"there is a model {name} already; choose another name, or replace it")
-    if default or (before.default_route and name not in names):  # a single one was the default
+    talks = any(one.name == before.default_route and not one.only_embeds for one in before.routes)
+    if default or (talks and name not in names):  # a single one was the default
         edit.set(DEFAULT, name if default else before.default_route)
     edit.check()
 

@@ -57,6 +57,9 @@ def add(
         Text, Option(metavar="VARIABLE", help="Let the node read the key from this variable.")
     ] = None,
     no_key: Annotated[bool, Option(help="Ask for no API key.")] = False,
+    vectors: Annotated[
+        bool, Option(help="Use it to search documents by meaning; most such models say so by name.")
+    ] = False,
     default: Annotated[bool, Option(help="Use it for prompts that name no model.")] = False,
     replace: Annotated[bool, Option(help="Replace the model that has this name.")] = False,
     no_test: Annotated[bool, Option(help="Send no test prompt.")] = False,
@@ -74,6 +77,7 @@ def add(
 
     given = {"price_in": price_in, "price_out": price_out, "max_tokens": max_tokens}
     given |= {"reasoning_effort": effort, "like": like, "num_ctx": num_ctx}
+    given["vectors"] = vectors or None
     settings = {key: value for key, value in given.items() if value is not None}
     flags = (no_key, default, replace, no_test, yes)
     new = questions.NewRoute(provider, model, name, url, key_env, *flags, settings)

@@ -101,6 +101,7 @@ class RouteConfig:
     prompt_cache: bool = True
     omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
     silence_secs: Timeout | None = None
+    vectors: bool | None = None
 
     def __post_init__(self) -> None:
         known = PROVIDERS[self.provider]
@@ -121,6 +122,8 @@ class RouteConfig:
         for key in ("num_ctx", "omit_fields"):
             if getattr(self, key) and known.protocol != "ollama":
                 raise WrongValue(key, why=f'{key!r} is only for the provider "ollama"')
+        if self.vectors and known.protocol == "anthropic":
+            raise WrongValue("vectors", why=f"{self.provider!r} has no model for vectors")
         if self.local and not is_loopback(self.url):
             raise WrongValue("local", why=f"{self.url.host} is not this machine, so not 'local'")
         self._check_prices()
@@ -187,6 +190,7 @@ class RouteConfig:
             max_tokens=self.max_tokens or TOKENS_USUAL,
             pass_through=self.pass_through,
             prompt_cache=self.prompt_cache,
+            vectors=self.vectors,
             is_elastic=self.max_tokens is None,
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,
@@ -255,9 +259,10 @@ class RouterConfig:
 
     @property
     def spec(self) -> RouterSpec:
-        """Return the routes. A single route is the default."""
+        """Return the routes. A single route is the default, also beside those for vectors."""
         routes = tuple(route.spec(self.timeout_secs) for route in self.routes)
-        only = routes[0].name if len(routes) == 1 else None
+        talking = [route for route in routes if not route.only_embeds] or routes
+        only = talking[0].name if len(talking) == 1 else None
         return RouterSpec(routes, self.default_route or only)
 
     @property

@@ -12,6 +12,7 @@ from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.providers import (
     PROVIDERS,
     ProviderName,
+    is_for_vectors,
     plain_name,
     provider_at,
     thinks,
@@ -49,9 +50,14 @@ async def propose(
         UsageError, MalformedInput: there is no such provider, or its address is not valid.
     """
     provider, url, is_service = _place(given, given_url)
+    is_unnamed = not name
     name = name or ("" if "/" in given or ":" in given else provider) or provider_at(url)
     name = name or ("local" if is_loopback(url) else url.host[:58].replace(":", "-"))
     model = plain_name(provider, model or "")
+    if is_for_vectors(model) and provider != "anthropic":
+        settings = {"vectors": True, **settings}
+    if is_unnamed and name in names and settings.get("vectors"):  # beside the model that talks
+        name = f"{name[:56]}-vectors"
     route = {"name": name, "provider": provider, "model": model, "base_url": str(url)}
     found: dict[str, Any] = {}
     has_price = False

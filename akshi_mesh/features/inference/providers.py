@@ -60,6 +60,7 @@ _MODELS: Final[Mapping[str, tuple[re.Pattern[str], Dialect]]] = {
     "openai": (re.compile(r"gpt-([5-9]|[12][0-9])|o[1-9](-|$)"), "openai"),
     "anthropic": (re.compile("claude-"), "anthropic"),
 }
+_EMBEDS: Final = re.compile(r"embed|minilm|mpnet|(^|[/-])(bge|e5|gte)-")
 _THINKS: Final = re.compile(
     r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
 )
@@ -84,7 +85,7 @@ def plain_name(provider: str, model: str) -> str:
 
 def is_for_vectors(model: str) -> bool:
     """Return True if the name of a model says that it only embeds texts."""
-    return "embed" in model.lower()
+    return _EMBEDS.search(model.lower()) is not None
 
 
 def thinks(model: str) -> bool:

@@ -148,6 +148,8 @@ def _tell(session: Session, added: AddedRoute) -> None:
         )
     result = {**route, "file": added.file, "test": asdict(test) if test else None}
     session.answer(result, text=lines)
+    if route.get("vectors"):
+        output.note("agents for documents send it all their text, to search by meaning")
     if added.budget and not added.askers:
         output.note(
             f"an agent needs a budget to ask it: `agents add` takes --budget {added.budget}"

@@ -24,6 +24,7 @@ import structlog
 import trio
 
 from akshi_mesh.features.inference.config import RouteProfile
+from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
 from akshi_mesh.features.inference.exchange import PLAIN, Exchange, Inquiry
 from akshi_mesh.features.inference.limits import lower_limit, route_for
 from akshi_mesh.features.inference.passing import may_take_prompt, passed_to, wants_marks
@@ -163,6 +164,7 @@ class Router:
     ) -> None:
         self.side = side or SideProcess()
         self.states: dict[str, RouteState] = {}
+        self.encoder: EncoderRoute | None = None
         self._secrets = secrets
         # By agent and route, so that the refused prompts of one agent block no other agent.
         self._unavailable_until: dict[tuple[str, str], float] = {}
@@ -208,6 +210,18 @@ class Router:
         until_s = self._unavailable_until.get((agent, name), -math.inf)
         return until_s > trio.current_time() and self._breakers[agent, name].has_failed
 
+    @property
+    def vector_model(self) -> str:
+        """The model that a prompt for `vectors` gets, or an empty text."""
+        if (spec := self._for_vectors()) is not None:
+            return spec.model
+        return self.encoder.route.model if self.encoder else ""
+
+    def _for_vectors(self) -> RouteSpec | None:
+        if VECTORS in self.states:
+            return self.states[VECTORS].spec
+        return next((one.spec for one in self.states.values() if one.spec.gives_vectors), None)
+
     def route(self, agent: str, prompt: Prompt) -> Route:
         """Return the route for the prompt, or raise ActFailed if there is none.
 
@@ -217,6 +231,11 @@ class Router:
         if prompt.model is None and profile is not None:
             return self._chosen(agent, profile, prompt)
         name = prompt.model or self._default
+        if prompt.embed and name in (VECTORS, None):
+            if (for_vectors := self._for_vectors()) is not None:
+                name = for_vectors.name
+            elif self.encoder is not None:
+                return self.encoder.route
         if name is None and self.states:
             why = "the prompt names no model, and [router] has no default_route"
             raise ActFailed(FaultCode.UNAVAILABLE, why)
@@ -266,6 +285,8 @@ class Router:
         Raises:
             ActFailed: with `unknown` if the provider may charge for the request.
         """
+        if self.encoder is not None and route == self.encoder.route:
+            return await self.encoder.answer(prompt)
         state = self.states[route.name]
         texts = await in_thread_if(lambda: prompt.texts, is_long=prompt.is_long)
         if route.is_passed and (passed := passed_to(state.spec, prompt)):

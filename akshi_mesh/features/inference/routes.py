@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from akshi_mesh.features.inference.providers import CONCURRENCY_DEFAULT, Dialect
+from akshi_mesh.features.inference.providers import CONCURRENCY_DEFAULT, Dialect, is_for_vectors
 from sandbox.capabilities.inference import Price
 from sandbox.models.provider_requests import Provider
 from sandbox.rules.endpoint import Url
@@ -39,6 +39,7 @@ class RouteSpec:
         is_elastic: the owner has set no `max_tokens`, so that is only the usual limit.
         extra_body: fields for each request, as a JSON object.
         keeps_temperature: a prompt with one goes plainly to Claude, whose dialect leaves it out.
+        vectors: whether the owner wants it for the search by meaning, if they have said so.
     """
 
     name: str
@@ -63,6 +64,16 @@ class RouteSpec:
     is_elastic: bool = False
     pass_through: bool = True
     prompt_cache: bool = True
+    vectors: bool | None = None
+
+    @property
+    def only_embeds(self) -> bool:
+        return bool(self.vectors) or is_for_vectors(self.model)
+
+    @property
+    def gives_vectors(self) -> bool:
+        """True if it may get whole documents. They leave this machine only if the owner says so."""
+        return self.only_embeds and self.is_local if self.vectors is None else self.vectors
 
     @property
     def is_local(self) -> bool:

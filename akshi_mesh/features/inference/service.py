@@ -10,6 +10,7 @@ from akshi_mesh.config.model import Config
 from akshi_mesh.config_change import config_file
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
+from akshi_mesh.features.inference.encoder import EncoderRoute
 from akshi_mesh.features.inference.needs import ModelNeeds
 from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.inference.proposals import propose
@@ -69,6 +70,8 @@ def build(node: "NodeContext") -> InferenceService:
     """Construct the service of a running node."""
     hidden = (str(node.home.security), str(node.home.database_path))
     router = Router(RouterSpec(), node.secrets, SideProcess(hidden))
+    if (encoder := node.hooks.encoder()) is not None:
+        router.encoder = EncoderRoute(encoder)
     clients = ModelClients(
         node.ports,
         node.database,
@@ -105,6 +108,7 @@ def build(node: "NodeContext") -> InferenceService:
     )
     node.hooks.needs.append(needs.lacks)
     node.runs += [router.side.run, clients.run, needs.run]
+    node.hooks.vector_model.fill(lambda: router.vector_model)
     node.warnings.append(warnings)
     node.ports.models = router
     return InferenceService(trials, node, clients)

@@ -20,7 +20,7 @@ from akshi_mesh.features.inference.config import RouteConfig, RouterConfig
 from akshi_mesh.features.inference.listing import get_json
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 from akshi_mesh.features.inference.proposals import NO_PRICES
-from akshi_mesh.features.inference.providers import PROVIDERS, is_for_vectors, plain_name
+from akshi_mesh.features.inference.providers import PROVIDERS, plain_name
 from akshi_mesh.features.inference.router import HTTP_LOADING, LOADING_PAUSE_S, Router
 from akshi_mesh.features.inference.routes import RouterSpec, RouteSpec
 from akshi_mesh.features.inference.side_process import SideProcess
@@ -142,7 +142,7 @@ class Trials:
         return [tests[spec.name] for spec in routes]
 
     async def _ask(self, router: Router, spec: RouteSpec) -> RouteTest:
-        wish = {"embed": [QUESTION]} if is_for_vectors(spec.model) else {"prompt": QUESTION}
+        wish = {"embed": [QUESTION]} if spec.only_embeds else {"prompt": QUESTION}
         prompt, began_s = read_prompt({**wish, "model": spec.name}), trio.current_time()
 
         def allowed() -> str | None:

@@ -56,10 +56,9 @@ class OnnxEmbedder:
                 hint="pip install 'akshi-mesh[embeddings]'",
             ) from failure
         self.model = f"onnx-{digest.hexdigest()}"
+        self.name = f"{directory.name}#{digest.hexdigest()}"
         self._numpy: Any = numpy
-        self._tokenizer: Any = tokenizers.Tokenizer.from_file(str(directory / FILES[1]))
-        self._tokenizer.enable_truncation(TOKENS_MAX)
-        self._tokenizer.enable_padding()
+        self._tokenizer = _tokenizer(tokenizers, directory / FILES[1])
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # leave the other processors to the node
         self._session: Any = onnxruntime.InferenceSession(
@@ -67,12 +66,15 @@ class OnnxEmbedder:
         )
 
     def embed(self, texts: Sequence[str]) -> list[bytes]:
-        vectors: list[bytes] = []
+        return list(map(quantised, self.vectors(texts)))
+
+    def vectors(self, texts: Sequence[str]) -> list[list[float]]:
+        vectors: list[list[float]] = []
         for start in range(0, len(texts), BATCH):
             vectors += self._batch(list(texts[start : start + BATCH]))
         return vectors
 
-    def _batch(self, texts: list[str]) -> list[bytes]:
+    def _batch(self, texts: list[str]) -> list[list[float]]:
         numpy, encoded = self._numpy, self._tokenizer.encode_batch(texts)
         mask = numpy.array([one.attention_mask for one in encoded], dtype=numpy.int64)
         given = {
@@ -84,4 +86,16 @@ class OnnxEmbedder:
         tokens = self._session.run(None, {k: v for k, v in given.items() if k in wanted})[0]
         weights = mask[:, :, None].astype(tokens.dtype)
         mean = (tokens * weights).sum(axis=1) / numpy.maximum(weights.sum(axis=1), 1)
-        return [quantised([float(value) for value in row]) for row in mean]
+        return [[float(value) for value in row] for row in mean]
+
+
+def _tokenizer(tokenizers: Any, path: Path) -> Any:
+    """Return a tokenizer that cuts and pads its texts, from any release of the library."""
+    tokenizer = tokenizers.Tokenizer.from_file(str(path))
+    if hasattr(tokenizer, "compile"):  # since 1.0
+        tokenizer.truncation = tokenizers.Truncation(TOKENS_MAX)
+        tokenizer.padding = tokenizers.Padding()
+        return tokenizer.compile()
+    tokenizer.enable_truncation(TOKENS_MAX)
+    tokenizer.enable_padding()
+    return tokenizer

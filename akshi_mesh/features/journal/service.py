@@ -12,7 +12,7 @@ from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
-from akshi_mesh.features.journal.embeddings import embedder_of
+from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.notes import SHOWN_MAX, shared_notes
 from akshi_mesh.features.journal.operations import (
     DroppedJournal,
@@ -415,6 +415,7 @@ def build(node: "NodeContext", policy: "KeeperPolicy") -> JournalService:
         service.journals = config.journals
 
     embedder = embedder_of(node.config.section(EmbeddingsConfig).model_path)
+    node.hooks.encoder.fill(lambda: embedder if isinstance(embedder, OnnxEmbedder) else None)
     search = JournalSearch(node.database, SearchIndex.at(node.home.cache_path, embedder))
     trimmer = JournalTrimmer(
         node.mesh,

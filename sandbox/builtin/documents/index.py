@@ -1,187 +1,170 @@
-"""The passages of all files in the agent's database, and the search in them.
+"""The tables of the index in the agent's database, and what each task may ask of them.
 
-The database has no full-text search, and a row for each word would fill it. So each passage has the
-keys of its terms in one blob. SQL scans these for candidates, and BM25 ranks those by their text.
+The id of a passage begins with that of its folder. So the folders that a sender may not read are
+left out of each count and search without a join.
 """
 
 import json
-import math
-from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import astuple, dataclass
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
 
 import akshi
 
-from sandbox.builtin.documents.words import key_of, keys_of, stem, words_of
+from sandbox.builtin.documents.folders import DirectoryListing, ListedName, State
+from sandbox.builtin.documents.passages import Passage
 
-STORED_BYTES_MAX = 44 << 20  # the database has 64 MiB, and its pages are not full
-CANDIDATES = 40
-_ROW_BYTES = 40  # of a passage, besides its text and keys
-_ROWS_AT_ONCE = 30  # a statement has at most 250 parameters
-_FILES_AT_ONCE = 500  # an answer has at most 1 MiB
-_K1, _B, _USUAL_WORDS = 1.2, 0.5, 120  # of BM25
-_TABLES = (
-    "CREATE TABLE files (id INTEGER PRIMARY KEY, folder TEXT, path TEXT, stamp TEXT,"
-    " next_page INTEGER, stored INTEGER, problem TEXT)",
-    "CREATE TABLE passages (file INTEGER, page INTEGER, keys BLOB, text TEXT)",
-    "CREATE INDEX passages_of_file ON passages (file)",
+FOLDER_SHIFT = 32
+ROWS_AT_ONCE = 200  # an answer has at most 1 MiB
+COUNT_MAX = 20_000  # of the passages with a term; beyond it, the term says little anyway
+TABLES = (
+    "CREATE TABLE settings (model TEXT, baseline REAL, trouble TEXT, is_full INTEGER)",
+    "INSERT INTO settings VALUES ('', NULL, '', 0)",
+    "CREATE TABLE folders (id INTEGER PRIMARY KEY, name TEXT UNIQUE, directories DEFAULT 0,"
+    " names DEFAULT 0, files DEFAULT 0, waiting DEFAULT 0, passages DEFAULT 0, vectors DEFAULT 0)",
+    "CREATE TABLE directories (path TEXT PRIMARY KEY, folder INTEGER, digest INTEGER)",
+    # `after` is where reading goes on.
+    "CREATE TABLE entries (id INTEGER PRIMARY KEY, folder INTEGER, directory TEXT, path TEXT,"
+    " stamp TEXT, size INTEGER, state INTEGER, problem TEXT, after DEFAULT '', passages DEFAULT 0)",
+    "CREATE INDEX entries_of_directory ON entries (directory)",
+    "CREATE INDEX entries_by_path ON entries (path)",
+    "CREATE INDEX entries_waiting ON entries (size) WHERE state = 0",
+    "CREATE INDEX entries_named ON entries (folder) WHERE problem <> '' AND state < 4",
+    "CREATE TABLE texts (id INTEGER PRIMARY KEY, entry INTEGER, page INTEGER, text TEXT)",
+    "CREATE INDEX texts_of_entry ON texts (entry)",
+    "CREATE VIRTUAL TABLE terms USING fts5(stems, content = '', contentless_delete = 1,"
+    " tokenize = \"ascii tokenchars '~'\")",
+    "CREATE TABLE vectors (id INTEGER PRIMARY KEY, vector BLOB)",  # NULL: the model refuses it
 )
-_IN_FOLDERS = "file IN (SELECT id FROM files WHERE folder IN (SELECT value FROM json_each(?)))"
+
+
+class Counts(NamedTuple):
+    """The size of some folders; `files` are their documents."""
+
+    directories: int = 0
+    names: int = 0
+    files: int = 0
+    waiting: int = 0
+    passages: int = 0
+    vectors: int = 0
 
 
 @dataclass
-class IndexedFile:
-    """What the index knows of a file.
+class Settings:
+    """What holds for the whole index.
 
     Attributes:
-        stamp: changes with the file.
-        next_page: where reading goes on; 0 if it has ended.
-        stored: the bytes that its passages take.
-        problem: why it was not read, or not all of it.
+        model: that has made the vectors; empty if the node has none.
+        baseline: the cosine that this model gives to texts that have nothing in common.
+        trouble: why the last task got no vectors.
     """
 
-    id: int
-    folder: str
-    path: str
-    stamp: str
-    next_page: int = 1
-    stored: int = 0
-    problem: str = ""
-
-
-@dataclass(frozen=True)
-class Passage:
-    """A part of a file; `page` is 0 unless that is a PDF."""
-
-    path: str
-    page: int
-    text: str
-    score: float
+    model: str = ""
+    baseline: float | None = None
+    trouble: str = ""
+    is_full: bool = False
 
 
 class Index:
-    """The index as one task sees it. Changes reach the database in batches, and with `flush`."""
+    """The index of the folders `names`. Before the first reading it has no tables, and is empty."""
 
-    def __init__(self) -> None:
-        if not akshi.database.query("SELECT 1 FROM sqlite_master WHERE name = 'files'").rows:
-            for table in _TABLES:
-                akshi.database.execute(table)
-        self.entries: dict[str, IndexedFile] = {}  # by path
-        self._last_id = 0
-        next_ones = f"SELECT * FROM files WHERE id > ? ORDER BY id LIMIT {_FILES_AT_ONCE}"
-        while rows := akshi.database.query(next_ones, self._last_id).rows:
-            self.entries |= {row[2]: IndexedFile(*row) for row in rows}
-            self._last_id = rows[-1][0]
-        self._stored = sum(_size(entry) for entry in self.entries.values())
-        self._passages: list[tuple[Any, ...]] = []
-        self._changed: dict[int, IndexedFile] = {}
+    def __init__(self, names: Sequence[str]) -> None:
+        self.names = names
+        self.exists = bool(rows("SELECT 1 FROM sqlite_master WHERE name = 'settings'"))
+        self.settings = Settings(*rows("SELECT * FROM settings")[0]) if self.exists else Settings()
+        known = rows("SELECT * FROM folders") if self.exists else []
+        known = [row for row in known if row[1] in names]
+        self.ids: dict[str, int] = {name: id for id, name, *_ in known}
+        self.counts = Counts(*map(sum, zip(*(row[2:] for row in known), strict=True)))
+        self._seen = f"({','.join(map(str, self.ids.values()))})"
+
+    def digests(self) -> dict[str, int]:
+        """Return the digest of each directory, as it was when it was last listed."""
+        found = self._all("path, digest", "directories", f"folder IN {self._seen}")
+        return {path: digest for _, path, digest in found}
+
+    def entries(self, directory: str) -> Iterator[tuple[int, ListedName]]:
+        columns = ", ".join(ListedName._fields)
+        for id, *values in self._all(columns, "entries", "directory = ?", directory):
+            yield id, ListedName(*values)
+
+    def changes(self, listing: DirectoryListing) -> tuple[dict[int, ListedName], list[ListedName]]:
+        """Return the entries of a directory that are outdated, by id, and those that are new."""
+        new = {entry.path: entry for entry in listing.entries()}
+        outdated = {}
+        for id, known in self.entries(listing.path):
+            if known.path in new and new[known.path].stamp == known.stamp:
+                del new[known.path]
+            else:
+                outdated[id] = known
+        return outdated, list(new.values())
+
+    def problems(self, most: int) -> dict[str, str]:
+        """Return files and folders that were not read, or not whole, with the reason."""
+        where = f"problem <> '' AND state < 4 AND folder IN {self._seen}"
+        found = self._all("path, problem", "entries INDEXED BY entries_named", where)
+        return {row[1]: row[2] for _, row in zip(range(most), found, strict=False)}
+
+    def left_out(self, most: int) -> list[tuple[str, int, list[str]]]:
+        """Return each reason for leaving names out, with their number and the first of them."""
+        if not self.ids:
+            return []
+        these = f"FROM entries WHERE state = {State.LEFT_OUT:d} AND folder IN {self._seen}"
+        first = f"SELECT path {these} AND problem = ? LIMIT {most}"
+        counted = rows(f"SELECT problem, count(*) {these} GROUP BY 1")
+        return [(why, count, [path for (path,) in rows(first, why)]) for why, count in counted]
+
+    def _all(self, columns: str, table: str, where: str, *values: str) -> Iterator[list[Any]]:
+        sql = f"SELECT rowid, {columns} FROM {table} WHERE {where} AND rowid > ? ORDER BY rowid"
+        last = 0
+        while self.ids:
+            found = rows(f"{sql} LIMIT {ROWS_AT_ONCE}", *values, last)
+            yield from found
+            if len(found) < ROWS_AT_ONCE:
+                return
+            last = found[-1][0]
+
+    # --- search ---------------------------------------------------------------------------------
 
     @property
-    def is_full(self) -> bool:
-        return self._stored >= STORED_BYTES_MAX
+    def _matching(self) -> str:
+        return f"terms.rowid >> {FOLDER_SHIFT} IN {self._seen} AND terms MATCH"
 
-    def begin(self, folder: str, path: str, stamp: str) -> IndexedFile:
-        """Return the entry of a new file."""
-        self._last_id += 1
-        entry = self.entries[path] = IndexedFile(self._last_id, folder, path, stamp)
-        self._stored += _size(entry)
-        self.note(entry)
-        return entry
+    def frequencies(self, phrases: Sequence[str]) -> list[int]:
+        """Return how many passages have each phrase of FTS5, up to COUNT_MAX."""
+        if not self.counts.passages:
+            return [0] * len(phrases)
+        some = f"SELECT 1 FROM terms WHERE {self._matching} value LIMIT {COUNT_MAX}"
+        sql = f"SELECT (SELECT count(*) FROM ({some})) FROM json_each(?)"
+        return [count for (count,) in rows(sql, json.dumps(phrases))]
 
-    def note(self, entry: IndexedFile) -> None:
-        """Store an entry as it is at the next `flush`."""
-        self._changed[entry.id] = entry
+    def matches(self, phrases: Iterable[str], most: int) -> list[Passage]:
+        """Return the passages with any of these phrases, the best first."""
+        if not (self.counts.passages and (any_of := " OR ".join(phrases))):
+            return []
+        best = f"SELECT rowid AS number, rank AS score FROM terms WHERE {self._matching} ?"
+        return list(self._passages(f"{best} ORDER BY rank LIMIT {most}", any_of))
 
-    def add(self, entry: IndexedFile, page: int, text: str) -> None:
-        """Add a passage. The name of its file finds it, too."""
-        keys = keys_of(f"{text} {title_of(entry.path)}")
-        size = len(text.encode()) + len(keys) + _ROW_BYTES
-        entry.stored += size
-        self._stored += size
-        self._passages.append((entry.id, page, keys, text))
-        if len(self._passages) >= _ROWS_AT_ONCE:
-            self._flush_passages()
+    def nearest(self, vector: bytes, most: int) -> dict[Passage, float]:
+        """Return the passages that are nearest to a vector, with their cosines."""
+        distance = "vec_distance_cosine(vec_int8(vector), vec_int8(?))"
+        where = f"id >> {FOLDER_SHIFT} IN {self._seen} AND vector NOT NULL"
+        best = f"SELECT id AS number, {distance} AS score FROM vectors WHERE {where}"
+        found = self._passages(f"{best} ORDER BY score LIMIT {most}", vector)
+        return {passage: 1 - distance for passage, distance in found.items()}
 
-    def remove(self, entries: Sequence[IndexedFile]) -> None:
-        self.flush()
-        for at in range(0, len(entries), _FILES_AT_ONCE):
-            ids = json.dumps([entry.id for entry in entries[at : at + _FILES_AT_ONCE]])
-            for table in ("passages WHERE file", "files WHERE id"):
-                akshi.database.execute(
-                    f"DELETE FROM {table} IN (SELECT value FROM json_each(?))", ids
-                )
-        for entry in entries:
-            self._stored -= _size(self.entries.pop(entry.path))
+    def _passages(self, best: str, value: str | bytes) -> dict[Passage, float]:
+        found = rows(
+            f"SELECT path, page, text, score FROM ({best}) CROSS JOIN texts ON texts.id = number"
+            " CROSS JOIN entries ON entries.id = entry ORDER BY score, number",
+            value,
+        )
+        return {Passage(path, page, text): score for path, page, text, score in found}
 
-    def flush(self) -> None:
-        self._flush_passages()
-        rows = [astuple(entry) for entry in self._changed.values()]
-        for at in range(0, len(rows), _ROWS_AT_ONCE):
-            _insert("files", rows[at : at + _ROWS_AT_ONCE])
-        self._changed.clear()
-
-    def _flush_passages(self) -> None:
-        rows, self._passages = self._passages, []
-        if rows:
-            _insert("passages", rows)
+    def stamp_of(self, path: str) -> str | None:
+        found = rows("SELECT stamp FROM entries WHERE path = ?", path)
+        return str(found[0][0]) if found else None
 
 
-def _size(entry: IndexedFile) -> int:
-    return entry.stored + len(entry.path.encode()) + 4 * _ROW_BYTES
-
-
-def _insert(table: str, rows: Sequence[tuple[Any, ...]]) -> None:
-    """Insert rows, except those that the node refuses because they hold one of its secrets."""
-    places = ",".join([f"({','.join('?' * len(rows[0]))})"] * len(rows))
-    values = (value for row in rows for value in row)
-    try:
-        akshi.database.execute(f"INSERT OR REPLACE INTO {table} VALUES {places}", *values)
-    except akshi.Fault as fault:
-        if fault.code != "not-allowed" or "secret" not in fault.why:
-            raise
-        for row in rows if len(rows) > 1 else ():
-            _insert(table, [row])
-
-
-def title_of(path: str) -> str:
-    """Return the part of a path that says what its file is about: no root, and no suffix."""
-    below = path.split("/", 2)[2]
-    return below.rpartition(".")[0] or below
-
-
-def search(folders: Iterable[str], weights: Mapping[str, float]) -> list[Passage]:
-    """Return the passages in `folders` with one of the stems in `weights`, the best first."""
-    if not weights:
-        return []
-    keys, seen = [key_of(term) for term in weights], json.dumps(list(folders))
-    counts = ", ".join(["total(instr(keys, ?) > 0)"] * len(keys))
-    counting = f"SELECT count(*), {counts} FROM passages WHERE {_IN_FOLDERS}"
-    total, *having = akshi.database.query(counting, *keys, seen).rows[0]
-    worth = {
-        term: weight * math.log(1 + (total - count + 0.5) / (count + 0.5))
-        for (term, weight), count in zip(weights.items(), having, strict=True)
-        if count
-    }
-    if not worth:
-        return []
-    score = " + ".join(["(instr(keys, ?) > 0) * ?"] * len(worth))
-    rows = akshi.database.query(
-        f"SELECT path, page, text FROM (SELECT rowid AS number, {score} AS score FROM passages"
-        f" WHERE {_IN_FOLDERS} ORDER BY score DESC, number LIMIT {CANDIDATES})"
-        " JOIN passages ON passages.rowid = number JOIN files ON id = file"
-        " WHERE score > 0 ORDER BY number",
-        *(value for term, weight in worth.items() for value in (key_of(term), weight)),
-        seen,
-    ).rows
-    found = (Passage(path, page, text, _score(path, text, worth)) for path, page, text in rows)
-    return sorted((one for one in found if one.score), key=lambda one: -one.score)
-
-
-def _score(path: str, text: str, worth: Mapping[str, float]) -> float:
-    counts = Counter(map(stem, words_of(f"{text} {title_of(path)}")))
-    damping = _K1 * (1 - _B + _B * counts.total() / _USUAL_WORDS)
-    return sum(
-        weight * counts[term] * (_K1 + 1) / (counts[term] + damping)
-        for term, weight in worth.items()
-    )
+def rows(sql: str, *values: Any) -> list[list[Any]]:
+    return list(akshi.database.query(sql, *values).rows)

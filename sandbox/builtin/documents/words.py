@@ -1,91 +1,118 @@
-"""The words by which a passage is found, in any language that has letters."""
+"""The terms by which a passage is found, in any language that has letters."""
 
 import re
 import unicodedata
-import zlib
-from functools import lru_cache
+from operator import add
 
 STEM_CHARS = 6  # "cancel" finds "cancellation", and "kündigen" finds "Kündigung"
-_ACCENTS = re.compile("[\u0300-\u036f]")
-# Thai, Japanese and Chinese have no spaces, and Korean joins its endings.
-_RUN = re.compile("[\u0e00-\u0e7f\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af]+")
-_WORD = re.compile(r"[\w\u0900-\u0dff]+")  # with the vowel signs of Indian scripts
-_ENDING = re.compile(r"(?<=\w{3})(?:ies|ied|ing|ed|es|en|e|y|(?<!s)s|[аеиоуыья]{1,2})$")
+TAIL = "~"  # begins the term that has the end of a long word, backwards
+_TAIL_CHARS, _COMPOUND_CHARS = 8, 7
+_SHORT_CHARS = 3  # no ending is taken from a shorter word
+_KNOWN_MAX, _KNOWN_BYTES_MAX = 50_000, 40
+# Accents, and the vowels that Hebrew and Arabic mostly leave out.
+_MARKS = re.compile("[\u0300-\u036f\u0591-\u05c7\u0640\u064b-\u065f\u0670\u200b-\u200d\xad]")
+# Letters that Unicode does not take apart, and that people type without their mark.
+_PLAIN: dict[int, int | str] = {
+    **str.maketrans("ıłøđħðىةیک", "ilodhdيهيك"),
+    **{ord(one): plain for one, plain in {"æ": "ae", "œ": "oe", "þ": "th", "_": " "}.items()},
+    **{zero + digit: str(digit) for zero in (0x660, 0x6F0, 0x966, 0xE50) for digit in range(10)},
+}
+# Thai, Lao, Burmese, Khmer, Japanese and Chinese have no spaces, and Korean joins its endings.
+_RUNS = re.compile(
+    "([\u0e00-\u0eff\u1000-\u109f\u1780-\u17ff\u3040-\u30ff\u3400-\u9fff\uac00-\ud7af]+)"
+)
+_SYLLABLE = re.compile("[\u3400-\ud7af]")
+_WORD = re.compile(r"[\w\u0900-\u0963\u0966-\u0dff]+")  # with the vowel signs of Indian scripts
+_ENDING = re.compile(r"(?:ies|ied|ing|ed|es|en|e|y|(?<!s)s|[аеиоуыья]{1,2}|[ाीेोंँए]{1,3})$")
+_ARABIC_START = re.compile("^(?:[وبكف]?ال|لل|و(?=...))(?=..)")
+_ARABIC_END = re.compile("(?<=..)(?:ها|ان|ات|ون|ين|يه|ه|ي)$")
+_SPACED = bytes(
+    byte if byte > 0x7F or bytes([byte]).isalnum() else 0x20 for byte in range(256)
+).lower()
 
 
 def words_of(text: str) -> list[str]:
     """Return the words of a text, without case and accents; pairs where a script has no spaces.
 
-    >>> words_of("Crème_BRÛLÉE, 東京都")
-    ['creme', 'brulee', '東京', '京都']
+    >>> words_of("Crème_BRÛLÉE, Opłata, 東京都")
+    ['creme', 'brulee', 'oplata', '東京', '京都', '東', '京', '都']
     """
-    text = text.casefold().replace("_", " ")
     if text.isascii():
-        return _WORD.findall(text)
-    text = unicodedata.normalize("NFC", _ACCENTS.sub("", unicodedata.normalize("NFKD", text)))
-    pairs = [run[at : at + 2] for run in _RUN.findall(text) for at in range(len(run) - 1 or 1)]
-    return _WORD.findall(_RUN.sub(" ", text)) + pairs
+        return _WORD.findall(text.lower().replace("_", " "))
+    text = _MARKS.sub("", unicodedata.normalize("NFKD", text).casefold())
+    words: list[str] = []
+    for at, part in enumerate(_RUNS.split(unicodedata.normalize("NFC", text).translate(_PLAIN))):
+        words += _pairs(part) if at % 2 else _WORD.findall(part)
+    return words
 
 
-# fmt: off
-# Words that point back to an earlier question.
-_POINTING = frozenset(words_of("""
-    it its that this they them their those these he she him his her there then also again more else
-    das dies diese dieser dort dazu davon dafür noch cela ça celui celle eso esto ello questo quello
-    isso isto dat dit это этого этом там он она они
-"""))
-# Words of nearly each question: English, German, French, Spanish, Italian, Portuguese, Dutch,
-# Russian.
-_COMMON = _POINTING | frozenset(words_of("""
-    a about after all am an and any anything are as at be been but by can could did do does don for
-    from get give had has have how i if in into is know many me much must my need no not of on or
-    our please s say says shall should so some something t tell than the to us was we were what when
-    where which who whom whose why will with would you your document documents file files
-    aber als auf aus bei bin bis dem den der des die du ein eine einem einen einer es für habe haben
-    hat ich im ist kann man mein meine meinem meinen meiner mir mit muss nach nicht oder sich sie
-    sind und viel viele vom von wann warum welche welcher welches wer wie wir wird wo zu zum zur
-    au aux avec ce combien comment d dans de du en est et il je l la le les ma mes mon ne ou par pas
-    pour pourquoi qu quand que quel quelle quelles quels qui quoi sont sur un une
-    como con cual cuando cuanto del donde el las lo los mi mis para por quien se su una y
-    che chi come cosa della di dove e gli mia mio per quale quando quanto sono
-    da em meu minha na o onde os qual quem um uma een het hoe ik mijn op van voor waar wanneer wat
-    а в во где для и из к как какая какие какой когда кто ли мне мой моя на не о по с сколько у что
-    я
-"""))
-# fmt: on
+def _pairs(run: str) -> list[str]:
+    """Return the pairs of a run of characters, and the characters that can be a word."""
+    return [*map(add, run, run[1:]), *(_SYLLABLE.findall(run) if run[1:] else run)]
 
 
-@lru_cache(maxsize=20_000)
+def is_unspaced(word: str) -> bool:
+    """Return whether `word` is a pair or a character of a script without spaces."""
+    return _RUNS.match(word) is not None
+
+
+def base_of(word: str) -> str:
+    """Return a word without its ending. A number or a code stays whole."""
+    if "\u0621" <= word[0] <= "\u06d3":
+        return _ARABIC_END.sub("", _ARABIC_START.sub("", word))
+    ending = None if is_code(word) else _ENDING.search(word, max(_SHORT_CHARS, len(word) - 3))
+    return word[: ending.start()] if ending else word
+
+
+def is_code(word: str) -> bool:
+    return not word.isalpha() and any(map(str.isdigit, word))
+
+
 def stem(word: str) -> str:
-    """Return what the forms of a word have in common. A number or a code stays whole.
+    """Return what the forms of a word have in common.
 
     >>> stem("leases"), stem("leasing"), stem("cancellation"), stem("de89370400")
     ('leas', 'leas', 'cancel', 'de89370400')
     """
-    return _ENDING.sub("", word)[:STEM_CHARS] if word.isalpha() else word
+    return word if is_code(word) else base_of(word)[:STEM_CHARS]
 
 
-def terms_of(text: str) -> dict[str, str]:
-    """Return the stems worth searching for, each with its word."""
-    return {stem(word): word for word in words_of(text) if word not in _COMMON}
+def tail_of(base: str) -> str:
+    """Return how the tails of all compounds begin that end with `base`."""
+    return TAIL + base[: -_TAIL_CHARS - 1 : -1]
 
 
-def points_back(question: str) -> bool:
-    """Return whether a question seems to be about the one before it."""
-    words = words_of(question)
-    return not _POINTING.isdisjoint(words) or _COMMON.issuperset(words)
+def _terms_of_word(word: str) -> str:
+    if is_code(word):
+        return word
+    base = base_of(word)
+    return f"{base[:STEM_CHARS]}  {tail_of(base)}" if len(base) >= _COMPOUND_CHARS else base
 
 
-def key_of(term: str) -> bytes:
-    """Return three bytes for a stem. One passage of 50,000 has them by chance."""
-    return zlib.crc32(term.encode()).to_bytes(4)[1:]
+class _Known(dict[bytes, str]):
+    """The terms of what stands between two spaces. Looking up is ten times faster than stemming."""
+
+    def __missing__(self, token: bytes) -> str:
+        text = token.decode()
+        words = [text] if text.isascii() else words_of(text)
+        terms = "  ".join(
+            [one if len(one) < _SHORT_CHARS else _terms_of_word(one) for one in words]
+        )
+        if len(token) <= _KNOWN_BYTES_MAX:
+            if len(self) >= _KNOWN_MAX:
+                self.clear()
+            self[token] = terms
+        return terms
 
 
-@lru_cache(maxsize=20_000)
-def _key_of_word(word: str) -> bytes:
-    return b"" if word in _COMMON else key_of(stem(word))
+_known = _Known()
 
 
-def keys_of(text: str) -> bytes:
-    """Return the keys of all terms of a text, one after the other."""
-    return b"".join(dict.fromkeys(map(_key_of_word, dict.fromkeys(words_of(text)))))
+def terms_of(text: str) -> str:
+    """Return the stem of each word, and the tail of each long one. Each has spaces of its own.
+
+    >>> terms_of("Die Kaltmiete: 940")
+    ' die  kaltmi  ~teimtlak  940 '
+    """
+    tokens = text.encode(errors="replace").translate(_SPACED).split()
+    return f" {'  '.join(map(_known.__getitem__, tokens))} "

@@ -5,7 +5,6 @@ the node. The guest gets the modules as data, so nothing here runs or parses the
 """
 
 import hashlib
-import importlib.util
 import json
 from dataclasses import dataclass
 from functools import cache
@@ -176,20 +175,13 @@ def _a2a_format() -> dict[str, Module]:
 
 @cache
 def _builtin(name: str) -> dict[str, Module]:
-    """Return the modules of one of the node's own agents, with its libraries as installed."""
-    packages = {f"{builtin.__name__}.{name}": builtin.FOLDER / name}
-    for library in builtin.BUILTINS[name].libraries:
-        found = importlib.util.find_spec(library)
-        if found is None or found.origin is None:
-            raise InvalidAgent(name, why=f"this installation lacks {library}; install it again")
-        packages[library] = Path(found.origin).parent
+    """Return the modules of one of the node's own agents."""
     modules = {one: (True, f"{one}/__init__.py", "") for one in ("sandbox", builtin.__name__)}
-    for package, folder in packages.items():
-        for path in sorted(folder.rglob("*.py")):
-            within = Path(*package.split("."), path.relative_to(folder))
-            is_package = path.name == "__init__.py"
-            module = ".".join((within.parent if is_package else within.with_suffix("")).parts)
-            modules[module] = is_package, str(within), _text(path)
+    for path in sorted((builtin.FOLDER / name).rglob("*.py")):
+        within = Path(*builtin.__name__.split("."), path.relative_to(builtin.FOLDER))
+        is_package = path.name == "__init__.py"
+        module = ".".join((within.parent if is_package else within.with_suffix("")).parts)
+        modules[module] = is_package, str(within), _text(path)
     return modules
 
 

@@ -23,6 +23,7 @@ def print_usage(agent: AgentInfo) -> None:
             *((("defaults", OLD_DEFAULTS_TEXT),) if has_old_defaults else ()),
             ("module", agent["wasm_cid"] or "-"),
             *((("schedule", agent["schedule"]),) if agent["schedule"] else ()),
+            *((("reading", agent["reading"]),) if agent.get("reading") else ()),
             ("tasks", f"{agent['tasks_completed']} completed, {agent['tasks_failed']} failed"),
             (
                 "now",

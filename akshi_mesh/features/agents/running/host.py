@@ -304,6 +304,7 @@ class AgentHost:
             run_agent=self._run_agent,
             cleaned=node.cleaned,
             lacks=AgentNeeds(node.home, node.hooks.needs).lacks,
+            reading=node.hooks.reading,
             early_call=self._wasm.early_call,
         )
         service.local = self._local(service, refusal)
@@ -348,4 +349,6 @@ class AgentHost:
             self._node.add_agent(spec)
             await self.supervisor.add(spec)
             self._node.mesh.handle_task_event(AgentReady(spec.name))
+            for on_added in self._node.agent_added:
+                on_added(spec.name)
             await self._on_added(spec)

@@ -93,10 +93,10 @@ def test_an_agent_of_the_user_keeps_its_name(tmp_path, monkeypatch, file, word, 
     assert is_builtin(word, Choices("")) is is_ours
 
 
-def test_its_code_has_pypdf_and_changes_without_an_approval(user) -> None:
+def test_its_code_changes_without_an_approval(user) -> None:
     user.type(*ADD, "--allow", "filesystem:My Papers")
     (spec,) = load_config(user.config, home=user.config.parent).agents
-    assert "pypdf._reader" in json.loads(agent_source(spec).order)["modules"]
+    assert "sandbox.builtin.documents.search" in json.loads(agent_source(spec).order)["modules"]
     assert module_problem(spec, file_cid(spec), approved="an earlier one") is None
     assert module_problem(replace(spec, builtin=""), file_cid(spec), approved="an earlier one")
 

@@ -1,0 +1,203 @@
+"""Send each agent for documents the tasks in which it reads.
+
+    look at the folders ──changed──▶ a task ──more to read──▶ the next task
+           ▲  └─as before─┐            ├──all is read───┐
+           └──── pause ◀──┴────────────┴──failed: a longer pause each time
+
+Each task commits what it has read, so questions find it, and a crash loses some seconds. Nothing is
+stored here: after a start, the first task finds out what is left to do.
+"""
+
+import json
+import time
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import KW_ONLY, dataclass, field
+from functools import partial
+from typing import Any, Final, NoReturn
+
+import structlog
+import trio
+
+from akshi_mesh.features.documents.folders import digest_of
+from akshi_mesh.node_context import NodeContext
+from akshi_mesh.process.machine_clock import now
+from identity.trust import Capability
+from sandbox.agent_spec import AgentSpec
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.signal import Signal
+from sync.engine import SyncEngine
+from sync.errors import StorageUnavailable, SubmitRefused, UnknownTask
+from sync.tasks.messages import text_parts
+from sync.tasks.sender import NewTask
+from sync.tasks.views import TaskView
+
+TABLES: Final = ()
+BUILTIN: Final = "documents"
+TEXT: Final = "Read what is new in your folders."
+FIRST_S, LATER_S = 3.0, 20.0  # of reading in one task; the first is short, so that questions begin
+PAUSE_S = 20.0
+PAUSE_FACTOR: Final = 200  # so that looking at a large folder takes 0.5 % of a core
+RETRY: Final = Backoff(30.0, 3_600.0, jitter=0)
+
+log = structlog.get_logger()
+
+
+@dataclass(eq=False, slots=True)
+class _Reader:
+    """What the service knows of one agent. `line` is the answer to its last task."""
+
+    changed: Signal = field(default_factory=Signal)
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    generation: int = 0
+    task: bytes | None = None
+    line: str = "begins to read"
+
+
+@dataclass(eq=False, repr=False)
+class ReadingService:
+    """The service that lets agents read; start it with ``await nursery.start(it.run)``."""
+
+    mesh: SyncEngine
+    _: KW_ONLY
+    agents: Callable[[], Iterable[AgentSpec]]
+    model: Callable[[], str]  # returns the name of the model for vectors, or ""
+    held: Callable[[str], list[bytes]]  # returns the tasks of an agent that wait for `task resume`
+    wait_changed: Callable[[Iterable[bytes]], Awaitable[None]]  # until a task changes
+    home: str
+    _readers: dict[str, _Reader] = field(default_factory=dict, init=False)
+    _changed: Signal = field(default_factory=Signal, init=False)
+
+    async def run(
+        self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    ) -> NoReturn:
+        """Keep the index of each agent up to date, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            task_status.started()
+            while True:
+                specs = self._specs()
+                for name in self._readers.keys() - specs.keys():
+                    self._readers.pop(name).scope.cancel()
+                for name in specs.keys() - self._readers.keys():
+                    self._readers[name] = _Reader()
+                    nursery.start_soon(self._keep, name, self._readers[name])
+                await self._changed.wait()
+        raise AssertionError("unreachable: the nursery ends only by raising")
+
+    def change(self) -> None:
+        """Look again at once, because the configuration has changed."""
+        self._changed.notify()
+        for reader in self._readers.values():
+            reader.changed.notify()
+
+    def renew(self, agent: str) -> None:
+        """Let an agent read that is new or has changed; one of this name may have been purged."""
+        if agent in self._readers:
+            self._readers[agent].generation += 1
+        self.change()
+
+    def progress(self, agent: str) -> str:
+        """Return how far an agent has read; an empty text for any other kind of agent."""
+        reader = self._readers.get(agent)
+        if reader is None:
+            return ""
+        view = self._view(reader.task)
+        if view is None or view.is_ended or not view.progress:
+            return reader.line
+        parts = json.loads(view.progress)["status"].get("message", {}).get("parts", ())
+        return _text(parts) or reader.line
+
+    def _specs(self) -> dict[str, AgentSpec]:
+        return {
+            spec.name: spec
+            for spec in self.agents()
+            if spec.builtin == BUILTIN and Capability.DATABASE in spec.capabilities
+        }
+
+    async def _keep(self, name: str, reader: _Reader) -> None:
+        done: object = None
+        failures = 0
+        with reader.scope:
+            while spec := self._specs().get(name):
+                reader.changed.clear()
+                look = partial(_timed_digest, spec.filesystem_allowed, self.home)
+                digest, cost_s = await trio.to_thread.run_sync(look, abandon_on_cancel=True)
+                seen = (reader.generation, spec, self.model(), digest)
+                if seen != done:
+                    failures = 0 if await self._read_all(name, reader) else failures + 1
+                    done = None if failures else seen
+                pause_s = RETRY.pause_s(failures) if failures else PAUSE_S
+                with trio.move_on_after(max(pause_s, PAUSE_FACTOR * cost_s)):
+                    await reader.changed.wait()
+            del self._readers[name]
+
+    async def _read_all(self, name: str, reader: _Reader) -> bool:
+        """Send tasks until all is read; return False if that has failed."""
+        seconds = FIRST_S
+        while spec := self._specs().get(name):
+            try:
+                reader.task = self._send(spec, seconds)
+            except (SubmitRefused, StorageUnavailable) as trouble:
+                return _failed(name, reader, str(trouble))
+            while (view := self._view(reader.task)) is not None and not view.is_ended:
+                await self.wait_changed([view.id])
+            artifacts = json.loads(view.result or "{}").get("artifacts") if view else None
+            if not artifacts:
+                return _failed(name, reader, (view.reason or view.state.value) if view else "lost")
+            parts = artifacts[0]["parts"]
+            reader.line, state = _text(parts), parts[-1].get("data", {})
+            if not state.get("has_more") or state.get("is_stuck"):
+                return not state.get("is_stuck")
+            seconds = LATER_S
+        return True
+
+    def _send(self, spec: AgentSpec, seconds: float) -> bytes:
+        """Store the next task. It replaces one that a stop of the node has interrupted."""
+        has_folders = Capability.FILESYSTEM in spec.capabilities and bool(spec.filesystem_allowed)
+        model = self.model() if Capability.INFERENCE in spec.capabilities else ""
+        order = {"reading": {"seconds": seconds, "model": model, "has_folders": has_folders}}
+        task = NewTask(self.mesh.me, spec.name, text_parts(TEXT), metadata=order)
+        with self.mesh.transaction():
+            for view in filter(None, map(self._view, self.held(spec.name))):
+                if view.title == TEXT and view.peer == self.mesh.me:
+                    self.mesh.after_commit(self.mesh.tasks.cancel(view.id, now()))
+            task_id, effects = self.mesh.tasks.submit(task, now())
+            self.mesh.after_commit(effects)
+        return task_id
+
+    def _view(self, task_id: bytes | None) -> TaskView | None:
+        try:
+            return None if task_id is None else self.mesh.tasks.views.get(task_id)
+        except UnknownTask:
+            return None
+
+
+def _timed_digest(folders: tuple[str, ...], home: str) -> tuple[bytes, float]:
+    began_s = time.thread_time()
+    return digest_of(folders, hidden=home), time.thread_time() - began_s
+
+
+def _text(parts: Iterable[Mapping[str, Any]]) -> str:
+    return " ".join(part["text"] for part in parts if "text" in part)
+
+
+def _failed(name: str, reader: _Reader, why: str) -> bool:
+    log.warning("documents.not_read", agent=name, why=why)
+    reader.line = f"reading has failed, and is tried again: {why}"
+    return False
+
+
+def build(node: NodeContext) -> ReadingService:
+    """Construct the service of a running node."""
+    service = ReadingService(
+        node.mesh,
+        agents=node.agents.values,
+        model=node.hooks.vector_model,
+        held=node.tasks.running.waiting,
+        wait_changed=node.router.wait_changed,
+        home=str(node.home.path.resolve()),
+    )
+    node.hooks.reading.fill(service.progress)
+    node.runs.append(service.run)
+    node.agent_added.append(service.renew)
+    node.follow(lambda _: service.change(), after_agents=True)
+    return service

@@ -1,0 +1,46 @@
+"""Vectors for texts, from the model that the node has for them."""
+
+import math
+import struct
+from collections.abc import Sequence
+from itertools import combinations
+from operator import mul
+
+import akshi
+
+MODEL = "vectors"  # the node's name for that model, whichever it is
+TEXTS_MAX = 16  # of one call
+CHARS_MAX = 2_000
+# Models differ in the cosine of texts that have nothing in common: from 0 to 0.75.
+_UNRELATED = (
+    "How long must rice be boiled?",
+    "The committee postponed its vote on the budget until the spring.",
+    "A glacier moves a few centimetres each day.",
+    "She plays the second violin in an orchestra.",
+    "Restart the router if the light stays red.",
+    "Who painted the ceiling of that chapel?",
+)
+
+
+def vectors_of(texts: Sequence[str]) -> list[bytes]:
+    """Return the direction of each text as signed bytes. Raises Fault."""
+    found = akshi.inference.embed([text[:CHARS_MAX] for text in texts], model=MODEL)
+    return list(map(_quantised, found))
+
+
+def _quantised(vector: Sequence[float]) -> bytes:
+    factor = 127 / (max(map(abs, vector), default=0.0) or 1.0)
+    if not all(map(math.isfinite, vector)) or not any(vector):
+        raise akshi.Fault("invalid", "the model answers with a vector that has no direction")
+    return struct.pack(f"{len(vector)}b", *[round(value * factor) for value in vector])
+
+
+def cosine(first: bytes, second: bytes) -> float:
+    one, two = (memoryview(vector).cast("b").tolist() for vector in (first, second))
+    return float(sum(map(mul, one, two)) / (math.hypot(*one) * math.hypot(*two)))
+
+
+def baseline() -> float:
+    """Return the model's cosine of texts that have nothing in common. Raises Fault."""
+    cosines = [cosine(*pair) for pair in combinations(vectors_of(_UNRELATED), 2)]
+    return min(max(sum(cosines) / len(cosines), 0.0), 0.95)

@@ -1,0 +1,57 @@
+"""The passages of a file: short parts of its text, each with its heading and its header."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+
+import akshi
+
+from sandbox.builtin.documents.words import terms_of
+
+PASSAGE_CHARS = 900  # four of them and a question fit a context of 2,048 tokens
+_SHORT_CHARS = 200  # what is shorter stays with the text after it
+_HEADING_CHARS_MAX, _HEADER_CHARS_MAX = 200, 1_000
+_BREAKS = ("\n\n", ".\n", ". ", "。", "। ", "\n", " ")  # the best place to cut first
+_ROW_BREAKS = ("\n", " | ", " ")
+
+
+@dataclass(frozen=True)
+class Passage:
+    """A part of a file; `page` is 0 if the file has no pages."""
+
+    path: str
+    page: int
+    text: str
+
+    @cached_property
+    def terms(self) -> str:
+        """Its terms, with those of the name of its file and of the folders on the way to it."""
+        return terms_of(f"{self.text} {self.path.split('/', 2)[2]}")
+
+    @property
+    def place(self) -> str:
+        return self.path[1:] + (f", page {self.page}" if self.page else "")
+
+
+def passages_of(path: str, document: "akshi.Document") -> Iterator[Passage]:
+    """Yield the text in parts of about PASSAGE_CHARS, cut at paragraphs, sentences or rows."""
+    for section in document.sections:
+        context = (section.heading[-_HEADING_CHARS_MAX:], section.header[:_HEADER_CHARS_MAX])
+        above = "".join(f"{line}\n" for line in context if line)
+        chars = max(PASSAGE_CHARS - len(above), PASSAGE_CHARS // 2)
+        parts = list(_cut(section.text, chars, is_table=bool(section.header)))
+        for text in parts or [""] * bool(above):
+            yield Passage(path, section.page, (above + text).rstrip())
+
+
+def _cut(text: str, chars: int, *, is_table: bool) -> Iterator[str]:
+    breaks, least = (_ROW_BREAKS, 1) if is_table else (_BREAKS, _SHORT_CHARS)
+    at = 0
+    while at < len(text):
+        end = at + chars
+        if end < len(text):
+            found = (text.rfind(mark, at + least, end) for mark in breaks)
+            end = next((one + 1 for one in found if one >= 0), end)
+        if part := text[at:end].strip():
+            yield part
+        at = end
