@@ -94,7 +94,8 @@ def test_without_a_right_the_owner_sees_all_and_approves_and_both_logs_have_it(n
     assert section(bob, "asked")["limits"] == {"workers": 2, "fuel": 10**10}
     bob.must(*target.hint.split()[1:])
     assert ann.ask("bob/asked", "hi")["text"] == "version 1"
-    world.wait_until(lambda: not ann.must("deploy", "status", "asked").err, "end of the hint")
+    shown = ann.must("deploy", "status", "asked")
+    assert ("trust add" in shown.err, "lacks its model" in shown.out) == (False, True)
     steps = {"deploy-waiting", "deploy-running"}
     assert {"deploy-received", "deploy-installing", *steps} <= {*codes(bob, "asked")}
     assert {"deploy-started", "deploy-ordered", *steps} <= {*codes(ann, "asked")}

@@ -233,7 +233,7 @@ def acme(tmp_path_factory):
         file = package(directory, "clerk", "1", "inference", source=THINKER, limits=limits)
         hq.must("agents", "deploy", file, "--to", "@gpu", "--wait", "600")
         members["g5"] = join("g5", line)
-        wanted = dict.fromkeys(members, "running 1") | {"g5": "unable 1"}
+        wanted = dict.fromkeys(members, "running 1")
         eventually(lambda: states(hq.must("deploy", "status", "--json").objects[0]) == wanted)
         yield hq, members, pids, lambda name: join(name, line)
 
@@ -241,7 +241,8 @@ def acme(tmp_path_factory):
 @needs_broker
 def test_a_member_without_a_model_says_so_everywhere(acme):
     hq, members, *_ = acme
-    assert re.search(r"g5 +unable +1 +lacks its model", hq.must("deploy", "status").out)
+    shown = hq.must("deploy", "status").out
+    assert re.findall(r"(g\d) +unable +1 +lacks its model", shown) == ["g5"]
     assert re.search(r"g5/clerk +no-model", hq.must("agents", "list", "@gpu").out)
     assert "this node has no model" in hq.must("agents", "logs", "g5/clerk").out
     for words in (["list"], ["show", "clerk"]):

@@ -22,7 +22,6 @@ NAMED_MAX: Final = 5  # nodes in one hint
 _PURPOSES: Final = {
     "waiting": "to answer",
     "removed": "to delete its data",
-    "unable": "to see what helps",
 }
 _MEANINGS: Final = {
     "absent": "follows when it returns",
@@ -105,7 +104,7 @@ def _row(target: DeployTarget) -> tuple[str, ...]:
     if target.wanted not in ("", target.version):
         version += f", wants {target.wanted}"
     why = ": ".join(filter(None, (_MEANINGS.get(target.state), target.why)))
-    return target.node, target.state, version, why
+    return target.node, target.shown_state, version, why
 
 
 def _named(nodes: list[str]) -> str:

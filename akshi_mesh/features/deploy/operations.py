@@ -24,11 +24,11 @@ class DeployTarget:
     Attributes:
         state: `absent` (it follows when it returns), `next` (after the first nodes), `sent`,
             `busy`, `fetching`, `waiting` (for its owner), `installing`, `running`, `stopped`,
-            `unable` (it runs, but lacks its model, secret, folder or server), `removed`, `failed`
-            (the version does not start), `refused`, or `untouched`.
+            `removed`, `failed` (the version does not start), `refused`, or `untouched`.
         version: the one that it has, as it said last; `wanted` is the one that it should have.
         hint: a command for that node: to approve, to let this node use the agent, or to delete the
             data of a removed one.
+        is_unable: it is `running`, but lacks its model, secret, folder or server; `why` says which.
     """
 
     node: str
@@ -38,6 +38,11 @@ class DeployTarget:
     wanted: str
     why: str
     hint: str
+    is_unable: bool = False
+
+    @property
+    def shown_state(self) -> str:
+        return "unable" if self.is_unable else self.state
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, assert_never
 
@@ -107,7 +107,8 @@ class DeployService(StoppedDeploy):
         names = sorted(rollouts) if agent is None else [self.sender.rollout(agent).agent]
         if ask:
             await self.sender.refresh(names)
-        return [self.views.of(rollouts[one]) for one in names if one in rollouts]
+        views = self.views if ask else replace(self.views, state_there=self.node.hooks.state_there)
+        return [views.of(rollouts[one]) for one in names if one in rollouts]
 
     async def errors(self, who: str, agent: str) -> list[agents.LogLine]:
         if who.startswith("@"):

@@ -19,9 +19,7 @@ from identity.keys import Did
 from sync.errors import PeerTooOld
 
 _AT_WORK: Final = frozenset({"next", "sent", "fetching", "installing"})
-_OVER: Final = frozenset(
-    {"running", "unable", "stopped", "removed", "failed", "refused", "untouched"}
-)
+_OVER: Final = frozenset({"running", "stopped", "removed", "failed", "refused", "untouched"})
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,11 +29,13 @@ class DeploymentViews:
     Attributes:
         me: returns the words by which `trust add` on a node names this one.
         too_old: returns the refusal for a node of an earlier release.
+        state_there: returns a state of an agent on a node that is newer than its report, if any.
     """
 
     me: Callable[[bytes], str]
     is_linked: Callable[[bytes], bool]
     too_old: Callable[[bytes, str], PeerTooOld | None]
+    state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
 
     def of(self, rollout: Rollout) -> Deployment:
         last = rollout.releases[max(one.history[-1] for one in rollout.targets.values())]
@@ -75,7 +75,12 @@ class DeploymentViews:
             wanted.version if wanted else "",
             why,
             hint,
+            is_unable=state == "running" and self._readiness(target) in UNABLE,
         )
+
+    def _readiness(self, target: RolloutTarget) -> str:
+        told = target.report.why if target.report else ""
+        return self.state_there(target.peer, target.agent) or told
 
     def _state(self, rollout: Rollout, target: RolloutTarget) -> tuple[str, str, str]:
         """Return the state of a target, its reason, and a hint."""
@@ -87,15 +92,14 @@ class DeploymentViews:
         report = target.report if due == target.ordered and target.state else None
         if report is not None and report.state == OrderState.WAITING:
             return "waiting", report.why, "akshi-node approvals list"
-        if report is not None and report.state == OrderState.RUNNING and report.why in UNABLE:
-            return "unable", in_words(report.why), f"akshi-node agents show {report.agent}"
+        if report is not None and report.state == OrderState.RUNNING:
+            state, hint = self._readiness(target), self._line_to_use(target.peer, report)
+            if state in UNABLE:
+                return "running", in_words(state), hint or f"akshi-node agents show {report.agent}"
+            return "running", in_words(state) if state == FAILING else "", hint
         if report is not None and report.state.is_final:
-            hints = {
-                OrderState.RUNNING: self._line_to_use(target.peer, report),
-                OrderState.REMOVED: purge_line(report.agent),
-            }
-            why = in_words(FAILING) if report.why == FAILING else report.why
-            return report.state.value, why, hints.get(report.state, "")
+            hint = purge_line(report.agent) if report.state == OrderState.REMOVED else ""
+            return report.state.value, report.why, hint
         if refusal := self.too_old(target.peer, target.name):
             return "refused", f"{refusal}; {refusal.hint}", ""
         if not self.is_linked(target.peer):

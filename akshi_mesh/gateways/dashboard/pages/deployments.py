@@ -27,13 +27,15 @@ async def deployments(view: View) -> list[dict[str, Any]]:
     rows = []
     for one in found:
         troubled = [
-            target for state in _TROUBLES for target in one.targets if target.state == state
+            target for state in _TROUBLES for target in one.targets if target.shown_state == state
         ]
         rows.append(
             {
                 "deployment": one,
-                "counts": Counter(target.state for target in one.targets).most_common(),
-                "troubled": [(_TROUBLES[each.state], each) for each in troubled[:TARGETS_SHOWN]],
+                "counts": Counter(target.shown_state for target in one.targets).most_common(),
+                "troubled": [
+                    (_TROUBLES[each.shown_state], each) for each in troubled[:TARGETS_SHOWN]
+                ],
                 "more": len(troubled[TARGETS_SHOWN:]),
             }
         )

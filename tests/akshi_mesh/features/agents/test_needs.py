@@ -65,3 +65,11 @@ def test_a_package_lacks_the_folder_and_the_server_that_only_the_owner_gives(tmp
         "akshi-node agents allow clerk filesystem:DIR",
         "akshi-node mcp add files --agent clerk -- COMMAND",
     ]
+
+
+def test_pack_takes_the_file_of_an_agent_and_names_what_its_source_may_not_use(tmp_path):
+    node, source = world.node(tmp_path, "ann"), tmp_path / "clerk.py"
+    source.write_text("import akshi\nanswer = akshi.Assistant('Be brief.')\n")
+    pack = ("agents", "pack", str(source), "--version", "1", "--out", str(tmp_path / "c.akshi"))
+    node.must(*node.type(*pack).err.rpartition("akshi-node ")[2].split(), "--no-trial")
+    assert "hint: akshi-node agents allow clerk inference" in node.must(*pack).err

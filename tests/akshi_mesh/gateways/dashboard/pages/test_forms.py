@@ -13,6 +13,7 @@ from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.audit import operations as audit
 from akshi_mesh.features.dashboard.config import DashboardConfig
 from akshi_mesh.features.deploy import operations as deploy
+from akshi_mesh.features.directory import operations as directory
 from akshi_mesh.features.inference import operations as inference
 from akshi_mesh.features.inference.operations import ProposedRoute
 from akshi_mesh.features.invite import operations as invite
@@ -268,3 +269,16 @@ async def test_a_form_calls_its_operation_and_shows_its_refusal(path, form, oper
     (asked,) = calls(api, operation)
     assert (reply.status, "not today" in reply.text.lower()) == (400, True)
     assert {key: asked[key] for key in wanted} == wanted
+
+
+async def test_machines_shows_a_lack_a_release_and_when_an_absent_node_was_seen():
+    clerk = directory.ListedAgent("g1/clerk", "", (), directory.AgentHealth("no-model", "1", 0, 0))
+    found = (
+        directory.Machine(PEER, "g1", (), "linked", (clerk,), "direct", release="0.2.0"),
+        directory.Machine(PEER, "g2", (), "absent", seen_ms=1_800_000_000_000),
+    )
+    listed = directory.MachineList(found, 2, 2, 0, {}, 3.0)
+    async with serving(node({directory.machines: listed, deploy.status: []})) as browser:
+        await browser.log_in()
+        page = (await browser.ask("/machines")).text
+    assert all(one in page for one in ("lacks its model", "release 0.2.0", "last seen <time"))
