@@ -1,4 +1,4 @@
-"""Measure what 5,000 mailboxes cost a cluster of three servers.
+"""Measure what mailboxes cost a cluster of three servers.
 
 The members are keys that join at a real registrar. One client for each server then waits for their
 mail as they would: it asks for each mailbox, and pulls, every 20 s. `scale.py` has the connections.
@@ -30,7 +30,7 @@ from identity.files import load_node_key
 from identity.keys import Did, SigningKey
 from testnet.fleet import RunningFleet, enrol, running_fleet
 
-MANY = 5_000
+MANY = 1_000  # 5,000, with `--long 5`, need more than two cores
 SETTLED_S = 10.0
 QUIET_S = 20.0
 LETTERS = 200
