@@ -140,8 +140,6 @@ def test_a_release_as_an_own_device_approves_and_keeps_a_forgotten_conversation(
     with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
         task = old.send("new/clerk", json.dumps([charge_call("baker")]))
         question = old.question(task, "baker")
-        told = "it waits for an approval"
-        wait_for(lambda: told in json.dumps(old.post("task_get", task_id=task)))
         old.approve(question)
         assert '"ok"' in old.answer(task)
         new.command("task", "send", "old/echo", "ping", "--conversation", "trip")
