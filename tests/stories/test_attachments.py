@@ -92,3 +92,23 @@ def test_a_file_from_a_chat_program_does_so_too(node) -> None:
                 {"role": "assistant", "content": said},
                 {"role": "user", "content": "And?"},
             ]
+
+
+def test_the_assistant_for_documents_answers_from_an_attached_file(node) -> None:
+    (folder := node.home.parent / "papers").mkdir()
+    (folder / "old lease.md").write_text("The rent is 500. The boiler is in the cellar.")
+    rights = ("--allow", f"filesystem:{folder}", "--allow", "inference")
+    node.must("agents", "add", "documents", *rights)
+
+    def ask(*words: str) -> str:
+        options = ("--conversation", "lease", "--timeout", "9m")
+        return node.must("task", "send", "self/documents", *words, *options).out
+
+    files = [f"--file={node.home.parent / name}" for name in ("lease.pdf", "all.zip")]
+    answer = ask("How much is the rent?", *files)
+    assert ("The rent is 940." in answer, "500" in answer) == (True, False)
+    assert "\n\nNot read:\n- all.zip: " in answer
+    ask("read on")
+    later = ask("Where is the boiler?")
+    assert "The rent is 940." in later
+    assert later.endswith("Closest passages:\n- papers/old lease.md\n")

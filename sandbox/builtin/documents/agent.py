@@ -6,7 +6,7 @@ from itertools import pairwise
 
 import akshi
 
-from sandbox.builtin.documents import changes, reports
+from sandbox.builtin.documents import attached, changes, reports
 from sandbox.builtin.documents.corpus import Documents
 from sandbox.builtin.documents.folders import allowed_folders
 from sandbox.builtin.documents.index import Index
@@ -34,12 +34,16 @@ def answer(task: akshi.Task) -> str | akshi.Parts:
     order = task.metadata.get("reading")
     if order and akshi.task.get().get("by_owner"):
         return _read_for_node(order)
+    if attached.has_new(task):
+        return attached.answer(task)
     question, names = task.text.strip(), allowed_folders()
     command = question.lower().strip(" .!?`\"'")
     if command in ("", "status", "read on") or asks_for_files(question):
         return _status(names, reads_on=command == "read on")
     if is_greeting(question):
         return reports.help_line(names)
+    if attached.has_earlier(task):
+        return _answer_with_files(task, question, names)
     return _answer(question, names, task.history)
 
 
@@ -87,6 +91,17 @@ def _answer(question: str, names: Sequence[str], history: Sequence[akshi.Message
             raise
         return _quoted(fault, passages) + unread
     rest = _sources(question, text, shown) + unread
+    akshi.task.write(rest)
+    return text + rest
+
+
+def _answer_with_files(task: akshi.Task, question: str, names: Sequence[str]) -> str:
+    """Answer a further question, which may be about an attached file or about the folders."""
+    corpus = Documents(names, subjects_of(question))
+    passages, _ = search(corpus, question, [])
+    text = attached.answer(task, passages)
+    places = dict.fromkeys(one.place for one in passages)
+    rest = reports.listed("Closest passages", list(places)) if places else ""
     akshi.task.write(rest)
     return text + rest
 
