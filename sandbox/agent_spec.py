@@ -15,9 +15,9 @@ from sandbox.builtin import ASSISTANT, PYTHON
 from sandbox.errors import MalformedInput
 from sandbox.formats.a2a.profile import SKILLS_MAX, Profile, Skill
 from sandbox.pacing.rate import Rate
-from sandbox.rules.approvals import HASHED_IF_SET, ApprovalRule
+from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.budget import SpendPolicy
-from sandbox.rules.defaults import OLD_DEFAULTS, Defaults
+from sandbox.rules.defaults import HASHED_IF_SET, OLD_DEFAULTS, Defaults
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.labels import LabelRules
 from sandbox.rules.names import NAME_PATTERN

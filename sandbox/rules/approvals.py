@@ -44,6 +44,7 @@ from identity import cbor
 from identity.cbor import AS_BYTES, Between, Length, Record, Utf8Length
 from identity.trust import Capability
 from sandbox.errors import ApprovalClosed, ApprovalRefused, MalformedApproval, MalformedInput
+from sandbox.rules.defaults import HASHED_IF_SET
 
 SCORE_MAX = 100
 FIELDS_MAX = 24  # of one call; if there are more, one field without an entry replaces them
@@ -66,9 +67,6 @@ WHY_BYTES_MAX: Final = 1_024  # of the reason of a label
 SCOPES_MAX: Final = 256  # in the `allow` of one rule
 ALWAYS: Final = "always: "  # begins the `why` of an approval that came with a rule
 DEPLOYMENT: Final = "deploy"  # before the dot in the function of a question about one
-# Marks a setting that counts for the policy hash only where it is used, so that open questions
-# outlast an upgrade.
-HASHED_IF_SET: Final = {"hashed_if_set": True}
 _SUBJECT_LABEL: Final = b"akshi-mesh/approval-subject/1\0"
 _NONCE_LABEL: Final = b"akshi-nonce 1"  # a BLAKE2b personalisation has at most 16 bytes
 
