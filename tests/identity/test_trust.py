@@ -318,3 +318,21 @@ def test_old_trust_file_without_caps_allows_none() -> None:
 def test_from_json_names_its_format_once(field: str, name: str) -> None:
     with raises_malformed("trust", match=f"^trust: {name}: want text$"):
         TrustStore.from_json(entry_with(**{field: [5]}))
+
+
+def test_only_the_owners_word_ends_the_right_to_approve():
+    store = TrustStore().add(ALICE, approves=True).add(ALICE, rights=[A2A]).add(BOB)
+    assert store.own_devices() == [ALICE]
+    less = store.without_approving(ALICE)
+    assert less.own_devices() == []
+    assert less.covers(ALICE, "a2a", "reader", 0)
+    with pytest.raises(TrustRefused, match="no own device"):
+        store.without_approving(BOB)
+
+
+def test_one_capability_is_taken_back():
+    journal, mcp = CapRight.parse("journal"), CapRight.parse("mcp")
+    less = TrustStore().add(ALICE, caps=[journal, mcp]).without_cap(ALICE, mcp)
+    assert less.get(ALICE).scope.caps == {journal}
+    with pytest.raises(TrustRefused, match="has no capability mcp"):
+        less.without_cap(ALICE, mcp)

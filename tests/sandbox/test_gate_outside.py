@@ -12,6 +12,7 @@ from sandbox.audit import AuditEvent
 from sandbox.capabilities.base import NodeState
 from sandbox.errors import AuditUnavailable, Fault, FaultCode, Nondeterministic, PortRefused
 from sandbox.gate import (
+    AGAIN,
     BEGUN,
     Answer,
     Audit,
@@ -417,3 +418,17 @@ def test_a_call_that_has_reserved_money_happens_nowhere_else() -> None:
         states=(paid, THERE),
     )
     assert heard == AWAY.fault
+
+
+def test_a_prompt_whose_answer_is_lost_is_judged_and_asked_again():
+    conversation = [
+        *begun(PROMPT),
+        (Perform(PROMPT, "small"), "{}"),
+        (Begin(), None),
+        (Settle(PROMPT, None), None),
+        (Audit(AuditEvent.DONE, PROMPT), True),
+        (Conclude(PROMPT, b"o{}"), None),
+        (Commit(), None),
+    ]
+    conversation[0] = (Recall(2), RememberedAnswer(PROMPT.hash, AGAIN))
+    assert answer(PROMPT, conversation, states=(HERE,)) == "{}"

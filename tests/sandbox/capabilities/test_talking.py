@@ -62,6 +62,12 @@ class Node(FakeNode):
     def reply_to(self, task_id, number):
         return MESSAGE
 
+    def has_asked(self, task_id, number):
+        return True
+
+    def withdraw(self, task_id, number):
+        self.did.append(("withdraw", number))
+
     def reply_key(self, task_id):
         return task_id
 
@@ -195,6 +201,19 @@ async def test_a_reply_needs_the_right_to_send_of_the_agent_and_its_caller(node,
 async def test_a_question_follows_the_text_before_it(node, parts):
     assert await node.call("task.ask", parts) == MESSAGE
     assert node.did[:2] == ["end line", ("ask", parts)]
+
+
+async def test_a_question_ends_at_its_timeout_or_when_it_is_withdrawn(node):
+    node.reply_to = lambda *_: None
+    assert await node.call("task.ask", f'{{"parts":{PARTS},"timeout_ms":0}}') == "null"
+    assert ("withdraw", 7) in node.did
+    assert await node.call("task.ask", '{"withdraw":true}') == "null"
+    assert ("withdraw", None) in node.did
+
+
+@pytest.mark.parametrize("more", ['"timeout_ms":-1', '"timeout_ms":true', '"other":1'])
+def test_a_question_with_a_wrong_timeout_is_invalid(more):
+    assert "a timeout_ms" in asked(0, "task.ask", (f'{{"parts":{PARTS},{more}}}',)).call.why
 
 
 async def test_a_question_that_nobody_can_answer_fails_at_once(node):

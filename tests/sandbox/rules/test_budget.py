@@ -20,12 +20,14 @@ from sandbox.rules.budget import (
     Account,
     Allowance,
     Cost,
+    Headroom,
     Money,
     Reservation,
     ReservationState,
     SpendPolicy,
     day_of,
     refusal,
+    room,
 )
 
 currencies = st.sampled_from(["EUR", "USD", "USDC"])
@@ -241,3 +243,15 @@ def test_unknown_state_is_a_bug_and_returns_nothing() -> None:
     with pytest.raises(AssertionError):
         odd.commit(Money(1, "EUR"))
     assert odd.release() == (odd, 0)
+
+
+def test_the_room_is_what_the_tightest_cap_leaves():
+    def micros(amount):
+        return Money(amount, "EUR")
+
+    assert room(None, Account(), "EUR") == Headroom()
+    policy = SpendPolicy(micros(100), per_action=micros(30))
+    account = Account(agent=(micros(10),), node=(micros(20),), node_cap=micros(100))
+    assert room(policy, account, "EUR") == Headroom(30, 80)
+    guest = Allowance("did:key:z", micros(25), (micros(5),))
+    assert room(policy, replace(account, others=(guest,)), "EUR") == Headroom(20, 20)

@@ -1,6 +1,7 @@
 """URLs have one spelling, and a rule covers what a slow reading of it covers."""
 
 import string
+from dataclasses import replace
 from ipaddress import IPv4Address, IPv6Address, ip_address
 
 import pytest
@@ -139,6 +140,8 @@ def test_index_is_only_read_and_has_scoped_names() -> None:
     ]
     with pytest.raises(MalformedInput, match="want methods"):
         EndpointRule.parse("index POST a.example")
+    with pytest.raises(MalformedInput, match="only read"):
+        replace(rule, methods=("POST",))
 
 
 def test_error_mentions_the_user_name() -> None:

@@ -1,0 +1,94 @@
+"""A prompt gets the longest answer that the budget pays for, and is judged by all that leaves."""
+
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from sandbox.agents.task_context import TaskContext
+from sandbox.capabilities.base import Unreadable
+from sandbox.capabilities.inference import ModelAnswer, Price, Route, answer_of
+from sandbox.formats.original import Original, PassedRequest
+from sandbox.gate import read_request
+from sandbox.hostcall import Call
+from sandbox.rules.budget import Headroom, Money
+from tests.sandbox.fakes import FakeNode, asked, spec, task
+
+PROMPT = '{"prompt":"hi"}'
+PASSED = PassedRequest("chat", {}, {}, ("web",), None, 9, 0, (), (), "all of it", "ab", False)
+
+
+def euros(micro):
+    return Money(micro, "EUR")
+
+
+def paid(tokens=32_768, *, each=1, **more):
+    """Return a route on which each token of the answer costs `each` micro-euros."""
+    route = Route("big", "m", "https://m.org", False, tokens, euros(each * tokens))
+    return replace(route, ceiling_for=lambda count: euros(each * count), **more)
+
+
+def of_program(prompt, passed):
+    call = Call.of_guest(0, "inference.prompt", (prompt,))
+    return read_request(replace(call, original=Original(passed, None))).call
+
+
+@pytest.mark.parametrize(
+    ("room", "wanted", "tokens"),
+    [
+        (Headroom(), None, 32_768),
+        (Headroom(today=70_000), None, 16_384),  # a quarter of what is left
+        (Headroom(today=70_000), 32_768, 32_768),  # half, if the prompt names its limit
+        (Headroom(3_000, 3_000), None, 3_000),
+        (Headroom(5, 5), None, 1_024),  # which the budget then refuses
+    ],
+)
+def test_the_limit_falls_to_what_the_budget_pays_for(room, wanted, tokens):
+    route = paid(wanted_tokens=wanted).within(room)
+    assert (route.max_tokens, route.ceiling) == (tokens, euros(tokens))
+
+
+def test_marks_for_the_cache_never_shorten_an_answer():
+    marked = paid(4_096, each=2, plain=paid(4_096), cache_percent=200)
+    assert marked.within(Headroom(9_000, 9_000)).cache_percent == 200
+    short = marked.within(Headroom(5_000, 5_000))
+    assert (short.cache_percent, short.max_tokens) == (0, 4_096)
+
+
+def test_a_write_to_the_cache_costs_its_share_or_the_price_of_the_route():
+    price = Price(euros(100), euros(500), tiers=((9, Price(euros(200), euros(500))),))
+    assert price.with_writes(0) == price
+    marked = price.with_writes(125)
+    assert (marked.million_written, marked.tiers[0][1].million_written) == (euros(125), euros(250))
+    own = replace(price, million_written=euros(110))
+    assert [own.with_writes(one).million_written for one in (125, 200)] == [euros(110), euros(200)]
+
+
+def test_a_person_is_shown_the_request_of_a_program_if_that_leaves():
+    assert of_program(PROMPT, PASSED).shown_arguments == ("all of it",)
+    assert of_program(PROMPT, None).shown_arguments == (PROMPT,)
+    without_prompt = of_program("{}", PASSED)
+    assert without_prompt.shown_arguments == ("all of it",)
+    assert without_prompt.prompt.original.problem
+    assert isinstance(of_program("{}", None), Unreadable)
+
+
+def test_the_record_and_the_answer_tell_what_was_lowered_or_left_out():
+    route = paid(2_000, wanted_tokens=9_000, is_passed=True)
+    ports = SimpleNamespace(models=SimpleNamespace(route=lambda *_: route))
+    facts = dict(of_program(PROMPT, PASSED).preview("writer", ports).facts)
+    assert facts == {"passed": "ab", "left_out": "web", "max_tokens": "2000, not 9000"}
+    counts = {"tokens_in": 1, "tokens_out": 1}
+    assert answer_of(text="", route=route, finish="", cost=None, **counts)["max_tokens"] == 2_000
+
+
+async def test_a_prompt_leaves_with_the_limit_that_was_reserved():
+    async def prompt(_agent, route, _prompt, **_):
+        return ModelAnswer(str(route.max_tokens), None)
+
+    host = FakeNode().host_context()
+    host.ports = replace(host.ports, models=SimpleNamespace(route=lambda *_: paid(), prompt=prompt))
+    context = TaskContext(host.agent_context(spec()), task())
+    opened = context.open(asked(0, "inference.prompt", (PROMPT,)))
+    opened.reserved = euros(5_000)
+    assert await opened.perform("big") == "5000"
