@@ -65,8 +65,11 @@ def test_it_follows_its_settings_from_the_next_message_on(node):
 
 
 def test_its_python_runs_without_its_rights(node):
-    node.must("agents", "add", "assistant", "--name", "sums", "--python")
+    node.must("agents", "add", "assistant", "--name", "sums", "--python", "--labels")
     assert "5050" in ask(node, "sums", "sum(range(101))")
+    (table := node.home.parent / "table.csv").write_text("1,2")
+    attached = ("self/sums", "1 + 2", "--file", str(table), "--timeout", "2m")
+    node.must("task", "send", *attached)  # the label goes along, so nobody is asked
     assert "python has no capability" in ask(
         node, "sums", "import akshi; akshi.inference.prompt('hi')"
     )

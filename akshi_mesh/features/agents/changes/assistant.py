@@ -6,7 +6,7 @@ from akshi_mesh.config.builtin import add_builtin, set_assistant
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
-from akshi_mesh.features.agents.changes.rights import add_rights, drop_rights
+from akshi_mesh.features.agents.changes.rights import add_labels, add_rights, drop_rights
 from akshi_mesh.features.agents.operations import AssistantSettings
 from akshi_mesh.features.agents.rights import refuse_inheritance
 from identity.trust import Capability
@@ -46,6 +46,7 @@ def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: Assistan
         if runner is None:
             refuse_inheritance(node, PYTHON, FOLDER / PYTHON)
             add_builtin(edit, PYTHON, name=PYTHON, folders=())
+            add_labels(edit, PYTHON)  # else an assistant with labels would have to ask for each run
         elif (runner.name, runner.builtin) != (PYTHON, PYTHON):
             why = f"the tool needs the name {PYTHON}, which another agent has; rename that one"
             raise UsageError(why)
