@@ -53,4 +53,6 @@ def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ..
         Capability.SPEND: (False, False, True),
     }
     held = {str(one): ways[one] for one in ways if one in spec.capabilities}
+    if spec.workspace:
+        held["workspace"] = (True, True, False)
     return tuple([name for name, way in held.items() if way[column]] for column in range(3))
