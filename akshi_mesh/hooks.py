@@ -191,6 +191,8 @@ class NodeHooks:
         self.dashboard_url: Hook[[], str] = Hook(str)
         # True if the node with this DID may answer requests: an own device, or an operator.
         self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
+        # True if the peer with this key has an open request that this node may answer.
+        self.is_asked_by: Hook[[bytes], bool] = Hook(lambda _peer: False)
         # Yields what waits for a person, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
         self._add_those_of_pools()
@@ -267,6 +269,9 @@ class HomeHooks:
         # Called with a repaired database and the tables that have lost rows. Returns what it has
         # closed instead, for people; or an empty text.
         self.on_loss: list[Callable[[Database, frozenset[str]], str]] = []
+        # Called with the node's database and its copy for a backup, once the databases of agents
+        # are copied. These are newer than the copy.
+        self.on_backup: list[Callable[[Database, Database], None]] = []
         # Called with the database of a backup before it becomes that of a node.
         self.on_restore: list[Callable[[Database], None]] = []
 

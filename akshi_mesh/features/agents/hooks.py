@@ -1,4 +1,4 @@
-"""Tell `config check` which agents would not start, and `logs` what an agent says."""
+"""Serve `config check`, `fsck`, `logs` and `backup` with what is known of agents."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ def fill(hooks: HomeHooks) -> None:
     hooks.check_agent_records.fill(_check_records)
     hooks.print_agent_log.fill(_print_log)
     hooks.note_changed_agents.fill(_note_changed)
+    hooks.on_backup.append(_copy_labels)
 
 
 def _problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:
@@ -34,6 +35,12 @@ def _check_records(database: Database) -> list[tuple[str, str]]:
 
     records = AgentRecords(database, Home(Path(database.path).parent))
     return [(str(one), one.hint or "") for one in records.unreadable()]
+
+
+def _copy_labels(database: Database, copy: Database) -> None:
+    from akshi_mesh.features.agents.labels.store import copy_store_labels
+
+    copy_store_labels(database, copy)
 
 
 def _print_log(session: Session, agent: str, follow: bool) -> None:

@@ -172,11 +172,10 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
         for path in _packages(home, config):
             with suppress(FileNotFoundError):  # an update has just deleted it
                 add(path, str(path.relative_to(home.path)))
-        for path in sorted(copies.iterdir()):
-            add(path, path.name)
+        (of_agents := copies / "agents").mkdir()  # an agent may be called node
         marks = sorted(home.databases_path.glob("*.kept"))  # a later one would lack its database
         for path in sorted(home.databases_path.glob("*.db")):
-            copied = _copied(path, copies)
+            copied = _copied(path, of_agents)
             if not copied:
                 busy.append(path.stem)
             for copy in copied:
@@ -185,6 +184,10 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
         for kept in marks:
             if kept.stem not in busy:  # else its database would count as lost
                 add(kept, f"agents/{kept.name}")
+        of_agents.rmdir()
+        _catch_up(home, copies / home.database_path.name)
+        for path in sorted(copies.iterdir()):
+            add(path, path.name)
         facts = {"home": str(home.path), "made_ms": made_ms, "without_database": busy}
         (copies / FACTS).write_text(json.dumps(facts))
         add(copies / FACTS, FACTS)
@@ -197,6 +200,20 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
     for path in filter(Path.exists, (home.format_path, home.advisories_path, home.lost_path)):
         add(path, path.name)
     return busy
+
+
+def _catch_up(home: Home, copy: Path) -> None:
+    """Let features write into the copy of the node's database what must not be behind."""
+    from sync.storage.database import Database
+
+    if not copy.exists():
+        return
+    with (
+        closing(Database.read_only(str(home.database_path))) as database,
+        closing(Database.open(str(copy), schemas=())) as copied,
+    ):
+        for on_backup in home_hooks().on_backup:
+            on_backup(database, copied)
 
 
 def _code_of_tasks(home: Home, database: "Database") -> list[Path]:

@@ -468,6 +468,9 @@ def _name_what_is_allowed(session: Session) -> None:
                 who += f" --tag {shlex.quote(peer.tags[0])}"
             output.note(f"the {peer.kind} {who} is trusted; if you had removed it:")
             output.hint(f"akshi-node trust remove {who}")
+            if peer.approves:
+                output.note(f"{who} answers requests for you; if you had ended that:")
+                output.hint(f"akshi-node trust remove {who} --approves")
     for grant in session.call(grant_operations.list_):
         if grant.side != "held" and grant.state == "in force":
             output.note(f"a grant of {grant.holder} is in force; if you had withdrawn it:")

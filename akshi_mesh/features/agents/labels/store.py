@@ -152,6 +152,13 @@ class LabelStore:
             self._db.execute("REPLACE INTO store_labels VALUES (?, ?, ?)", row)
 
 
+def copy_store_labels(database: Database, copy: Database) -> None:
+    """Let the labels of the stores in `copy` grow to those that `database` has now."""
+    if database.has_table("store_labels"):
+        for agent, store, text in database.rows("SELECT agent, store, label FROM store_labels"):
+            LabelStore(copy).mark(agent, store, _read(text))
+
+
 def _written(label: Label) -> str:
     return json.dumps([sorted(label.outside), sorted(label.private)])
 

@@ -6,11 +6,13 @@ import shlex
 import shutil
 import tarfile
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
 
+from akshi_mesh.features.agents.labels.store import LabelStore
 from akshi_mesh.features.client import service as clients
 from akshi_mesh.features.invite import service as invite
 from akshi_mesh.features.node import backup
@@ -19,6 +21,7 @@ from akshi_mesh.features.secrets.vault import KeyKind, Vault
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 from identity.keys import SigningKey
+from sandbox.rules.labels import CLEAN, Label
 from sandbox.rules.secrets import SecretBinding
 from sandbox.runtimes.wasm.kept import Code, CodePart, KeptCode
 from sync.storage.database import Database
@@ -375,6 +378,39 @@ def test_database_that_changes_meanwhile_is_copied_again(
 
     monkeypatch.setattr(shutil, "copyfile", copyfile)
     assert [one.read_text() for one in backup._copied(path, copies)] == ["pages", "log 2"]
+
+
+def test_restore_names_the_device_that_approves(tmp_path, run, capsys):
+    laptop = str(SigningKey.from_seed(bytes(32)).did)
+    assert run("old", "init") == 0
+    assert run("old", "trust", "add", laptop, "--name", "laptop", "--approves") == 0
+    assert run("old", "backup", str(tmp_path / "file")) == 0
+    assert run("new", "restore", str(tmp_path / "file")) == 0
+    assert "trust remove laptop --approves" in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("file")
+def test_a_database_is_restored_with_the_label_that_it_got_during_the_backup(
+    tmp_path, run, monkeypatch
+):
+    def labels(home, written=None):
+        path = str(Home(tmp_path / home).database_path)
+        with closing(Database.open(path, schemas=())) as database:
+            if written is not None:
+                LabelStore(database).mark("clerk", "database", written)
+            return LabelStore(database).of_stores("clerk")
+
+    def copied(*arguments):
+        labels("old", read)
+        return copy(*arguments)
+
+    read, copy = Label.unknown("files:/notes"), backup._copied
+    (Home(tmp_path / "old").databases_path / "node.db").write_text("of an agent called node")
+    labels("old", CLEAN)
+    monkeypatch.setattr(backup, "_copied", copied)
+    assert run("old", "backup", str(tmp_path / "second")) == 0
+    assert run("new", "restore", str(tmp_path / "second")) == 0
+    assert labels("new") == {"database": read}
 
 
 def test_agents_in_inline_tables_are_restored_with_their_files(tmp_path: Path, run: Run) -> None:
