@@ -151,12 +151,21 @@ def test_a_guest_sees_why_it_waits_and_neither_the_request_nor_the_calls(home):
         path = "/chat/server/clerk?c=own"
         wait_until(lambda: WAITS.capitalize() in web.get(path).text, "the reason")
         assert "apr-" not in web.get(path).text
+        assert "on the other machine" in call(tasks.get, id)["hint"]
         allow(home.laptop)
         assert call(tasks.wait, id, wait_s=WAIT_S)["text"] == "saved"
     span = {"since_ms": 0, "until_ms": 2**50}
     assert home.server.process.client.call(audit.calls_at, "self", id, **span)
     for node in (home.guest, home.laptop):  # an own device is told only of its own tasks
         assert node.process.client.call(audit.calls_at, "server", id, **span) == []
+
+
+def test_the_laptop_is_told_that_it_can_answer_itself(home):
+    call = home.laptop.process.client.call
+    id = call(tasks.send, "server/clerk", "note rye")["id"]
+    wait_until(lambda: call(tasks.get, id)["hint"] == "akshi-node approvals list", "the hint")
+    allow(home.laptop)
+    assert call(tasks.wait, id, wait_s=WAIT_S)["text"] == "saved"
 
 
 def test_a_stream_of_v1_says_why_it_waits(home):

@@ -15,7 +15,7 @@ the next state of the question. Spec, with the bytes of an example: docs/spec/ap
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Annotated, ClassVar, Final, NoReturn, Protocol
 
 import structlog
@@ -69,6 +69,8 @@ IDLE_S: Final = 600.0  # between two searches for old questions
 RECENT_MAX: Final = 64  # closed questions that an operator gets after connecting
 RECENT_MS: Final = 3_600_000
 NEWS_LIFE_MS: Final = 3_600_000  # the life of a message after the question has expired
+NO_OPERATOR: Final = "an approval of somebody who is not an operator of this node"
+RIGHT_ENDED: Final = "this node may not answer the requests of that one any more"
 
 
 @dataclass(frozen=True, slots=True)
@@ -283,6 +285,11 @@ class RemoteApprovals:
             (prefix, prefix + "\x7f"),
         )
         return [(peer, id) for peer, id in rows if self.is_trusted(peer)][:2]
+
+    def is_asked_by(self, peer: bytes) -> bool:
+        """Return True if `peer` has an open question here."""
+        sql = "SELECT 1 FROM approvals_seen WHERE peer = ? AND is_open AND expires_ms > ? LIMIT 1"
+        return self.database.value(sql, (peer, self.now_ms())) is not None
 
     def all(self) -> list[RemoteApproval]:
         """Return all stored questions, the next to expire first."""
@@ -505,6 +512,9 @@ class OperatorNotifier:
         """
         answer, operator = ApprovalAnswer.decode(envelope.body), str(Did(peer))
         before = self.approvals.table.readable(answer.approval)
+        if before is not None and peer not in self.operators():
+            self._refuse_former(peer, before, answer)
+            return NO_OPERATOR
         if answer.always and before is not None and before.state is ApprovalState.PENDING:
             try:
                 self.take_always(peer, before, answer)
@@ -521,7 +531,7 @@ class OperatorNotifier:
                 note=answer.note,
             )
         except Denied:
-            return "an approval of somebody who is not an operator of this node"
+            return NO_OPERATOR
         except (NotKnown, MalformedApproval):
             return "an approval of a question that is not here"
         except ApprovalRefused as refusal:
@@ -532,6 +542,15 @@ class OperatorNotifier:
             return "an approval that is late, double or about something else" if why else None
         log.info("approval.answered", approval=answer.approval, by=operator)
         return None
+
+    def _refuse_former(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
+        """Tell a former operator to drop its answer, which would count if it got the right back.
+
+        Its id and hash show that it has seen the question. It learns nothing of the votes.
+        """
+        has_seen = answer.subject == row.subject.hash and self._can_take(peer, row)
+        if has_seen and row.state is ApprovalState.PENDING:
+            self._send(peer, ApprovalNotice(replace(row, votes=()), RIGHT_ENDED))
 
     def _changed(self, approval: Approval) -> None:
         for peer in self.operators():

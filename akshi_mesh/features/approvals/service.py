@@ -65,6 +65,7 @@ from sync.support import Feature
 PREFIX_CHARS_MIN = 8  # `apr-` and four digits
 CLOSED_MAX = 64  # closed questions in a list of all
 INFOS_AT_ONCE = 16  # questions of peers that are described in one turn of the loop
+LIST = "akshi-node approvals list"
 WAITS, COUNTED = "waits for the link", "counted"
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
 LOOK_S = 5.0  # between two checks for questions that have expired, while a client watches
@@ -196,7 +197,7 @@ class ApprovalViews:
             names = ", ".join(
                 f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
             )
-            raise NotKnown(f"{text[:80]!r} may be {names}", hint="akshi-node approvals list")
+            raise NotKnown(f"{text[:80]!r} may be {names}", hint=LIST)
         return found[0]
 
     def _peer(self, who: str) -> bytes:
@@ -434,6 +435,8 @@ class ApprovalService:
     def _offered_rule(self, info: ApprovalInfo) -> AlwaysRule:
         """Return the rule that the asking node has offered to write, or raise Denied."""
         seen = self.remote.find(Did.parse(info["node"]).public_key, info["id"])
+        if info["state"] != "pending":
+            raise Denied(f"this question is over: {info['state']}", hint=LIST)
         if seen is None or not seen.offer:
             raise Denied(f"only {info['name']} itself can change the rules of its agents")
         file = f"runtime.toml on {info['name']}"
@@ -458,7 +461,7 @@ class ApprovalService:
         rule = await self.rule_for(id)
         info = self.views.find(id)
         if info["hash"] != subject.hex() or info["state"] != "pending":
-            raise Denied("this question has changed, or is over", hint="akshi-node approvals list")
+            raise Denied("this question has changed, or is over", hint=LIST)
         if info["node"] != self._me:
             if after != rule.after:
                 raise Denied(f"{info['name']} offers another rule; look at it again")
@@ -600,6 +603,7 @@ def build(node: NodeContext) -> ApprovalService:
     node.task_erased.append(erase)
     node.hooks.waiting.fill(waiting)
     node.hooks.is_operator.fill(service.is_entitled)
+    node.hooks.is_asked_by.fill(service.remote.is_asked_by)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)
     node.observers.append(service)
     node.runs.append(service.run)

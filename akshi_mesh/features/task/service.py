@@ -615,6 +615,7 @@ def build(
         operators=operators,
         questions=questions,
         is_queued=is_queued,
+        is_asked_by=node.hooks.is_asked_by,
         links=node.links.links,
         entries=entries,
         name_of=node.name_of,

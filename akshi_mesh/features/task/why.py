@@ -195,6 +195,7 @@ class Explainer:
     name_of: Callable[[bytes], str]  # how people here call a node
     clock: Callable[[], Moment]  # of the node
     is_queued: Callable[[bytes], bool] = lambda _: False  # whether a task's question is not shown
+    is_asked_by: Callable[[bytes], bool] = lambda _: False  # whether a peer's questions wait here
     mail_trouble: Callable[[bytes], tuple[str, str]] = lambda _: ("", "")  # and its remedy
     state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""  # as the peer said last
     ask_there: Callable[[bytes], Awaitable[None]] | None = None  # renews `state_there`
@@ -241,10 +242,10 @@ class Explainer:
             return "", ""  # this node knows its own questions better
         if self._waits_there(view):  # a lost link is the later news
             return "", ""
-        hint = (
-            "on the other machine: akshi-node approvals list" if wait is WaitReason.APPROVAL else ""
-        )
-        return self.placed(view, wait), hint
+        if wait is not WaitReason.APPROVAL:
+            return self.placed(view, wait), ""
+        where = "" if self.is_asked_by(view.peer) else "on the other machine: "
+        return self.placed(view, wait), f"{where}akshi-node approvals list"
 
     def briefly(self, view: TaskView) -> tuple[str, str]:
         """Return why a task waits or ended badly, and the command that helps; each may be empty."""

@@ -5,6 +5,7 @@ import trio
 
 from akshi_mesh.config.model import ApprovalConfig
 from akshi_mesh.features.approvals.operations import AlwaysRule
+from akshi_mesh.features.approvals.remote import NO_OPERATOR, ApprovalAnswer
 from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, answered, row, seen
 from tests.akshi_mesh.features.approvals.local_world import ALICE, BOB
 
@@ -58,6 +59,33 @@ async def test_a_rule_that_was_not_offered_is_not_written(nursery, who, offer, s
     assert (rules.written, row(host).votes) == ([], ())
     assert "answer it once" in seen(other).refusal
     assert seen(other).approves is None, "the question waits for the person again"
+
+
+@pytest.mark.parametrize("always", ["", SCOPE])
+async def test_an_answer_without_the_right_does_not_count_when_the_right_is_back(nursery, always):
+    host, device, rules = await linked(nursery, is_device=True)
+    assert device.service.remote.is_asked_by(NODE.did.public_key)
+    with_right, host.store = host.store, host.store.without_approving(ALICE.public_key)
+    one = seen(device)
+    subject = one.approval.subject.hash
+    device.service.remote.answer(
+        one.peer, one.approval.id, approves=True, subject=subject, note="", always=always
+    )
+    assert "may not answer" in seen(device).refusal
+    host.store = with_right
+    device.service.remote.send_answers(one.peer)
+    await trio.testing.wait_all_tasks_blocked()
+    assert (rules.written, row(host).votes) == ([], ())
+
+
+async def test_who_has_not_seen_a_question_learns_nothing_by_answering_it(nursery):
+    host, device, _ = await linked(nursery, is_device=True)
+    host.store = host.store.without_approving(ALICE.public_key)
+    guess = ApprovalAnswer(row(host).id, bytes(32), True)
+    sealed = device.service.remote.seal(NODE.public_key, guess, expires_ms=row(host).expires_ms)
+    host.net.carried.clear()
+    assert host.net.deliver(ALICE.public_key, NODE.public_key, sealed) == NO_OPERATOR
+    assert not host.net.carried
 
 
 async def test_the_owner_and_an_own_device_are_one_vote_of_a_quorum(nursery):

@@ -54,9 +54,10 @@ def test_a_guest_is_told_that_it_waits_and_nothing_of_the_request(nodes):
     question = pending(laptop)[0]["id"]
     laptop.must("approvals", "approve", question)
     assert "approves" not in server.must("trust", "list").out
+    wait_until(lambda: "may not answer" in pending(laptop)[0]["answer_state"], "the refusal")
     assert pending(server)[0]["votes"] == []
     server.must("trust", "add", "laptop", "--approves")
-    laptop.type("approvals", "approve", question)  # else its node repeats the answer after 10 s
+    laptop.must("approvals", "approve", question)
     assert call(tasks.wait, id, wait_s=world.WAIT_S)["state"] == "TASK_STATE_COMPLETED"
 
 
