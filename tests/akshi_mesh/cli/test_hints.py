@@ -289,6 +289,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "deploy received": "tests/stories/test_deploy_rights.py",
     "agents deny X a2a:self/X": "tests/akshi_mesh/features/agents/test_packages.py",
     "agents remove X --purge": "tests/akshi_mesh/features/agents/test_packages.py",
+    "trust remove X --approves": "tests/akshi_mesh/features/approvals/test_own_device.py",
     "trust remove X --right X": "tests/akshi_mesh/features/agents/test_packages.py",
     "agents add X --allow filesystem:DIR": "tests/akshi_mesh/features/agents/test_builtin.py",
     "agents allow X filesystem:DIR": "tests/akshi_mesh/features/agents/test_allow.py",
