@@ -104,17 +104,6 @@ class Transcript:
         return is_known and not self.earlier
 
 
-def without_images(text: str, *, after: str = "") -> str:
-    """Return Markdown with links in place of images, if it follows the text `after`.
-
-    A chat program loads an image by itself, and its address can carry what the agent has read.
-    A blank keeps code valid, and no backslash undoes it.
-
-    >>> without_images("![a](https://x.example/940)"), without_images("[a]", after="Hi!")
-    ('! [a](https://x.example/940)', ' [a]')
-    """
-    return (after[-1:] + text).replace("![", "! [")[len(after[-1:]) :]
-
 
 def digest_of(messages: Sequence[ChatMessage]) -> str:
     """Return a hash of messages; a file counts by its length and its end."""

@@ -40,10 +40,10 @@ GROUPS = {
     {"inference": "models"}.get(one, one): one for one in FEATURES if one not in {"node", "chat"}
 }
 # Commands without a group, and the feature whose `register_root` has them.
-ROOT_COMMANDS = {"chat": "chat", "join": "invite", "why": "task"}
+ROOT_COMMANDS = {"acp": "chat", "chat": "chat", "join": "invite", "why": "task"}
 HEADINGS = {
     "Begin": "init run status stop restart chat dashboard",
-    "Agents": "agents task why models mcp schedule workspace client",
+    "Agents": "agents task why models mcp acp schedule workspace client",
     "Rules": "approvals notify secrets spend audit",
     "Other nodes": "whoami invite join peers trust grant journal fleet deploy mail",
     "Keep it up": "doctor logs reload config service backup restore fsck advisories",

@@ -1,4 +1,4 @@
-"""`chat`: find the agent that the person means, and begin the conversation."""
+"""`chat` and `acp`: find the agent that the person means, and begin the conversation."""
 
 import shlex
 import sys
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 def register_root(app: click.Group) -> None:
     command(app, "chat")(chat)
+    command(app, "acp")(acp)
 
 
 def chat(
@@ -74,6 +75,28 @@ def chat(
     for path in file or ():
         talk.attach(path)
     talk.run(conversation)
+
+
+def acp(
+    session: Session,
+    target: Annotated[str, Argument("TARGET", help="NODE/AGENT, such as server/coder.")],
+) -> None:
+    """Let an editor use an agent, by the Agent Client Protocol.
+
+    The editor starts this command, and talks with it on standard input and output.
+
+    Example: akshi-node acp server/coder
+    """
+    from akshi_mesh.features.chat.editor import EditorAgent
+    from akshi_mesh.features.chat.editor_wire import EditorWire
+
+    if sys.stdin.isatty():
+        hint = f"akshi-node chat {shlex.quote(target)}"
+        raise UsageError("an editor starts this command; a person can chat", hint=hint)
+    # A thread may still write when the program ends, and must not hold the lock of sys.stdout.
+    writing = open(sys.stdout.fileno(), "wb", closefd=False)  # noqa: SIM115
+    wire = EditorWire(sys.stdin.buffer, writing)
+    EditorAgent(session, wire, lambda: _complete(session, target, None)).run()
 
 
 def _latest(session: Session, target: str) -> tuple[str, str | None]:

@@ -1,0 +1,203 @@
+"""Be an agent of the Agent Client Protocol, version 1, so that an editor can use any agent.
+
+A session is a conversation, and a prompt is a task or the reply to its question. The editor's files
+are never read or changed. A task goes on when the editor leaves, and `session/load` takes it up.
+"""
+
+import base64
+import secrets
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any, Final
+from urllib.parse import unquote
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.features.chat import editor_wire
+from akshi_mesh.features.chat.editor_turn import EditorTurn
+from akshi_mesh.features.chat.editor_view import EditorView
+from akshi_mesh.features.chat.editor_wire import EditorWire, Json
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.task.operations import TaskState
+from sync.support import RELEASE
+
+PAGE: Final = 50  # conversations in one answer
+_CAPABILITIES: Final = {
+    "loadSession": True,
+    "promptCapabilities": {"image": True, "audio": True, "embeddedContext": True},
+    "sessionCapabilities": {"list": {}},
+}
+_NO_SERVERS: Final = "The editor's MCP servers are left out: an agent has those of its own node"
+
+
+@dataclass(slots=True)
+class _Talk:
+    """A session. `busy` is held while a task is followed, so its prompts run in order."""
+
+    view: EditorView
+    note: str  # for the person, at the first prompt
+    turn: EditorTurn | None = None  # while its task asks
+    busy: threading.Lock = field(default_factory=threading.Lock)
+    cancelled: threading.Event = field(default_factory=threading.Event)
+
+
+class EditorAgent:
+    """Answers an editor for the agent whose address `find_target` returns."""
+
+    def __init__(self, session: Session, wire: EditorWire, find_target: Callable[[], str]) -> None:
+        self._session = session
+        self._wire = wire
+        self._find_target = find_target
+        self._talks: dict[str, _Talk] = {}
+
+    @cached_property
+    def _target(self) -> str:
+        """Found late, since an editor shows the error of a request, and not that of a start."""
+        return self._find_target()
+
+    def run(self) -> None:
+        """Serve until the editor leaves."""
+        for call in self._wire.calls():
+            talk = self._talks.get(str(call["params"].get("sessionId")))
+            if call["method"] == "session/cancel" and talk is not None:
+                talk.cancelled.set()
+                talk.cancelled = threading.Event()  # for later prompts
+            if "id" in call:
+                cancelled = threading.Event() if talk is None else talk.cancelled
+                threading.Thread(target=self._answer, args=(call, cancelled), daemon=True).start()
+
+    def _answer(self, call: Json, cancelled: threading.Event) -> None:
+        id = call["id"]
+        try:
+            match call["method"], call["params"]:
+                case "initialize", _:
+                    about = {"name": "akshi-node", "version": RELEASE}
+                    result = {"protocolVersion": 1, "agentCapabilities": _CAPABILITIES}
+                    self._wire.send(id=id, result={**result, "agentInfo": about})
+                case "session/new", params:
+                    self._session.call(tasks.conversations, self._target, limit=1)
+                    name = self._open(secrets.token_hex(6), params).view.name
+                    self._wire.send(id=id, result={"sessionId": name})
+                case "session/list", params:
+                    self._wire.send(id=id, result=self._list(params))
+                case "session/load", {"sessionId": str(name)} as params:
+                    self._load(id, name, params)
+                case "session/prompt", {"sessionId": str(name), "prompt": [*blocks]}:
+                    stop = self._prompt(name, blocks, cancelled)
+                    self._wire.send(id=id, result={"stopReason": stop})
+                case "session/load" | "session/prompt", _:
+                    raise UsageError("want a sessionId, and for a prompt its blocks")
+                case method, _:
+                    self._wire.refuse(id, editor_wire.NO_METHOD, f"no method {method[:80]}")
+        except OperatorError as failure:
+            is_usage = isinstance(failure, UsageError)
+            code = editor_wire.INVALID_PARAMS if is_usage else editor_wire.FAILED
+            self._wire.refuse(id, code, _words_of(failure))
+
+    def _open(self, name: str, params: Json) -> _Talk:
+        note = _NO_SERVERS if params.get("mcpServers") else ""
+        return self._talks.setdefault(name, _Talk(EditorView(self._wire, name), note))
+
+    def _list(self, params: Json) -> Json:
+        cursor = str(params.get("cursor") or "")
+        before_ms = int(cursor) if cursor.isdecimal() and len(cursor) < 18 else None  # noqa: PLR2004
+        found = self._session.call(
+            tasks.conversations, self._target, before_ms=before_ms, limit=PAGE
+        )
+        sessions = [
+            {
+                "sessionId": one["context_id"],
+                "cwd": params.get("cwd") or "/",  # a conversation belongs to no folder here
+                "title": one["title"],
+                "updatedAt": datetime.fromtimestamp(one["updated_ms"] / 1000, UTC).isoformat(),
+            }
+            for one in found
+        ]
+        more = {"nextCursor": str(found[-1]["updated_ms"])} if len(found) == PAGE else {}
+        return {"sessions": sessions, **more}
+
+    def _load(self, id: object, name: str, params: Json) -> None:
+        """Repeat a conversation, answer, and then follow its task if that has not ended."""
+        turns = self._session.call(tasks.turns, self._target, name)
+        talk = self._open(name, params)
+        is_open = bool(turns and turns[-1]["state"]) and not TaskState(turns[-1]["state"]).is_final
+        is_new = is_open and talk.turn is None and talk.busy.acquire(blocking=False)
+        for turn in turns[:-1] if is_new and turns[-1]["kind"] == "question" else turns:
+            is_own = turn["kind"] in {"task", "reply"}
+            (talk.view.repeat_own if is_own else talk.view.write)(turn["text"])
+        self._wire.send(id=id, result={})
+        if not is_new:
+            return
+        try:
+            turn_now = EditorTurn(self._session, talk.view, turns[-1]["task_id"])
+            self._follow(talk, turn_now, talk.cancelled)
+        except OperatorError as failure:
+            talk.view.write(f"\n\n{_words_of(failure)}")
+        finally:
+            talk.busy.release()
+
+    def _prompt(self, name: str, blocks: list[object], cancelled: threading.Event) -> str:
+        if (talk := self._talks.get(name)) is None:
+            raise UsageError(f"no session {name[:80]!r}: begin or load it first")
+        call, parts = self._session.call, self._parts(blocks)
+        with talk.busy:
+            if cancelled.is_set():
+                return "cancelled"
+            if talk.note:
+                talk.view.begin_step(talk.note)
+                talk.note = ""
+            turn = talk.turn
+            if turn and turn.question and (now := call(tasks.get, turn.task_id))["question"]:
+                call(tasks.reply, now["id"], parts=parts, question_id=turn.question["id"])
+            else:
+                task = call(tasks.send, self._target, parts=parts, context_id=name, is_lasting=True)
+                turn = EditorTurn(self._session, talk.view, task["id"])
+            return self._follow(talk, turn, cancelled)
+
+    def _follow(self, talk: _Talk, turn: EditorTurn, cancelled: threading.Event) -> str:
+        stop = turn.follow(cancelled)
+        talk.turn = turn if turn.question else None
+        return stop
+
+    def _parts(self, blocks: list[object]) -> list[dict[str, Any]]:
+        """Return the parts of a message: what the person wrote, then each attached file."""
+        said: list[str] = []
+        files: list[tuple[bytes, object, object]] = []
+        for block in blocks:
+            match block:
+                case {"type": "text", "text": str(text)}:
+                    said.append(text)
+                case {"type": "resource_link", "uri": str(uri)}:
+                    said.append(uri)
+                case {"type": "image" | "audio" as kind, "data": str(data)}:
+                    files.append((_decoded(data), block.get("uri") or kind, block.get("mimeType")))
+                case {"type": "resource", "resource": {"text": str(text), "uri": uri} as inner}:
+                    media = inner.get("mimeType") or "text/plain"
+                    files.append((text.encode(errors="replace"), uri, media))
+                case {"type": "resource", "resource": {"blob": str(data), "uri": uri} as inner}:
+                    files.append((_decoded(data), uri, inner.get("mimeType")))
+                case _:
+                    raise UsageError("a block of the prompt is no text, picture, sound or file")
+        node = self._session.node()
+        parts = [node.upload("\n".join(said).encode(errors="replace").decode())]
+        for content, uri, media in files:
+            name = unquote(str(uri).partition("#")[0].rpartition("/")[2]) or "file"
+            about = {"filename": name, "mediaType": media or "application/octet-stream"}
+            parts.append(node.upload(content) | about)
+        return parts
+
+
+def _decoded(data: str) -> bytes:
+    with suppress(ValueError):
+        return base64.b64decode(data, validate=True)
+    raise UsageError("an attached file is not in base64")
+
+
+def _words_of(failure: OperatorError) -> str:
+    hint = f"; try: {failure.hint}" if failure.hint else ""
+    return output.for_this_node(f"{failure}{hint}")

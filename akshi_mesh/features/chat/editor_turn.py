@@ -1,0 +1,172 @@
+"""Follow one task for an editor: its text, its steps, its approvals, and why it waits."""
+
+import queue
+import threading
+from typing import Final
+
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.cli import answers, output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.client import NoNode, connect, parts_of
+from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.chat.asking import ShownRequest, requests_of
+from akshi_mesh.features.chat.editor_view import EditorView
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
+from akshi_mesh.hooks import home_hooks
+from identity.blobs import kind_of
+
+POLL_S: Final = 0.7  # without an event, until the next look at why the task waits
+PATCH: Final = "changes.patch"
+PATCH_BYTES_MAX: Final = 100_000  # that the editor shows
+ASKS_PERMISSION: Final = "? (yes, always, no)"
+
+
+class EditorTurn:
+    """A task that an editor has sent or taken up; it may outlast several of the editor's prompts.
+
+    Attributes:
+        question: the one that the next prompt replies to.
+    """
+
+    def __init__(self, session: Session, view: EditorView, task_id: str) -> None:
+        self.task_id = task_id
+        self.question: TaskQuestion | None = None
+        self._session = session
+        self._view = view
+        self._written = ""
+        self._reason = ""
+        self._asked: set[tuple[str, str]] = set()
+        self._events = queue.SimpleQueue[TaskEvent | OperatorError]()
+        threading.Thread(target=self._watch, daemon=True).start()
+
+    def _watch(self) -> None:
+        try:
+            with connect(home=self._session.home.path) as node:  # it outlasts a restart
+                for step in node.call(tasks.watch, self.task_id, pieces=True):
+                    self._events.put(step.event)
+        except OperatorError as failure:
+            self._events.put(failure)
+
+    def follow(self, cancelled: threading.Event) -> str:
+        """Wait until the task ends or asks in words, and return ACP's reason for the stop.
+
+        Raises:
+            OperatorError: the task has failed, or the node stays away.
+        """
+        self.question = None
+        try:
+            while not cancelled.is_set():
+                try:
+                    event = self._events.get(timeout=POLL_S)
+                except queue.Empty:
+                    self._explain(cancelled)
+                    continue
+                if isinstance(event, OperatorError):
+                    raise event
+                if event["task"] is not None:
+                    return self._end(event["task"])
+                self._show(event, cancelled)
+                if self.question is not None:
+                    return "end_turn"
+            self._session.call(tasks.cancel, self.task_id)
+            return "cancelled"
+        finally:
+            self._view.end_step()
+
+    def _show(self, event: TaskEvent, cancelled: threading.Event) -> None:
+        question = event["question"]
+        if event["piece"]:
+            self._written += event["piece"]
+            self._view.write(event["piece"])
+        elif question is None:
+            if event["text"]:
+                self._view.begin_step(event["text"])
+        elif self._is_asking(question) and not self._took_permission(question, cancelled):
+            self._view.write(("\n\n" if self._written else "") + question["text"])
+            self.question = None if cancelled.is_set() else question
+
+    def _is_asking(self, question: TaskQuestion) -> bool:
+        try:
+            return self._session.call(tasks.get, self.task_id)["question"] == question
+        except NoNode:
+            return True
+
+    def _took_permission(self, question: TaskQuestion, cancelled: threading.Event) -> bool:
+        """Show an agent's own request for permission with buttons; return False for any other."""
+        if not question["text"].endswith(ASKS_PERMISSION):
+            return False
+        asked = question["text"].removesuffix(ASKS_PERMISSION)
+        choice = self._view.choose(
+            asked,
+            {"yes": "Yes", "always": "Always", "no": "No"},
+            text=asked,
+            is_open=lambda: not cancelled.is_set() and self._is_asking(question),
+        )
+        if not self._is_asking(question):
+            return True
+        if choice:
+            self._session.call(tasks.reply, self.task_id, choice, question_id=question["id"])
+        return bool(choice) or cancelled.is_set()
+
+    def _end(self, task: TaskInfo) -> str:
+        if task["state"] == TaskState.CANCELED:
+            return "cancelled"
+        if task["state"] != TaskState.COMPLETED:
+            raise answers.failure_of(task)
+        text = answers.text_of(self._session, task) or answers.data_of(task)
+        self._view.write(tasks.rest_of(text, shown=self._written))
+        files = [part for part in parts_of(task) if kind_of(part) == "raw"]
+        for part in files:
+            if part.get("filename") == PATCH:
+                patch = self._session.node().download(task["id"], part)
+                cut = "\n… the file has the rest" if len(patch) > PATCH_BYTES_MAX else ""
+                shown = patch[:PATCH_BYTES_MAX].decode(errors="replace") + cut
+                self._view.write_code(shown, "diff")
+        if files:
+            self._view.write("\n\nThe answer has files. To save them:")
+            saving = f"akshi-node task get {task['id'][:8]} --save DIR"
+            self._view.write_code(output.for_this_node(saving), "sh")
+        return "end_turn"
+
+    def _explain(self, cancelled: threading.Event) -> None:
+        """Let the person answer an approval, or say what the task waits for."""
+        try:
+            waiting = requests_of(self._session, self.task_id)
+            for request in waiting:
+                if request.key not in self._asked:
+                    self._asked.add(request.key)
+                    self._offer(request, cancelled)
+            reason = "" if waiting else self._session.call(tasks.get, self.task_id)["why"]
+        except NoNode:
+            reason = "this node does not answer"
+        if reason not in {"", self._reason}:
+            self._view.begin_step(reason)
+        self._reason = reason
+
+    def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
+        sentence, lines = home_hooks().approval_in_words(request.info)
+        rule = None if request.info["is_cut"] else request.rule()
+        labels = {} if request.info["is_cut"] else {"yes": "Allow once"}
+        if rule is not None:
+            labels["always"] = "Allow always"
+            lines.append(f"always    writes into {rule.file}: {rule.after}")
+        choice = self._view.choose(
+            sentence,
+            {**labels, "no": "Deny"},
+            text="\n".join(lines),
+            is_open=lambda: not cancelled.is_set() and request.is_open(),
+        )
+        why = ""
+        try:
+            if choice == "always" and rule is not None:
+                request.allow_always(rule)
+            elif choice:
+                why = request.answer("approve" if choice == "yes" else "deny")
+            elif request.is_open():
+                self._view.begin_step(f"it waits: akshi-node approvals show {request.id}")
+        except ControlError as refusal:
+            why = str(refusal)
+        if why:
+            self._view.begin_step(f"your answer did not count: {why}")
+            self._asked.discard(request.key)
