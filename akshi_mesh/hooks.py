@@ -249,6 +249,8 @@ class HomeHooks:
         self.follow_deployment: Hook[[Session, str, float], None] = Hook()
         # Prints a whole request before a person answers it.
         self.print_approval: Hook[[ApprovalInfo], None] = Hook()
+        # The sentence of a request, and all of it as lines, for a program that shows them.
+        self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Writes what a backup needs in place of files of `security/` into a folder; returns names.
         self.portable_secrets: Hook[[Home, Path], list[str]] = Hook()
         # The faults in the audit log, and in the stored approvals, for `fsck`.

@@ -18,6 +18,7 @@ import trio
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.escape import without_images
 from akshi_mesh.feature import has
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
 from akshi_mesh.features.task import operations
@@ -25,7 +26,6 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
 from akshi_mesh.gateways.a2a.large import stored
 from akshi_mesh.gateways.continuation import continued, message_id_of
 from akshi_mesh.gateways.transcript import Transcript
-from akshi_mesh.escape import without_images
 from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.models.protocol import Json

@@ -18,10 +18,10 @@ from typing import Final
 
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.escape import without_images
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
-from akshi_mesh.escape import without_images
 from sandbox.pacing.rate import settle
 
 CONVERSATIONS_MAX: Final = 100  # the latest ones of a program with an agent can be continued

@@ -104,7 +104,6 @@ class Transcript:
         return is_known and not self.earlier
 
 
-
 def digest_of(messages: Sequence[ChatMessage]) -> str:
     """Return a hash of messages; a file counts by its length and its end."""
     digest = hashlib.sha256()

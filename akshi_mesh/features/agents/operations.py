@@ -3,7 +3,7 @@
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operations
@@ -231,11 +231,31 @@ class InstalledAgent:
 
 @dataclass(frozen=True, slots=True)
 class NativeStart:
-    """How the program in a folder is started; with `a2a_port`, it is an A2A server."""
+    """How the program in a folder is started; with `a2a_port`, it is an A2A server.
+
+    With `workspace`, the whole path of a git repository, it speaks ACP. `unasked` are lines for
+    `allow` of its labels, if it gets some.
+    """
 
     command: tuple[str, ...]
     tier: int = 2
     a2a_port: int = 0
+    workspace: str = ""
+    environment: dict[str, str] = field(default_factory=dict)
+    unasked: tuple[str, ...] = ()
+
+    @property
+    def settings(self) -> dict[str, Any]:
+        """Its keys in [[agents]]."""
+        protocol = "acp" if self.workspace else ""
+        given = {"a2a_port": self.a2a_port, "protocol": protocol, "workspace": self.workspace}
+        keys = {
+            "tier": self.tier,
+            "command": self.command,
+            **given,
+            "environment": self.environment,
+        }
+        return {key: value for key, value in keys.items() if value or key in {"tier", "command"}}
 
 
 @dataclass(frozen=True, slots=True)

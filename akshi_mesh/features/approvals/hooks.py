@@ -11,12 +11,15 @@ if TYPE_CHECKING:
     from akshi_mesh.hooks import HomeHooks
     from sync.storage.database import Database
 
+EDITOR_COLUMNS = 72  # its panel is narrow, and must not hide the end of a line
+
 
 def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
     hooks.check_approvals.fill(_check)
     hooks.print_approvals.fill(_print)
     hooks.print_approval.fill(_print_one)
+    hooks.approval_in_words.fill(_in_words)
 
 
 def _check(database: Database) -> list[str]:
@@ -36,3 +39,10 @@ def _print_one(info: ApprovalInfo) -> None:
     from akshi_mesh.features.approvals.lines import request_lines
 
     print(*request_lines(info, columns()), sep="\n", file=sys.stderr, flush=True)
+
+
+def _in_words(info: ApprovalInfo) -> tuple[str, list[str]]:
+    from akshi_mesh.features.approvals.lines import request_lines
+    from akshi_mesh.features.approvals.wording import in_short
+
+    return in_short(info).sentence, list(request_lines(info, EDITOR_COLUMNS))

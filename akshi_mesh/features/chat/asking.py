@@ -9,6 +9,7 @@ from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.task.operations import TaskInfo
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,8 +62,9 @@ class ShownRequest:
             self.session.call(node_operations.reload)
 
 
-def requests_of(session: Session, task_id: str) -> list[ShownRequest]:
+def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:
     """Return what a task, and those that it led to, want the person to allow."""
     waiting = [one for one in session.call(approvals.list_) if one["answer"] is None]
-    ours = {span.id for span in session.call(tasks.spans, task_id)} if waiting else set()
-    return [ShownRequest(session, info) for info in waiting if info["task_id"] in ours]
+    ours = {span.id for span in session.call(tasks.spans, task["id"])} if waiting else set()
+    about = (info for info in waiting if approvals.is_about(info, ours, why=task["why"]))
+    return [ShownRequest(session, info) for info in about]

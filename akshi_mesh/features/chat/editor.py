@@ -105,7 +105,7 @@ class EditorAgent:
 
     def _list(self, params: Json) -> Json:
         cursor = str(params.get("cursor") or "")
-        before_ms = int(cursor) if cursor.isdecimal() and len(cursor) < 18 else None  # noqa: PLR2004
+        before_ms = int(cursor) if cursor.isdecimal() and len(cursor) < 18 else None
         found = self._session.call(
             tasks.conversations, self._target, before_ms=before_ms, limit=PAGE
         )

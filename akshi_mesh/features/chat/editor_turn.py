@@ -19,7 +19,6 @@ from identity.blobs import kind_of
 POLL_S: Final = 0.7  # without an event, until the next look at why the task waits
 PATCH: Final = "changes.patch"
 PATCH_BYTES_MAX: Final = 100_000  # that the editor shows
-ASKS_PERMISSION: Final = "? (yes, always, no)"
 
 
 class EditorTurn:
@@ -94,9 +93,11 @@ class EditorTurn:
 
     def _took_permission(self, question: TaskQuestion, cancelled: threading.Event) -> bool:
         """Show an agent's own request for permission with buttons; return False for any other."""
-        if not question["text"].endswith(ASKS_PERMISSION):
-            return False
-        asked = question["text"].removesuffix(ASKS_PERMISSION)
+        match question["message"]["parts"]:
+            case [{"metadata": {"permission": {"title": str(asked)}}}]:
+                pass
+            case _:
+                return False
         choice = self._view.choose(
             asked,
             {"yes": "Yes", "always": "Always", "no": "No"},
@@ -132,12 +133,13 @@ class EditorTurn:
     def _explain(self, cancelled: threading.Event) -> None:
         """Let the person answer an approval, or say what the task waits for."""
         try:
-            waiting = requests_of(self._session, self.task_id)
+            task = self._session.call(tasks.get, self.task_id)
+            waiting = requests_of(self._session, task)
             for request in waiting:
                 if request.key not in self._asked:
                     self._asked.add(request.key)
                     self._offer(request, cancelled)
-            reason = "" if waiting else self._session.call(tasks.get, self.task_id)["why"]
+            reason = "" if waiting else task["why"]
         except NoNode:
             reason = "this node does not answer"
         if reason not in {"", self._reason}:

@@ -12,8 +12,7 @@ from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import PATIENCE_S, NoNode
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.approvals.operations import ApprovalInfo, Decision
-from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.chat.asking import ShownRequest, requests_of
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 from akshi_mesh.hooks import home_hooks
@@ -107,10 +106,10 @@ class ChatTurn:
 
     def _explain(self, waited_s: float) -> None:
         """Let the person answer an approval, or say what the task waits for."""
-        if waiting := self._approvals():
+        if waiting := requests_of(self._session, self.task):
             self._show_written(0.0)  # words since the last look may explain the request
-            for info in waiting:
-                self._offer(info)
+            for request in waiting:
+                self._offer(request)
         elif time.monotonic() < self._answered_s + ANSWERED_S:
             pass
         elif self.task["why"]:
@@ -149,84 +148,46 @@ class ChatTurn:
 
     # --- approvals --------------------------------------------------------------------------------
 
-    def _approvals(self) -> list[ApprovalInfo]:
-        """Return what this task, and those that it led to, want the person to allow."""
-        waiting = [one for one in self._session.call(approvals.list_) if one["answer"] is None]
-        spans = self._session.call(tasks.spans, self.task["id"]) if waiting else []
-        ours = {span.id for span in spans}
-        return [info for info in waiting if approvals.is_about(info, ours, why=self.task["why"])]
-
-    def _offer(self, info: ApprovalInfo) -> None:
+    def _offer(self, request: ShownRequest) -> None:
         """Show a whole request, and take the answer. No line of a pipe can allow anything."""
-        if (asked := (_whole_id(info), info["answer_state"])) in self._asked:
+        if request.key in self._asked:
             return
-        self._asked.add(asked)
+        self._asked.add(request.key)
+        info = request.info
         if self._keyboard is None:
-            hint = f"akshi-node approvals show {_whole_id(info)}"
+            hint = f"akshi-node approvals show {request.id}"
             self._say(f"waits: a person must answer {info['id']}", hint=hint)
             return
         self._make_room()
         home_hooks().print_approval(info)
-        has_rule = self._has_rule(info)
-        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * has_rule
+        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * (request.rule() is not None)
         choices = f"allow it? {yes}[n]o (and a word to the agent): "
-        while self._is_open(info):
-            typed = self._keyboard.ask(choices, is_open=lambda: self._is_open(info))
+        while request.is_open():
+            typed = self._keyboard.ask(choices, is_open=request.is_open)
             if typed is None:
                 raise EOFError
             try:
-                if self._answer(info, typed, self._keyboard):
+                if self._answer(request, typed, self._keyboard):
                     self._answered_s = time.monotonic()
                     return
             except ControlError as refusal:
                 output.error(str(refusal))
         output.note(f"{info['id']} waits no more")
 
-    def _has_rule(self, info: ApprovalInfo) -> bool:
-        try:
-            self._session.call(approvals.rule, _whole_id(info))
-        except ControlError:
-            return False
-        return True
-
-    def _is_open(self, info: ApprovalInfo) -> bool:
-        try:
-            now = self._session.call(approvals.show, _whole_id(info))
-        except NoNode:
-            return True
-        except ControlError:
-            return False
-        return now["state"] == "pending" and now["answer"] is None
-
-    def _answer(self, info: ApprovalInfo, typed: str, keyboard: "Keyboard") -> bool:
+    def _answer(self, request: ShownRequest, typed: str, keyboard: "Keyboard") -> bool:
         """Answer the request as it was shown; return False if it still waits."""
         word, _, note = typed.partition(" ")
-        word, shown = word.lower().rstrip(",:"), bytes.fromhex(info["hash"])
+        word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:
-            rule = self._session.call(approvals.rule, _whole_id(info))
+            rule = self._session.call(approvals.rule, request.id)
             output.note(f"new rule in {rule.file}: {rule.after}")
             output.note(f"then {rule.agent} does not ask for {rule.scope!r}")
             if (keyboard.ask("write it? [y/N] ") or "").lower() not in {"y", "yes"}:
                 return False
-            self._session.call(approvals.always, _whole_id(info), hash=shown, after=rule.after)
-            if info["name"] == "self":  # another node does so itself
-                self._session.call(node_operations.reload)
+            request.allow_always(rule)
             return True
         if typed.lower() not in {"y", "yes"} and word not in {"n", "no"}:
             return False
-        decision: Decision = "deny" if word in {"n", "no"} else "approve"
-        (result,) = self._session.call(
-            approvals.answer,
-            [_whole_id(info)],
-            hashes=[shown],
-            decision=decision,
-            note=note or None,
-        )
-        if not result["ok"]:
-            output.error(result["why"])
-        return result["ok"]
-
-
-def _whole_id(info: ApprovalInfo) -> str:
-    """Return an id that no question of another node can have."""
-    return f"{'self' if info['name'] == 'self' else info['node']}/{info['id']}"
+        if why := request.answer("deny" if word in {"n", "no"} else "approve", note):
+            output.error(why)
+        return not why

@@ -2,7 +2,6 @@
 
 import os
 import re
-import shutil
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -11,6 +10,8 @@ from typing import Final
 
 from akshi_mesh.features.mcp.transports import server_failed
 from akshi_mesh.process.home import Home, shared_cache
+from akshi_mesh.process.installer import SYSTEM_PATH, find_program
+from akshi_mesh.process.npm import MODULES
 from sandbox.agent_spec import McpServerSpec, why_downloads
 from sandbox.errors import PortRefused
 from sandbox.jail.policy import JailPolicy
@@ -18,8 +19,6 @@ from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.program import files_of
 
-MODULES: Final = "node_modules"
-SYSTEM_PATH: Final = ("/usr/bin", "/bin")  # where programs look without a PATH
 _BY_NAME: Final = re.compile(rb"#!\s*/usr/bin/env\s+(?:-S\s+)?([A-Za-z0-9_][\w.+-]*)")
 # The line that names an exception, in Node and in Python; else any line about a failure.
 _CAUSES: Final = (
@@ -89,12 +88,6 @@ def why_not_startable(spec: McpServerSpec, environ: Mapping[str, str]) -> str | 
         return f"no program {spec.argv[0]} in the node's PATH; install it, or write its path"
     paths = (*(word for word in spec.argv[:1] if "/" in word), *spec.read, *spec.write)
     return next((f"nothing at {path}" for path in paths if not os.path.exists(path)), None)  # noqa: PTH110 - never raises
-
-
-def find_program(name: str, environ: Mapping[str, str]) -> str | None:
-    """Return the path of a program by its name. Relative parts of PATH do not count."""
-    folders = [one for one in environ.get("PATH", "").split(os.pathsep) if one.startswith("/")]
-    return shutil.which(name, path=os.pathsep.join((*folders, "/usr/local/bin", *SYSTEM_PATH)))
 
 
 def variables_from_vault(

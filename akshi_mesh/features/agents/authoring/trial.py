@@ -101,17 +101,18 @@ def try_program(
         output.note(f"it was not tried: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
         return TriedProgram()
     is_server, lacks_network = is_server or bool(spec.a2a_port), not _NETWORK.isdisjoint(gets)
-    return trio.run(_ProgramTrial(spec, tuple(hidden), is_server, lacks_network).run)
+    return trio.run(ProgramTrial(spec, tuple(hidden), is_server, lacks_network).run)
 
 
 @dataclass(eq=False)
-class _ProgramTrial:
+class ProgramTrial:
     """One start of a native program."""
 
     spec: AgentSpec
     hidden: tuple[str, ...]
     is_server: bool
     lacks_network: bool  # which the agent will have
+    place: Path | None = None  # of its conversation, if it speaks ACP
     _wants_task: bool = False
     _wants_many: bool = False
     _was_refused: bool = False
@@ -129,7 +130,10 @@ class _ProgramTrial:
         with ours, theirs:
             memory_bytes = self.spec.memory_mb << 20
             policy = image.policy(
-                loopback=theirs.fileno(), memory_bytes=memory_bytes, hidden=self.hidden
+                loopback=theirs.fileno(),
+                memory_bytes=memory_bytes,
+                hidden=self.hidden,
+                place=self.place,
             )
             try:
                 async with running(policy, "full") as program:

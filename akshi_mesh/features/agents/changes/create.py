@@ -112,8 +112,7 @@ def from_file(
     native: dict[str, Any] = {}
     if terms.native is not None:
         refuse_program_folder(node.home, source)
-        native = {"tier": terms.native.tier, "command": terms.native.command}
-        native |= {"a2a_port": terms.native.a2a_port} if terms.native.a2a_port else {}
+        native = terms.native.settings
     edit = node.edit()
     spec = with_agent(edit, name, source, allowed, **native)
     if terms.budget is not None:
@@ -124,6 +123,8 @@ def from_file(
     set_approval_timeout(edit, name, terms.approval_s)
     if terms.labels:
         add_labels(edit, name)
+    if terms.labels and terms.native and terms.native.unasked:
+        edit.set((*edit.agent(name), "labels", "allow"), list(terms.native.unasked))
     cid = file_cid(spec)
     if terms.cid not in (None, cid):
         raise UsageError(f"{source} has changed meanwhile; add it again")

@@ -1,6 +1,7 @@
 """Take an agent out of the node, and name what refers to it."""
 
 import shlex
+import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 
@@ -9,7 +10,7 @@ from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import commit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import has
-from akshi_mesh.features.agents import operations
+from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import AgentReference, RemovedAgent
 from akshi_mesh.features.agents.packages.store import PackageStore
@@ -107,6 +108,10 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
 
         with suppress(NotKnown):  # it has none
             purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
+    installed = recipes.folder_of(node.home, name)
+    if installed.is_dir() and all(one.path != str(installed) for one in edit.check().agents):
+        shutil.rmtree(installed)
+        purged.append("installed program")
     secrets = node.call(secrets_operations.list_)
     own = {one.name for one in secrets if one.agent == name and one.source == "box"}
     for secret in sorted(own - {one.name for one in secrets if one.agent != name}):

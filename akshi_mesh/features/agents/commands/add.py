@@ -95,6 +95,7 @@ class Choices:
     instructions: str | None = None
     model: str | None = None
     has_python: bool = False
+    has_indexes: bool | None = None
     defaults: Defaults | None = None
 
 
@@ -120,7 +121,9 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
         cid, uses = code.cid, _uses(source, code)
         if choices.has_trial:
             try_agent(source)
-    return _add(session, choices, source, _asked(source, uses, allowed, choices.name), cid=cid)
+    return write_allowed(
+        session, choices, source, _asked(source, uses, allowed, choices.name), cid=cid
+    )
 
 
 def asked_rights(session: Session, wanted: Uses, choices: Choices) -> tuple[list[str], str | None]:
@@ -153,7 +156,7 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
         port = _a2a_port(project, choices, tried.port)
         allowed = _asked(folder, project.uses(), allowed, choices.name)
         native = NativeStart(tuple(project.command), tier, port)
-        done = _add(session, choices, folder, allowed, cid=cid, native=native)
+        done = write_allowed(session, choices, folder, allowed, cid=cid, native=native)
         undo.pop_all()
     overlaps = project.calls_serve() if tried.overlaps is None else tried.overlaps
     if (port or overlaps) and choices.defaults != OLD_DEFAULTS:
@@ -228,7 +231,7 @@ def warn_of_outside_files(folder: Path, command: Sequence[str]) -> bool:
     return bool(outside)
 
 
-def _add(
+def write_allowed(
     session: Session,
     choices: Choices,
     source: Path,
@@ -237,6 +240,7 @@ def _add(
     cid: str,
     native: NativeStart | None = None,
 ) -> InstalledAgent:
+    """Add the agent with these rights, and say what it still lacks."""
     name, budget, rights = choices.name, choices.budget, from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
         budget = asked_budget(session)  # a script that names its rights is asked nothing

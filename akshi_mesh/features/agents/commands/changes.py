@@ -52,6 +52,13 @@ InstructionsOption = Annotated[
 ModelOption = Annotated[
     str | None, Option(metavar="NAME", help="For assistant: its model, if not the default one.")
 ]
+WorkspaceOption = Annotated[
+    str | None, Option(metavar="DIR", help="The git repository of a coding agent.")
+]
+IndexesOption = Annotated[
+    bool | None,
+    Option("--indexes/--no-indexes", help="Let a coding agent use your pip's and npm's indexes."),
+]
 PythonOption = Annotated[
     bool, Option("--python", help="For assistant: its model may run Python, without any right.")
 ]
@@ -156,6 +163,8 @@ def add(
     instructions: InstructionsOption = None,
     model: ModelOption = None,
     python: PythonOption = False,
+    workspace: WorkspaceOption = None,
+    indexes: IndexesOption = None,
     defaults: DefaultsOption = None,
 ) -> None:
     """Add an agent to runtime.toml, and start it if the node runs.
@@ -164,11 +173,11 @@ def add(
     terminal, the answer is no. The libraries that its project names are installed beside it. For
     a Python project, a Node project or a binary, tier 2 is proposed. An agent that cannot start is
     not added. `documents` with --allow filesystem:DIR and `assistant` come with the node.
+    `opencode`, `codex` and `qwen` are installed for a --workspace.
 
     Example: akshi-node agents add clerk.py --allow journal
     """
     from akshi_mesh.errors import UsageError
-    from akshi_mesh.features.agents.commands import packages
     from akshi_mesh.features.agents.commands.add import Choices
     from akshi_mesh.features.agents.rights import read_budget
 
@@ -182,20 +191,38 @@ def add(
         choices, defaults=defaults, has_labels=is_person if labels is None else labels
     )
     choices = replace(choices, approval_s=operations.PERSON_APPROVAL_S if is_person else None)
-    if instructions is not None or model is not None or python:
+    is_coding = workspace is not None
+    if instructions is not None or python or (model is not None and not is_coding):
         from akshi_mesh.features.agents.commands.builtin import for_assistant
 
-        is_other = signer is not None or command is not None
+        is_other = signer is not None or command is not None or is_coding
         choices = for_assistant("" if is_other else file, choices, instructions, model, python)
-    if signer is not None or packages.is_package(file):
-        if command is not None or a2a_port is not None or tier not in (None, 1):
-            raise UsageError("a package runs in tier 1, without --command and --a2a-port")
-        with packages.uploaded(session, file) as upload:
-            choices = replace(choices, signer=signer, takes_settings=settings)
-            done = packages.add(session, upload, choices)
+    choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
+    if workspace is not None:
+        from akshi_mesh.features.agents.commands.coding import write_coding_agent
+
+        choices = replace(choices, model=model)
+        done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
     else:
-        done = _add_source(session, file, choices, command)
+        done = _add_other(session, file, choices, command)
     _print_added(session, done, notes_labels=is_person and labels is None)
+
+
+def _add_other(
+    session: Session, file: str, choices: "Choices", command: str | None
+) -> operations.InstalledAgent:
+    """Add an agent without a workspace."""
+    from akshi_mesh.errors import UsageError
+    from akshi_mesh.features.agents.commands import packages
+
+    if choices.has_indexes is not None:
+        raise UsageError("--indexes is for an agent with a --workspace")
+    if choices.signer is None and not packages.is_package(file):
+        return _add_source(session, file, choices, command)
+    if command is not None or choices.a2a_port or choices.tier not in (None, 1):
+        raise UsageError("a package runs in tier 1, without --command and --a2a-port")
+    with packages.uploaded(session, file) as upload:
+        return packages.add(session, upload, choices)
 
 
 def _print_added(session: Session, done: operations.InstalledAgent, *, notes_labels: bool) -> None:
@@ -216,6 +243,7 @@ def _add_source(
     """Add an agent that comes with the node, a file or a project."""
     from akshi_mesh.config.load import placed
     from akshi_mesh.errors import UsageError
+    from akshi_mesh.features.agents import recipes
     from akshi_mesh.features.agents.authoring.project import needs_process, recognise
     from akshi_mesh.features.agents.commands.add import write_agent, write_program
     from akshi_mesh.features.agents.commands.builtin import is_builtin, write_builtin
@@ -223,6 +251,9 @@ def _add_source(
     if command is None and is_builtin(file, choices):
         return write_builtin(session, file, choices)
     source = Path(placed(str(Path(file)), base=Path.cwd()))
+    if file in recipes.names() and not source.exists():
+        hint = f"akshi-node agents add {file} --workspace DIR"
+        raise UsageError(f"{file} works in a git repository: name its folder", hint=hint)
     if not source.exists():
         raise UsageError(f"{source}: no such file")
     name, tier = choices.name or source.stem, choices.tier

@@ -30,10 +30,10 @@ from akshi_mesh.features.mcp.adding import packages, wishes
 from akshi_mesh.features.mcp.adding.git_author import author_variables, is_git_server
 from akshi_mesh.features.mcp.adding.recipe import Package, Recipe, package_of
 from akshi_mesh.features.mcp.adding.trial import NotStarted, try_program
-from akshi_mesh.features.mcp.local import find_program
 from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
+from akshi_mesh.process.installer import data_folder, find_program
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, why_no_variable
 from sandbox.builtin import ASSISTANT, BUILTINS
@@ -477,9 +477,7 @@ def _secret_prefix(agent: str, server: str) -> str:
 
 def _servers_folder() -> Path:
     """Return where servers live. That is not the node's home, which no server may see."""
-    data = os.environ.get("XDG_DATA_HOME", "")
-    base = Path(data) if data.startswith("/") else Path.home() / ".local/share"
-    return Path(os.path.realpath(base / "akshi-mcp"))
+    return data_folder("akshi-mcp")
 
 
 def _data_folder(setup: ServerSetup, agent: str, name: str) -> Path:

@@ -30,7 +30,7 @@ from sandbox.runtimes.native.loopback.tools import serve_tools, tools_of_node, t
 
 _NODE: Final = f"http://{HOST}"
 # With these variables, also clients that do not trust the node's certificates reach its models.
-_MODEL_HOSTS: Final = {
+MODEL_HOSTS: Final = {
     "api.openai.com": {"OPENAI_BASE_URL": f"{_NODE}/v1", "OPENAI_API_BASE": f"{_NODE}/v1"},
     "api.anthropic.com": {"ANTHROPIC_BASE_URL": _NODE},
 }
@@ -49,7 +49,7 @@ class Endpoints:
         self._agent = agent
         self._routes = routes
         self._model_hosts = [
-            host for host in _MODEL_HOSTS if not any(r.covers_host(host) for r in agent.endpoints)
+            host for host in MODEL_HOSTS if not any(r.covers_host(host) for r in agent.endpoints)
         ]
         urls = {}
         for server in agent.mcp_servers:
@@ -60,7 +60,7 @@ class Endpoints:
         self.ports = tuple(sorted({*_PORTS, *listed}))
         self.environment = {"AKSHI_MCP_URL": f"{_NODE}/mcp", "AKSHI_A2A_URL": f"{_NODE}/a2a"}
         for host in self._model_hosts:
-            self.environment |= _MODEL_HOSTS[host]
+            self.environment |= MODEL_HOSTS[host]
 
     async def respond(self, request: WebRequest, calls: HostCalls) -> WebResponse:
         """Return the response to a request of the program, or the reason why there is none."""

@@ -76,7 +76,10 @@ def test_an_editor_holds_a_conversation_and_loads_it_again(ann):
         async with editing(ann) as editor:
             assert await editor.say("weather") == "Which city?"
             assert await editor.say("Bergen") == "sunny in Bergen"
-            assert await editor.say("![x](https://x.example/940)") == "got ! [x](https://x.example/940)"
+            assert (
+                await editor.say("![x](https://x.example/940)")
+                == "got ! [x](https://x.example/940)"
+            )
             file = acp.resource_block(acp.embedded_text_resource("file:///shop/a.py", "b+\n```"))
             shown = await editor.say("pack changes.patch", file)
             assert shown.startswith("6 bytes\n\n````diff\n```\n+b\n````\n")
@@ -131,7 +134,9 @@ def test_approvals_are_answered_in_place_or_elsewhere_and_a_cancel_arrives(ann):
             editor.choices.put_nowait("always")
             for _ in range(2):
                 assert await editor.say("note milk") == "**Saving** it. saved"
-            assert "always    writes into" in editor.requests.get_nowait()[0].content[0].content.text
+            assert (
+                "always    writes into" in editor.requests.get_nowait()[0].content[0].content.text
+            )
             assert editor.requests.empty()
 
     asyncio.run(talk())

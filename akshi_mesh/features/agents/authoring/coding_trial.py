@@ -1,0 +1,104 @@
+"""Give a new coding agent one task, in its jail, and see whether it asks the node's model.
+
+No request gets through, so the trial costs nothing. It ends with the first prompt.
+"""
+
+import json
+import tempfile
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.agents.authoring.trial import ProgramTrial
+from sandbox.agent_spec import AgentSpec
+from sandbox.models.openai import written_models
+from sandbox.runtimes.native import wider
+from sandbox.runtimes.native.loopback import tasks
+from sandbox.runtimes.native.loopback.calls import json_response
+from sandbox.runtimes.native.loopback.endpoints import MODEL_HOSTS
+from sandbox.runtimes.native.loopback.network import JailSockets
+from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
+from sandbox.runtimes.native.program import Program
+
+PROMPT_S: Final = 240.0  # agents need 2 to 10 s; the client of ACP gives up before this
+_TEXT: Final = "Say hello."
+_TASK: Final = {"id": "0", "sender": "", "principal": "", "parts": [{"text": _TEXT}], "text": _TEXT}
+_REMEDY: Final = f"set it to the model at http://{tasks.HOST}/v1"
+
+
+def refuse_without_jail() -> None:
+    """Raise UsageError if this machine has no jail for agents with a workspace."""
+    if (obstacle := wider.probe()) is not None:
+        why = f"a coding agent has no jail on this machine: {obstacle.why}"
+        raise UsageError(why, hint=obstacle.remedy)
+
+
+def try_coding_agent(spec: AgentSpec, *, hidden: Sequence[str], models: Sequence[str]) -> None:
+    """Run the agent until it asks a model. Raises UsageError if it does not."""
+    place = Path(tempfile.mkdtemp(prefix="akshi-trial-"))
+    try:
+        for name in ("project", "home"):
+            (place / "work" / name).mkdir(parents=True)
+        trial = _CodingTrial(spec, tuple(hidden), False, False, place / "work", models=models)
+        trio.run(trial.run)
+    finally:
+        wider.remove(place)
+
+
+@dataclass(eq=False)
+class _CodingTrial(ProgramTrial):
+    """The first task of an agent that speaks ACP."""
+
+    models: Sequence[str] = ()
+    _failure: str = f"it has asked no model within {PROMPT_S:g} s"
+    _elsewhere: str = ""  # the last other host to which it has sent something
+    _is_over: trio.Event = field(default_factory=trio.Event)
+
+    async def _respond(self, request: WebRequest) -> WebResponse:
+        is_ours = request.host == tasks.HOST
+        if is_ours and request.path == "/task" and not self._wants_task:
+            self._wants_task = True
+            return json_response(_TASK)
+        if is_ours and request.path == "/task/history":
+            return json_response([])
+        if is_ours and request.path == "/answer":
+            self._end(_why_answered(request.body) + self._elsewhere)
+        elif (is_ours and request.path.startswith("/v1/")) or request.host in MODEL_HOSTS:
+            if request.method == "GET":
+                return json_response(written_models(list(self.models)))
+            self._end("")
+            await trio.sleep_forever()
+        elif not is_ours and request.method == "POST":
+            self._elsewhere = f"; it has tried to reach {request.host[:100]}, so {_REMEDY}"
+        return await super()._respond(request)
+
+    def _end(self, failure: str) -> None:
+        if not self._is_over.is_set():
+            self._failure = failure
+            self._is_over.set()
+
+    async def _wait_ended(self, program: Program) -> None:
+        await super()._wait_ended(program)
+        self._end(f"it ends with exit code {self._code}{self._last_words()}")
+
+    async def _watch(self, program: Program, sockets: JailSockets) -> int | str:  # noqa: ARG002 - as its base
+        with trio.move_on_after(PROMPT_S):
+            await self._is_over.wait()
+            return self._failure or 0
+        return self._failure + self._elsewhere
+
+
+def _why_answered(body: bytes) -> str:
+    """Return why an answer that came without a prompt is a failure."""
+    try:
+        answer = json.loads(body)
+        if "error" in answer:
+            why = str(answer["error"]).removeprefix("AgentFailed: ")
+            return why.partition("; its files are kept")[0][:500]
+        return f"it has asked no model, and says {answer['parts'][0]['text'][:300]!r}"
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return "it has asked no model"

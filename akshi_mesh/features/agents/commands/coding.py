@@ -1,0 +1,183 @@
+"""`agents add --workspace`: a coding agent from a recipe, or any program that speaks ACP."""
+
+import os
+import shlex
+import shutil
+import sys
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import click
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.config.load import placed
+from akshi_mesh.errors import UsageError
+from akshi_mesh.escape import escape_text
+from akshi_mesh.features.agents import operations, recipes
+from akshi_mesh.features.agents.authoring.coding_trial import refuse_without_jail, try_coding_agent
+from akshi_mesh.features.agents.commands.add import Choices, warn_of_outside_files, write_allowed
+from akshi_mesh.features.agents.commands.allow import asked_budget, config_path
+from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
+from akshi_mesh.features.agents.recipes import CodingRecipe
+from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
+from akshi_mesh.process.indexes import WAY_OUT, Indexes, find_indexes
+from akshi_mesh.process.installer import run_installer
+from identity.trust import Capability
+from sandbox.runtimes.native.folder import ProgramFolder
+
+DEFAULT_MODEL: Final = "default"
+_GIT_S: Final = 30.0
+
+
+def write_coding_agent(
+    session: Session, word: str, choices: Choices, *, workspace: str, command: str | None
+) -> InstalledAgent:
+    """Install the agent if `word` names a recipe, try it, and add it.
+
+    Raises:
+        UsageError, BadNews: it cannot run; nothing was written.
+    """
+    if choices.tier not in (None, 2) or choices.a2a_port or choices.signer:
+        raise UsageError(
+            "an agent with a workspace runs in tier 2, without --a2a-port and --signer"
+        )
+    allowed: dict[Capability, tuple[str, ...]] = {
+        Capability.INFERENCE: (),
+        **read_allowed(choices.allow),
+    }
+    repository, routes = _repository(workspace), _routes(session, choices.model)
+    refuse_without_jail()
+    with ExitStack() as undo:
+        if command is None and word in recipes.names():
+            choices = replace(choices, name=choices.name or word)
+            folder, start = _from_recipe(session, CodingRecipe.named(word), choices, undo)
+        else:
+            folder, start = _from_folder(session, word, choices, command)
+            choices = replace(choices, name=choices.name or folder.name)
+        start = replace(start, workspace=repository)
+        cid = ProgramFolder(folder).cid(start.command)
+        if choices.has_trial:
+            edit = ConfigEdit(config_path(session))
+            spec = with_agent(edit, choices.name, folder, allowed, **start.settings)
+            with output.progress(f"tries {choices.name} in its jail"):
+                try_coding_agent(spec, hidden=[str(session.home.path)], models=routes)
+        indexes = _agreed_indexes(choices.has_indexes)
+        if indexes.rules:
+            hosts = allowed.get(Capability.HTTP_FETCH, ())
+            allowed[Capability.HTTP_FETCH] = (*hosts, *map(str, indexes.rules))
+            environment = start.environment | indexes.environment
+            start = replace(start, environment=environment, unasked=tuple(indexes.scopes))
+        choices = replace(choices, budget=choices.budget or asked_budget(session))
+        choices = replace(choices, allow=(*choices.allow, Capability.INFERENCE))
+        done = write_allowed(session, choices, folder, allowed, cid=cid, native=start)
+        undo.pop_all()
+    output.note(escape_text(f"each conversation gets a clone of what is committed in {repository}"))
+    output.hint(f"to ask it: akshi-node chat self/{done.name}")
+    return done
+
+
+def _from_recipe(
+    session: Session, recipe: CodingRecipe, choices: Choices, undo: ExitStack
+) -> tuple[Path, NativeStart]:
+    session.call(operations.name_for, "/", name=choices.name, inherit=True)  # before it is a path
+    folder = recipes.folder_of(session.home, choices.name)
+    refuse_program_folder(session.home, folder)
+    command = recipe.command(folder)
+    try:
+        if not folder.exists():
+            folder.mkdir(parents=True)
+            undo.callback(shutil.rmtree, folder, ignore_errors=True)
+        _check_name(session, folder, choices)
+        with output.progress(f"installs {recipe.title} {recipe.version}"):
+            recipe.install(folder, model=choices.model or DEFAULT_MODEL)
+    except OSError as failure:
+        why = f"{folder}: {failure.strerror}; XDG_DATA_HOME names another place"
+        raise UsageError(why) from failure
+    output.note(escape_text(f"{recipe.title} {recipe.version} is in {folder}"))
+    for tool, package in recipe.tools.items():
+        if not shutil.which(tool, path="/usr/local/bin:/usr/bin:/bin"):
+            output.note(f"{recipe.title} searches with {tool}: install the package {package}")
+    return folder, NativeStart(command, environment=dict(recipe.environment))
+
+
+def _from_folder(
+    session: Session, word: str, choices: Choices, command: str | None
+) -> tuple[Path, NativeStart]:
+    folder = Path(placed(str(Path(word)), base=Path.cwd()))
+    if not folder.is_dir() or not command:
+        raise UsageError(
+            f"--workspace wants one of {', '.join(recipes.names())}; or the folder of another"
+            " agent that speaks ACP, with the --command that starts it"
+        )
+    if choices.model is not None:
+        raise UsageError("--model is for a recipe; name the model in this agent's own settings")
+    try:
+        words = tuple(shlex.split(command))
+    except ValueError as wrong:
+        raise UsageError(f"--command: {str(wrong).lower()}") from wrong
+    refuse_program_folder(session.home, folder)
+    _check_name(session, folder, replace(choices, name=choices.name or folder.name))
+    warn_of_outside_files(folder, words or ("",))
+    # It starts in the clone, where it would not find the files of its own folder.
+    rest = (str(folder / one) if (folder / one).is_file() else one for one in words[1:])
+    return folder, NativeStart((*words[:1], *rest))
+
+
+def _check_name(session: Session, folder: Path, choices: Choices) -> None:
+    place, name = str(folder), choices.name
+    session.call(operations.name_for, place, name=name, inherit=choices.inherits, once=True)
+
+
+def _repository(typed: str) -> str:
+    """Return the whole path of a repository with a commit. Raises UsageError."""
+    path = placed(str(Path(typed)), base=Path.cwd())
+    if not typed or not Path(path).is_dir():
+        raise UsageError(f"--workspace: there is no folder {path if typed else typed!r}")
+    if shutil.which("git", path="/usr/local/bin:/usr/bin:/bin") is None:
+        raise UsageError("a workspace needs git; install it with the packages of the system")
+    words = ("git", "-c", "safe.directory=*", "rev-parse", "--show-prefix", "HEAD")
+    found = run_installer("git", words, folder=Path(path), timeout_s=_GIT_S)
+    below, quoted = found.stdout.partition("\n")[0], shlex.quote(path)
+    if not found.stdout:
+        hint = f"git -C {quoted} init, and commit its files"
+        raise UsageError(f"--workspace: {path} is no git repository", hint=hint)
+    if below:
+        top = os.path.normpath(Path(path).resolve() / ("../" * below.count("/")))
+        raise UsageError(f"--workspace: name the top of the repository, {top}")
+    if found.returncode:
+        raise UsageError(f"--workspace: {path} has no commit yet; the agent sees only commits")
+    return path
+
+
+def _routes(session: Session, model: str | None) -> list[str]:
+    """Return the names of the node's models. Raises UsageError if `model` is none of them."""
+    routes = ConfigEdit(config_path(session)).get(("router", "routes"), [])
+    names = [str(route.get("name")) for route in routes]
+    if model not in (None, DEFAULT_MODEL, *names):
+        raise UsageError(f"this node has no model {model!r}", hint="akshi-node models list")
+    return names
+
+
+def _agreed_indexes(is_wanted: bool | None) -> Indexes:
+    """Propose the package indexes of the owner's pip and npm, and return those that they take."""
+    if is_wanted is False:
+        return Indexes()
+    with output.progress("asks pip and npm for their indexes"):
+        found = find_indexes()
+    for note in found.notes:
+        output.note(escape_text(note))
+    if not found.rules:
+        return found
+    output.note("pip and npm use these here:")
+    for rule in found.rules:
+        output.note(escape_text(f"  {rule}"))
+    output.note(WAY_OUT)
+    if is_wanted is None and not sys.stdin.isatty():
+        output.note("it may install no package; to allow that, add it with --indexes")
+        return Indexes()
+    is_wanted = is_wanted or click.confirm("May it install packages from there?", err=True)
+    return found if is_wanted else Indexes()

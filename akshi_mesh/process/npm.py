@@ -1,0 +1,58 @@
+"""Install packages with npm, and run none of their code.
+
+npm runs no scripts, and has no git, whose packages it would build.
+"""
+
+import os
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from akshi_mesh.errors import UsageError
+from akshi_mesh.process.installer import find_program, output_of
+
+MODULES: Final = "node_modules"
+_NOTHING: Final = "/bin/false"
+# In the environment, so that they also hold for an npm that npm starts.
+_NPM_SETTINGS: Final = {
+    "ignore_scripts": "true",
+    "script_shell": _NOTHING,
+    "git": _NOTHING,
+    "allow_git": "none",
+    "bin_links": "false",
+    "global": "false",
+    "save": "true",
+    "package_lock": "true",
+    "audit": "false",
+    "fund": "false",
+    "update_notifier": "false",
+    "loglevel": "error",
+}
+
+
+def install(wanted: Sequence[str], folder: Path, *, needed_by: str) -> None:
+    """Install packages below `folder`.
+
+    Raises:
+        UsageError: the machine has no npm, which `needed_by` needs.
+        BadNews: npm has failed.
+    """
+    npm = _program("npm", needed_by)
+    _program("node", needed_by)
+    (folder / "package.json").write_text('{"private": true}\n')
+    settings = {f"npm_config_{key}": value for key, value in _NPM_SETTINGS.items()}
+    output_of([npm, "install", "--prefix", str(folder), "--", *wanted], folder, settings)
+
+
+def node_of(needed_by: str) -> tuple[str, int]:
+    """Return the user's Node.js, and its major version. Raises as `install` does."""
+    # `node` may be the script of a version manager, which would find nothing in the jail.
+    words = [_program("node", needed_by), "-p", "process.versions.node + ' ' + process.execPath"]
+    version, _, path = output_of(words, Path("/"), {}).strip().partition(" ")
+    return path, int(version.partition(".")[0])
+
+
+def _program(name: str, needed_by: str) -> str:
+    if (found := find_program(name, os.environ)) is None:
+        raise UsageError(f"{needed_by} needs Node.js with npm; install them, and try again")
+    return found
