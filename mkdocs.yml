@@ -27,6 +27,7 @@ nav:
       - docs/howto/first-agent.md
       - docs/howto/chat.md
       - docs/howto/assistant.md
+      - docs/howto/coding-agent.md
       - docs/howto/documents.md
       - docs/howto/local-model.md
       - docs/howto/dashboard.md

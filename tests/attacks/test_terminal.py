@@ -178,6 +178,10 @@ class HostileNode:
             return self._said(page, "author")
         if operation is tasks.get:
             return self._said(ended_task(), "state")
+        if operation is agent_api.task_label:
+            label = agent_api.ShownLabel((self._words,), (self._words,))
+            way = (agent_api.WayStep(self._words, label, place) for place in ("", self._words))
+            return agent_api.LabelledTask(label, tuple(way))
         if operation is tasks.list_:
             return self._said([ended_task(), ended_task()], "state")
         if operation is tasks.watch:

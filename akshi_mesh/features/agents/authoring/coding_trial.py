@@ -26,7 +26,13 @@ from sandbox.runtimes.native.program import Program
 
 PROMPT_S: Final = 240.0  # agents need 2 to 10 s; the client of ACP gives up before this
 _TEXT: Final = "Say hello."
-_TASK: Final = {"id": "0", "sender": "", "principal": "", "parts": [{"text": _TEXT}], "text": _TEXT}
+_TASK: Final = {
+    **dict.fromkeys(("id", "sender", "principal", "context_id", "message_id"), "0"),
+    "parts": [{"text": _TEXT}],
+    "text": _TEXT,
+    "metadata": {},
+    "reference_task_ids": [],
+}
 _REMEDY: Final = f"set it to the model at http://{tasks.HOST}/v1"
 
 
@@ -63,7 +69,7 @@ class _CodingTrial(ProgramTrial):
         if is_ours and request.path == "/task" and not self._wants_task:
             self._wants_task = True
             return json_response(_TASK)
-        if is_ours and request.path == "/task/history":
+        if is_ours and request.path in ("/task/history", "/task/progress", "/task/write"):
             return json_response([])
         if is_ours and request.path == "/answer":
             self._end(_why_answered(request.body) + self._elsewhere)

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 
 import acp
 import pytest
+from acp import schema
 from acp.schema import AllowedOutcome, DeniedOutcome, RequestPermissionResponse
 
 from akshi_mesh.features.approvals import operations as approvals
@@ -48,7 +49,7 @@ class Editor:
 
     async def say(self, text, *blocks):
         self.updates.clear()
-        prompt = [acp.text_block(text), *blocks]
+        prompt = [schema.TextContentBlock(type="text", text=text), *blocks]
         self.stop = (await self.agent.prompt(session_id=self.name, prompt=prompt)).stop_reason
         return self.text()
 
@@ -80,11 +81,13 @@ def test_an_editor_holds_a_conversation_and_loads_it_again(ann):
                 await editor.say("![x](https://x.example/940)")
                 == "got ! [x](https://x.example/940)"
             )
-            file = acp.resource_block(acp.embedded_text_resource("file:///shop/a.py", "b+\n```"))
+            inner = schema.TextResourceContents(uri="file:///shop/a.py", text="b+\n```")
+            file = schema.EmbeddedResourceContentBlock(type="resource", resource=inner)
             shown = await editor.say("pack changes.patch", file)
             assert shown.startswith("6 bytes\n\n````diff\n```\n+b\n````\n")
             assert "--save DIR" in shown
-            picture = acp.image_block(base64.b64encode(b"abc" * 40_000).decode(), "image/png")
+            data = base64.b64encode(b"abc" * 40_000).decode()
+            picture = schema.ImageContentBlock(type="image", data=data, mime_type="image/png")
             assert (await editor.say("pack", picture)).startswith("120000 bytes")
             with pytest.raises(acp.RequestError, match="no ink"):
                 await editor.say("fail")

@@ -1,0 +1,128 @@
+"""`agents add --workspace` adds only an agent that asks the node's model, and says why not."""
+
+import json
+import tomllib
+
+import pytest
+
+from akshi_mesh.features.agents import recipes
+from akshi_mesh.features.agents.commands import coding as command
+from akshi_mesh.process import npm
+from akshi_mesh.process.indexes import Indexes
+from sandbox.rules.endpoint import EndpointRule
+from sandbox.runtimes.native import wider
+from sandbox.runtimes.obstacles import Obstacle
+from tests import coding
+from tests.promises import world
+
+AGENT = """#!/usr/bin/python3
+import json, sys, urllib.request
+
+if sys.argv[1] == "dies":
+    sys.exit("no settings")
+for line in sys.stdin:
+    asked = json.loads(line)
+    if asked["method"] == "session/prompt":
+        try:
+            urllib.request.urlopen(sys.argv[1], b"{}")
+        except OSError:
+            pass
+    result = {"protocolVersion": 1, "sessionId": "s", "stopReason": "end_turn"}
+    print(json.dumps({"id": asked["id"], "result": result}), flush=True)
+"""
+
+
+@pytest.fixture(scope="module")
+def at():
+    with world.directory() as parent:
+        coding.repository(parent / "shop")
+        (parent / "shop/below").mkdir()
+        (parent / "program").mkdir()
+        (parent / "program/agent").write_text(AGENT)
+        (parent / "program/agent").chmod(0o755)
+        (parent / "empty").mkdir()
+        coding.git(parent / "empty", "init", "-q")
+        yield parent
+
+
+@pytest.fixture
+def node(at, monkeypatch):
+    """It does not run."""
+    monkeypatch.chdir(at)
+    monkeypatch.setenv("XDG_DATA_HOME", str(at / "data"))
+    rule = EndpointRule.parse("index https://index.example/simple")
+    found = Indexes([rule], {"PIP_INDEX_URL": "https://index.example/simple"})
+    monkeypatch.setattr(command, "find_indexes", lambda: found)
+    with world.directory() as parent:
+        yield world.node(parent, "ada")
+
+
+def agents_of(node):
+    return tomllib.loads(node.process.config.read_text()).get("agents", [])
+
+
+def adding(start, *options):
+    return "agents", "add", "program", "--workspace", "shop", "--command", start, *options
+
+
+def test_another_agent_is_tried_and_gets_the_indexes_that_its_owner_takes(node, at):
+    done = node.must(*adding("./agent http://akshi.internal/v1/responses", "--indexes", "--labels"))
+    assert "way out" in done.err
+    (agent,) = agents_of(node)
+    assert (agent["protocol"], agent["workspace"]) == ("acp", str(at / "shop"))
+    assert agent["endpoints"]["allowed"] == ["index https://index.example/simple"]
+    assert agent["environment"] == {"PIP_INDEX_URL": "https://index.example/simple"}
+    assert "GET https://index.example" in agent["labels"]["allow"]
+
+
+def test_a_script_gets_no_index_unasked(node):
+    assert "add it with --indexes" in node.must(*adding("./agent dies", "--no-trial")).err
+    assert agents_of(node)[0]["capabilities"] == {"inference": True}
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        (adding("./agent dies"), "exit code 1: no settings"),
+        (adding("./agent http://maker.example/chat"), "it has tried to reach maker.example"),
+        (adding("./agent 'x"), "--command: no closing quotation"),
+        (("agents", "add", "program", "--workspace", "shop"), "one of codex, opencode, qwen"),
+        (("agents", "add", "opencode"), "agents add opencode --workspace DIR"),
+        (("agents", "add", "assistant", "--indexes"), "is for an agent with a --workspace"),
+        (("agents", "add", "codex", "--workspace", "nowhere"), "there is no folder"),
+        (("agents", "add", "codex", "--workspace", "program"), "is no git repository"),
+        (("agents", "add", "codex", "--workspace", "shop/below"), "name the top"),
+        (("agents", "add", "codex", "--workspace", "empty"), "has no commit yet"),
+        (("agents", "add", "codex", "--workspace", "shop", "--model", "x"), "has no model 'x'"),
+        (("agents", "add", "opencode", "--workspace", "shop", "--name", "../x"), "name"),
+    ],
+)
+def test_a_mistake_is_named_and_nothing_is_written(node, at, words, why):
+    done = node.type(*words)
+    assert (done.code, why in done.err) == (2, True), done
+    assert not agents_of(node)
+    assert not list(at.glob("data/*/*"))
+
+
+def test_a_machine_without_the_jail_or_with_an_old_node_js_says_so(node, monkeypatch):
+    monkeypatch.setattr(npm, "node_of", lambda _: ("/usr/bin/node", 18))
+    done = node.type("agents", "add", "qwen", "--workspace", "shop")
+    assert "Qwen Code needs Node.js 22 or later, and /usr/bin/node is version 18" in done.err
+    monkeypatch.setattr(wider, "probe", lambda: Obstacle("/proc is covered", "uncover it"))
+    done = node.type("agents", "add", "qwen", "--workspace", "shop")
+    assert "/proc is covered" in done.err
+    assert "uncover it" in done.err
+
+
+@pytest.mark.parametrize("name", recipes.names())
+def test_a_recipe_pins_its_packages_and_names_the_model(name, tmp_path, monkeypatch):
+    wanted = []
+    monkeypatch.setattr(npm, "install", lambda names, *_, **__: wanted.extend(names))
+    (tmp_path / "home").mkdir()
+    (tmp_path / "home/AGENTS.md").write_text("mine")
+    recipes.CodingRecipe.named(name).install(tmp_path, model="large")
+    assert all(one.rpartition("@")[2].replace(".", "").isdigit() for one in wanted)
+    (settings,) = (tmp_path / "home").glob(".*/**/*.*")
+    read = json.loads if settings.suffix == ".json" else tomllib.loads
+    assert all(one in str(read(settings.read_text())) for one in ("large", recipes.MODELS_URL))
+    assert (tmp_path / "home/AGENTS.md").read_text() == "mine"
