@@ -24,7 +24,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract model microvm test-microvm clean
+.PHONY: help lint docs advisories security-release install setup dev demo quick test check types suite stories fix picture sim night bench frameworks test-libraries test-recipes conformance releases fixtures verify java coverage mutation lock tools agents rust browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract model microvm test-microvm clean
 
 setup install: $(RUNTIME) ## install what a node needs into .venv
 
@@ -91,9 +91,15 @@ night: $(DEV) ## kill and attack nodes, for 90 minutes
 bench: $(DEV) ## measure speed and memory
 	$(BIN)/python -m bench --json
 
+frameworks: test-libraries test-recipes ## run other people's frameworks and coding agents against a node
+
 # Ordinary programs of pydantic-ai, openai-agents and langgraph as agents of tier 2; ADK and Strands as clients.
-frameworks: $(DEV) $(FRAMEWORKS) $(STRANDS) ## run other people's frameworks against a node
+test-libraries: $(DEV) $(FRAMEWORKS) $(STRANDS)
 	$(BIN)/python -m pytest --slow frameworks
+
+# Each coding agent downloads up to 400 MB, so CI runs only opencode, as a story.
+test-recipes: $(DEV) $(AGENTS)
+	$(BIN)/python -m pytest --slow recipes
 
 # The client scenarios of MCP's conformance suite.
 conformance: $(DEV) $(CLIENTS) ## run MCP's conformance suite

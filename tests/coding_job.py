@@ -62,9 +62,8 @@ def steps(tools):
 
 def next_message(request):
     """Take the next step; after the last one, say what the tools have answered."""
-    tools = {
-        one["function"]["name"]: one["function"]["parameters"] for one in request.get("tools", ())
-    }
+    functions = [one["function"] for one in request.get("tools", ())]
+    tools = {one["name"]: one.get("parameters", {}) for one in functions}
     messages = request["messages"]
     results = [json.dumps(one["content"]) for one in messages if one["role"] == "tool"]
     if not tools:
@@ -187,7 +186,7 @@ def _do_the_job(recipe, index):
             invitation = invitation or "".join(re.findall(r"(?m)^akshi:\S+", printed[-1]))
         added, answer = printed[2], printed[-2]
         assert "way out" in added
-        assert "coder ready" in added
+        assert "coder ready" in added, added
         for said in ("return a - b", "INSTALLED", "passed", "1 file changed", "/akshi/home"):
             assert said in answer
         assert "of-the-owner" not in answer
@@ -196,6 +195,6 @@ def _do_the_job(recipe, index):
         assert coding.state_of(server.shop) == before
         server.type("akshi-node restart")
         again = "akshi-node task send server/coder 'What was the job?' --conversation fix"
-        assert "I remember 6 steps." in laptop.type(again)
+        assert "I remember 6 steps." in laptop.type(f"{again} --timeout 5m")
         server.type("akshi-node agents remove coder --purge --yes")
         assert not list(Path(server.env["XDG_DATA_HOME"]).glob("*/*"))

@@ -5,7 +5,7 @@ import pytest
 from akshi_mesh.features.agents import recipes
 from tests.coding_job import do_the_job
 
-pytestmark = pytest.mark.slow("frameworks")
+pytestmark = pytest.mark.slow("recipes")
 
 
 @pytest.mark.parametrize("recipe", recipes.names())

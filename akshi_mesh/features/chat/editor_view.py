@@ -76,7 +76,7 @@ class EditorView:
     def _chunk(self, kind: str, text: str) -> None:
         self._update(kind, content={"type": "text", "text": text})
 
-    def _update(self, kind: str, **fields: object) -> None:
+    def _update(self, kind: str, /, **fields: object) -> None:
         params = {"sessionId": self.name, "update": {"sessionUpdate": kind, **fields}}
         self._wire.send(method="session/update", params=params)
 

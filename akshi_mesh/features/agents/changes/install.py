@@ -295,7 +295,7 @@ def _run_or_undo(
     """Run the agent of the written file; if that fails, give it its old `section` and code."""
     try:
         _run(node, name, change.new.cid)
-        if change.deployer and node.is_running:
+        if node.is_running and (change.deployer or node.spec(name).workspace):
             _wait_ready(node, node.spec(name))
     except BaseException as failure:
         with suppress(OperatorError):

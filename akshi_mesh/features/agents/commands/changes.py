@@ -50,7 +50,7 @@ InstructionsOption = Annotated[
     str | None, Option(metavar="TEXT", help="For assistant: what its model is told; - reads it.")
 ]
 ModelOption = Annotated[
-    str | None, Option(metavar="NAME", help="For assistant: its model, if not the default one.")
+    str | None, Option(metavar="NAME", help="For assistant or a coding agent: its model.")
 ]
 WorkspaceOption = Annotated[
     str | None, Option(metavar="DIR", help="The git repository of a coding agent.")

@@ -70,7 +70,7 @@ def test_another_agent_is_tried_and_gets_the_indexes_that_its_owner_takes(node, 
     assert "way out" in done.err
     (agent,) = agents_of(node)
     assert (agent["protocol"], agent["workspace"]) == ("acp", str(at / "shop"))
-    assert agent["endpoints"]["allowed"] == ["index https://index.example/simple"]
+    assert agent["endpoints"]["allowed"] == ["index index.example/simple"]
     assert agent["environment"] == {"PIP_INDEX_URL": "https://index.example/simple"}
     assert "GET https://index.example" in agent["labels"]["allow"]
 

@@ -108,15 +108,12 @@ def test_approvals_are_answered_in_place_or_elsewhere_and_a_cancel_arrives(ann):
 
     async def talk():
         async with editing(ann) as editor:
-            editor.choices.put_nowait("no")
-            assert "not saved" in await editor.say("note milk and eggs")
+            editor.choices.put_nowait("yes")
+            assert await editor.say("note milk and eggs") == "**Saving** it. saved"
             request, choices = editor.requests.get_nowait()
             assert request.title.startswith("clerk on bob wants to write")
             assert "text: milk and eggs" in request.content[0].content.text
             assert choices == ["yes", "no"], "an operator writes no rule on another node"
-            editor.choices.put_nowait("yes")
-            assert await editor.say("note rum") == "**Saving** it. saved"
-            editor.requests.get_nowait()
 
             saying = asyncio.create_task(editor.say("note gin"))
             await editor.requests.get()
@@ -132,7 +129,10 @@ def test_approvals_are_answered_in_place_or_elsewhere_and_a_cancel_arrives(ann):
             (info,) = call(approvals.list_)
             shown = [bytes.fromhex(info["hash"])]
             call(approvals.answer, [info["id"]], hashes=shown, decision="approve")
-            assert (await saying).endswith("saved")
+            assert (await saying).endswith("it. saved")
+        async with editing(ann) as editor:
+            editor.choices.put_nowait("no")
+            assert "not saved" in await editor.say("note rum")
         async with editing(ann, "self/clerk") as editor:
             editor.choices.put_nowait("always")
             for _ in range(2):
