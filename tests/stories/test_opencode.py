@@ -1,4 +1,4 @@
-"""From two empty homes to an applied patch, with the commands of the how-to and a real agent."""
+"""From two empty homes to an applied patch: `agents add opencode`, and the rest of its how-to."""
 
 import pytest
 

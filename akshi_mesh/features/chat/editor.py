@@ -99,7 +99,7 @@ class EditorAgent:
             code = editor_wire.INVALID_PARAMS if is_usage else editor_wire.FAILED
             self._wire.refuse(id, code, _words_of(failure))
         except Exception as failure:  # without an answer, the editor would wait for ever
-            self._wire.refuse(id, editor_wire.FAILED, f"akshi-node has failed: {failure!r}")
+            self._wire.refuse(id, editor_wire.FAILED, f"internal error: {failure!r}")
             raise
 
     def _open(self, name: str, params: Json) -> _Talk:

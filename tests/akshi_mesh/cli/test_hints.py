@@ -388,6 +388,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "task resume --all": "tests/promises/test_orderly_end.py",
     "testnet demo --corpus DIR": "tests/testnet/test_demo.py",
     "testnet demo --question TEXT": "tests/testnet/test_demo.py",
+    "agents add X --workspace DIR": "tests/stories/test_opencode.py",
     "workspace list": "tests/stories/test_coding_agent.py",
 }
 

@@ -62,6 +62,9 @@ IndexesOption = Annotated[
 PythonOption = Annotated[
     bool, Option("--python", help="For assistant: its model may run Python, without any right.")
 ]
+SourceArgument = Annotated[
+    str, Argument("FILE", help="Python file, .wasm file, project, binary, package or its URL.")
+]
 YesOption = Annotated[bool, Option("--yes", "-y", help="Do not ask.")]
 ToOption = Annotated[
     list[str] | None, Option("--to", metavar="NODE", help="Another node, or @TAG; repeatable.")
@@ -145,9 +148,7 @@ def _load(session: Session, agent: str, cid: str | None) -> None:
 
 def add(
     session: Session,
-    file: Annotated[
-        str, Argument("FILE", help="Python file, .wasm file, project, binary, package or its URL.")
-    ],
+    file: SourceArgument,
     *,
     name: NameOption = None,
     allow: AllowOption = None,
@@ -187,10 +188,9 @@ def add(
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
     is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
-    choices = replace(
-        choices, defaults=defaults, has_labels=is_person if labels is None else labels
-    )
-    choices = replace(choices, approval_s=operations.PERSON_APPROVAL_S if is_person else None)
+    approval_s = operations.PERSON_APPROVAL_S if is_person else None
+    has_labels = is_person if labels is None else labels
+    choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
     is_coding = workspace is not None
     if instructions is not None or python or (model is not None and not is_coding):
         from akshi_mesh.features.agents.commands.builtin import for_assistant
