@@ -21,7 +21,7 @@ _OPEN_DOCUMENTS: Final = {b"text": "odt", b"spreadsheet": "ods", b"presentation"
 _ZIPPED: Final = frozenset({*_FOLDERS.values(), *_OPEN_DOCUMENTS.values()})
 _UNSUPPORTED: Final = frozenset(
     {"doc", "ppt", "rtf", "pages", "numbers", "key", "msg", "epub", "mobi", "djvu", "xps", "wpd"}
-    | {"odg", "one", "ps", "tif", "tiff"}
+    | {"odg", "one", "ps", "tif", "tiff", "xls"}
 )
 _TEXTS: Final = {  # by suffix, or by media type
     **dict.fromkeys(("html", "htm", "xhtml", "text/html"), "html"),

@@ -17,6 +17,8 @@ EARLIER_WORDS_MAX = 24
 EARLIER_WEIGHT = 0.3  # of the words of the question before
 ASIDE_WEIGHT = 0.3  # of the words of a text that comes with a question
 _HEAD_CHARS = 4
+# Arabic and Hebrew join "in", "to", "the" and the like to the next word.
+_JOINED = (("\u0621", "\u06d3", "بلكفيت"), ("\u05d0", "\u05ea", "הובלמש"))
 _SENTENCE = re.compile(r"(?<=[.!?؟।])\s+|(?<=[。！？])|\n+")
 _NAME = re.compile(r"(?<=[^.!?\s] )[A-Z]\w*")
 _CAPITALS = re.compile(r"\b[A-Z]{2,5}\b")
@@ -51,7 +53,19 @@ _SMALL = tuple(map(_set, (
     "a como da de do e em meu minha na no o onde os qual quando quanto que quem um uma",
     "de een en het hoe hoeveel ik in is mijn op van voor waar wanneer wat welke wie",
     """а был была в во где для и из к как какая какие какой когда кто ли мне мой моя на не о по с
-    сколько у что это я""",
+    сколько у что это я каким какого каком какую которая который почему чем""",
+    """bir bu da de hangi hangisi hangisidir için ile kadar kaç kaçtır kim kimdi kimdir kimin mi mu
+    nasıl ne neden nedir neler nelerdir nerede nerededir neresidir neydi neye neyi olan ve""",
+    """أي أين إلى التي الذي أن على عن في كان كانت كم كيف لماذا ما ماذا متى مع من هل هو هي""",
+    "איזה איזו איך איפה את האם הוא היא כמה למה מה מי מתי על של שלי",
+    """और कब कहाँ का कि कितना कितनी कितने किस किसके किसने किसे की के कैसे को कौन क्या क्यों गया था थी
+    थे ने पर में मेरा मेरी लिए सा सी से है हैं""",
+    """από για γιατί είναι η ήταν και με μου να ο οι ποια ποιες ποιο ποιοι ποιος πόσα πόσες πόσο
+    πόσοι πότε πού πώς σε στη στην στο τα τη την της τι το τον του των""",
+    "ai bao các cho của đã đâu được gì khi là nào nhiêu những ở sao tại tôi trong và vào",
+    "a al au care ce cine cum cu când cât câte câți de din este fost în la o pe pentru un unde și",
+    "co czy dlaczego do gdzie i ile jak jaka jaki jakie jest kiedy kto która który na się w z",
+    "että kuinka kuka milloin minkä mikä miksi missä mitä oli on paljonko",
 )))
 # The word after one of these is a noun: "my will", "the can".
 _BEFORE_NOUN = _set("the a an my our your his her their")
@@ -117,10 +131,20 @@ class Word:
             return [Form(whole, weight=0.5 if len(base) == 1 else 1.0)]
         is_whole = len(base) == _HEAD_CHARS
         forms = [Form(whole), Form(base[:_HEAD_CHARS], True, 0.5, 0.6 if is_whole else 0.2)]
+        if len(base) > _HEAD_CHARS:  # an ending that we do not know may be a part of each stem
+            forms.append(Form(base[: _HEAD_CHARS + 1], True, 0.3, 0.6))
+        forms += [Form(one[: words.STEM_CHARS], False, 0.5, 0.6) for one in _joined(base)]
         if len(base) >= _HEAD_CHARS:
             forms.append(Form(words.tail_of(base), True, 0.3, 0.6))
         ends = range(_HEAD_CHARS, len(base) - _HEAD_CHARS + 1)
         return forms + [Form(base[-n:][: words.STEM_CHARS], False, 0.3, 0.4) for n in ends[:5]]
+
+
+def _joined(base: str) -> list[str]:
+    """Return a word with each other letter before it that may be a word itself, and without."""
+    letters = next((some for first, last, some in _JOINED if first <= base[0] <= last), "")
+    cores = [base, base[1:]] if base[0] in letters and len(base) >= _HEAD_CHARS else [base]
+    return [one + core for core in cores for one in ("", *letters) if one + core != base]
 
 
 def words_to_find(question: str, earlier: Sequence[str] = ()) -> list[Word]:
@@ -171,6 +195,8 @@ def _words_in(sentence: str, weight: float, number: int) -> list[Word]:
     small -= _set(" ".join(() if sentence.isupper() else _CAPITALS.findall(sentence)))  # "MIT"
     is_german = "wie" in small and "ich" in small  # then each noun looks like a name
     names = _set(" ".join(() if is_german else _NAME.findall(sentence)))
+    if not sentence.istitle():
+        small -= {name for name in names if len(name) > 2}  # "Will", "May"
     return [
         Word(
             word,

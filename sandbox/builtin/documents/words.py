@@ -10,10 +10,11 @@ _TAIL_CHARS, _COMPOUND_CHARS = 8, 7
 _SHORT_CHARS = 3  # no ending is taken from a shorter word
 _KNOWN_MAX, _KNOWN_BYTES_MAX = 50_000, 40
 # Accents, and the vowels that Hebrew and Arabic mostly leave out.
-_MARKS = re.compile("[\u0300-\u036f\u0591-\u05c7\u0640\u064b-\u065f\u0670\u200b-\u200d\xad]")
+_MARKS = re.compile("[\u0300-\u036f\u0591-\u05c7\u0640\u064b-\u065f\u0670\u093c\u200b-\u200d\xad]")
 # Letters that Unicode does not take apart, and that people type without their mark.
 _PLAIN: dict[int, int | str] = {
     **str.maketrans("ıłøđħðىةیک", "ilodhdيهيك"),
+    **str.maketrans("ךםןףץ", "כמנפצ"),
     **{ord(one): plain for one, plain in {"æ": "ae", "œ": "oe", "þ": "th", "_": " "}.items()},
     **{zero + digit: str(digit) for zero in (0x660, 0x6F0, 0x966, 0xE50) for digit in range(10)},
 }
