@@ -60,6 +60,11 @@ class KeepSecret(Protocol):
     ) -> None: ...
 
 
+# In the directory of an encoder: the first of these, as hubs lay them out, and its tokenizer.
+ENCODER_FILES = ("model.onnx", "onnx/model_quantized.onnx", "onnx/model.onnx")
+TOKENIZER_FILE = "tokenizer.json"
+
+
 class Encoder(Protocol):
     """The model of [embeddings]. Its `name` changes with its files, behind a `#`."""
 
@@ -266,6 +271,10 @@ class HomeHooks:
         self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
         # The lines of `doctor` about the models of a configuration.
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
+        # Loads the model in a directory, as for [embeddings].
+        self.load_encoder: Hook[[Path], Encoder] = Hook()
+        # `restart`, for a command that has written what only a start applies.
+        self.restart_node: Hook[[Session], None] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with a repaired database and the tables that have lost rows. Returns what it has

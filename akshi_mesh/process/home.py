@@ -274,6 +274,11 @@ class Home:
         return self.path / "cache"
 
     @property
+    def encoders_path(self) -> Path:
+        """Return the folder into which `models vectors` downloads."""
+        return self.path / "encoders"
+
+    @property
     def exported_path(self) -> Path:
         """Return the file with the checkpoint of the last export of the audit log."""
         return self.cache_path / "audit-exported"

@@ -1,4 +1,4 @@
-"""`models add|list|test|remove`: the routes of `[router]`."""
+"""`models add|list|test|remove|vectors`: the routes of `[router]`, and `[embeddings]`."""
 
 from collections.abc import Sequence
 from typing import Annotated
@@ -21,6 +21,7 @@ def register(app: click.Group) -> None:
     derived_command(app, operations.routes, _show_routes, name="list")
     derived_command(app, operations.check, _show_tests, name="test")
     operation_command(app, operations.remove, lambda done: output.print_lines(done["note"]))
+    command(app, "vectors")(vectors)
 
 
 def add(
@@ -82,6 +83,29 @@ def add(
     flags = (no_key, default, replace, no_test, yes)
     new = questions.NewRoute(provider, model, name, url, key_env, *flags, settings)
     questions.add(session, new)
+
+
+def vectors(
+    session: Session,
+    model: Annotated[
+        Text,
+        Argument(
+            "MODEL",
+            help="A sentence encoder in ONNX: its directory, or its name on Hugging Face."
+            " By default the one that the node has, else Xenova/all-MiniLM-L6-v2.",
+        ),
+    ] = None,
+) -> None:
+    """Search by meaning, with a small model in the node.
+
+    It installs the libraries that are missing, downloads and tries the model, writes [embeddings],
+    and restarts a running node. No text leaves this machine.
+
+    Example: akshi-node models vectors
+    """
+    from akshi_mesh.features.inference import encoder_setup
+
+    encoder_setup.set_up(session, model)
 
 
 def _show_routes(session: Session, routes: Sequence[RouteInfo], _: Given) -> None:

@@ -3,9 +3,9 @@
     model.onnx       a sentence encoder such as all-MiniLM-L6-v2, exported to ONNX
     tokenizer.json   its tokenizer, as the `tokenizers` library writes it
 
-The node never downloads a model: the owner puts the files there. The libraries belong to the extra
-`embeddings` and are loaded with the first text. The hash of both files identifies the vectors, so
-another model gets a new index.
+The node never downloads a model: `models vectors` or the owner puts the files there. The libraries
+belong to the extra `embeddings`. The hash of both files identifies the vectors, so another model
+gets a new index.
 """
 
 import hashlib
@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.errors import UsageError
+from akshi_mesh.hooks import ENCODER_FILES, TOKENIZER_FILE
 from sync.search import Embedder, HashingEmbedder, quantised
 
-FILES: Final = ("model.onnx", "tokenizer.json")
 TOKENS_MAX: Final = 256  # the length on which MiniLM was trained
 BATCH: Final = 16
 
@@ -37,14 +37,16 @@ class OnnxEmbedder:
 
     def __init__(self, directory: Path) -> None:
         digest = hashlib.blake2b(digest_size=8)
-        for name in FILES:
+        found = (name for name in ENCODER_FILES if (directory / name).exists())
+        files = (next(found, ENCODER_FILES[0]), TOKENIZER_FILE)
+        for name in files:
             try:
                 with (directory / name).open("rb") as file:
                     digest.update(hashlib.file_digest(file, "sha256").digest())
             except OSError as failure:
                 raise UsageError(
                     f"[embeddings] model_path: {directory / name}: {failure.strerror}".lower(),
-                    hint=f"put {' and '.join(FILES)} there, or remove [embeddings]",
+                    hint=f"put {' and '.join(files)} there, or remove [embeddings]",
                 ) from failure
         try:
             import numpy
@@ -53,16 +55,16 @@ class OnnxEmbedder:
         except ImportError as failure:
             raise UsageError(
                 f"[embeddings] wants the libraries of the extra: {failure}".lower(),
-                hint="pip install 'akshi-mesh[embeddings]'",
+                hint="akshi-node models vectors",
             ) from failure
         self.model = f"onnx-{digest.hexdigest()}"
         self.name = f"{directory.name}#{digest.hexdigest()}"
         self._numpy: Any = numpy
-        self._tokenizer = _tokenizer(tokenizers, directory / FILES[1])
+        self._tokenizer = _tokenizer(tokenizers, directory / files[1])
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads = 1  # leave the other processors to the node
         self._session: Any = onnxruntime.InferenceSession(
-            str(directory / FILES[0]), options, providers=["CPUExecutionProvider"]
+            str(directory / files[0]), options, providers=["CPUExecutionProvider"]
         )
 
     def embed(self, texts: Sequence[str]) -> list[bytes]:

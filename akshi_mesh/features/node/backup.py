@@ -197,7 +197,8 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
                 add(path, f"security/{path.name}")
         for name in secret_files:
             add(copies / name, f"security/{name}")
-    for path in filter(Path.exists, (home.format_path, home.advisories_path, home.lost_path)):
+    others = (home.format_path, home.advisories_path, home.lost_path, home.encoders_path)
+    for path in filter(Path.exists, others):
         add(path, path.name)
     return busy
 

@@ -8,7 +8,7 @@ from sandbox.builtin.documents.index import Index
 NAMED_MAX, NAMED_IN_STATUS_MAX = 10, 200  # files with a problem
 EXAMPLES_MAX = 5  # of the names that are left out for one reason
 FULL = "the index is full; allow fewer folders, or raise database_mb in [agents.limits]"
-ADD_MODEL = "akshi-node models add ollama --model nomic-embed-text"
+ADD_MODEL = "akshi-node models vectors"
 
 
 def help_line(names: Sequence[str]) -> str:

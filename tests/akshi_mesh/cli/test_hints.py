@@ -361,7 +361,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "microvm": "Makefile",
     "microvm KERNEL.deb BUSYBOX.deb": "tests/sandbox/microvm/test_support.py",
     "models add PROVIDER": "tests/akshi_mesh/features/inference/test_commands.py",
-    "models add ollama --model nomic-embed-text": "tests/stories/test_documents.py",
+    "models vectors": "tests/akshi_mesh/features/inference/test_encoder_setup.py",
     "models add PROVIDER --replace": "tests/akshi_mesh/features/inference/test_commands.py",
     "agents allow X --budget AMOUNT": "tests/stories/test_dashboard.py",
     "models test": "tests/akshi_mesh/features/inference/test_commands.py",

@@ -141,7 +141,7 @@ def topics(text: str, *, common: float = 0.0) -> list[float]:
 def test_words_and_meaning_are_merged_whatever_the_baseline_of_the_model(desk, common) -> None:
     desk.write("lease.md", "Pets are not permitted.")
     desk.write("ferry.md", "The ferry leaves at 9:40.")
-    assert "akshi-node models add ollama" in desk.ask("status")
+    assert "akshi-node models vectors" in desk.ask("status")
     assert desk.ask("May I keep a dog?") == NOTHING
     desk.embed, desk.model = lambda text: topics(text, common=common), "small#1f"
     assert desk.let_read() == "2 of 2 files read; vectors for 2 of 2 passages"

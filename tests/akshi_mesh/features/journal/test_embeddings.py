@@ -56,7 +56,7 @@ def test_a_missing_library_is_named(directory: Path, monkeypatch: pytest.MonkeyP
     monkeypatch.setitem(sys.modules, "onnxruntime", None)
     with pytest.raises(UsageError, match="extra") as unusable:
         OnnxEmbedder(directory)
-    assert unusable.value.hint == "pip install 'akshi-mesh[embeddings]'"
+    assert unusable.value.hint == "akshi-node models vectors"
 
 
 class Tokens:

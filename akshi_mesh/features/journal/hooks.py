@@ -1,0 +1,20 @@
+"""Let a command try the model for [embeddings] before it writes that section."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from akshi_mesh.hooks import Encoder, HomeHooks
+
+
+def fill(hooks: HomeHooks) -> None:
+    hooks.load_encoder.fill(_load)
+
+
+def _load(directory: Path) -> Encoder:
+    from akshi_mesh.features.journal.embeddings import OnnxEmbedder
+
+    return OnnxEmbedder(directory)

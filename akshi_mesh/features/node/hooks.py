@@ -1,0 +1,19 @@
+"""Let the command of another feature restart the node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from akshi_mesh.cli.session import Session
+    from akshi_mesh.hooks import HomeHooks
+
+
+def fill(hooks: HomeHooks) -> None:
+    hooks.restart_node.fill(_restart)
+
+
+def _restart(session: Session) -> None:
+    from akshi_mesh.features.node.commands import restart
+
+    restart(session)
