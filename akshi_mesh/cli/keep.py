@@ -37,7 +37,7 @@ class StartOptions:
         listen = None if _KEPT_LISTEN in os.environ else listen
         peers = () if _KEPT_PEERS in os.environ else peers
         keeps_listen = listen is not None and (
-            keep or (init and _listen(session) in (None, listen))
+            keep or (init and written_listen(session) in (None, listen))
         )
         return cls(session, listen, peers, keeps_listen, keeps_peers=keep and bool(peers))
 
@@ -95,7 +95,8 @@ def keep(session: Session, *, listen: str | None, peers: tuple[str, ...] = ()) -
         output.note(f"kept for later starts, under [mesh] in {edit.path}")
 
 
-def _listen(session: Session) -> object:
+def written_listen(session: Session) -> object:
+    """Return `listen` as the configuration file has it; None if it has none."""
     from akshi_mesh.config.edit import ConfigEdit
 
     edit = ConfigEdit(session.config_path or session.home.config_path)

@@ -201,7 +201,7 @@ def join(session: Session, line: str, name: str | None, accept: bool, starts: bo
     """Join the fleet that made `line`; a home without a node gets one."""
     from akshi_mesh.features.fleet.line import FleetLine
 
-    contact, is_new = FleetLine.parse(line).contact, not session.home.config_path.exists()
+    contact = FleetLine.parse(line).contact
     ensure_node(session, network=contact.network)
     more = {"accept": True} if accept else {}  # a running node of release 0.2 does not know it
     joined = session.call(operations.join, line, name=name, **more)
@@ -212,8 +212,8 @@ def join(session: Session, line: str, name: str | None, accept: bool, starts: bo
     if session.home.is_held():
         return
     if starts:  # at a broker, a node needs no port
-        is_own = not is_new or session.config_path is not None
-        _start(session, listen=None if is_own else "off" if contact.brokers else "0.0.0.0:4820")
+        listen = "off" if contact.brokers else "0.0.0.0:4820"
+        _start(session, listen=None if _has_chosen_address(session) else listen)
     elif not session.as_json:
         _print_start(has_broker=bool(joined.brokers))
 
@@ -226,6 +226,14 @@ def _print_rights_to_give(joined: FleetStatus) -> None:
         output.hint("to give these rights, with the same line: akshi-node join --accept")
     elif joined.accepted == "before":
         output.note("what you have changed since then stays")
+
+
+def _has_chosen_address(session: Session) -> bool:
+    """Return True if the node has run before, or its configuration says where it listens."""
+    from akshi_mesh.cli.keep import written_listen
+
+    has_run = session.home.last_config_path.exists()
+    return has_run or session.config_path is not None or written_listen(session) is not None
 
 
 def _start(session: Session, *, listen: str | None) -> None:

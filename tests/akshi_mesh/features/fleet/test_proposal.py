@@ -7,6 +7,7 @@ from dataclasses import replace
 import pytest
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.features.fleet import commands
 from akshi_mesh.features.fleet.line import FleetLine, Proposal
 from akshi_mesh.features.fleet.registrar_client import RegistrarClient
 from akshi_mesh.process.home import Home
@@ -100,3 +101,21 @@ def test_a_line_with_a_wrong_proposal_is_refused_before_the_node_joins(hq):
     wrong = Proposal(deployers=frozenset("*"), agents=frozenset({"a/b"}))
     assert "want a name" in hq("join", str(replace(plain, proposal=wrong)), home="m", code=2)
     assert "in no fleet" in hq("fleet", "status", home="m", code=2)
+
+
+@pytest.mark.parametrize(
+    ("written", "has_run", "listen"),
+    [("", False, "off"), ('listen = "0.0.0.0:5"\n', False, None), ("", True, None)],
+)
+def test_a_repeated_join_starts_a_new_node_like_the_first(
+    hq, tmp_path, monkeypatch, written, has_run, listen
+):
+    started, home = [], Home(tmp_path / "m")
+    monkeypatch.setattr(commands, "_start", lambda _, *, listen: started.append(listen))
+    line = hq("fleet", "invite", *RIGHTS).strip()
+    hq("join", line, home="m")
+    home.config_path.write_text(home.config_path.read_text() + written)
+    if has_run:
+        home.last_config_path.write_text(str(home.config_path))
+    hq("join", line, "--accept", "--start", home="m")
+    assert started == [listen]
