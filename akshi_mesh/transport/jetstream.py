@@ -20,7 +20,8 @@ FLEET_API: Final = "_R_.akshi.js"  # the same requests at a fleet's broker, wher
 ACKS: Final = "$JS.ACK"  # no client may name these for a reply either
 KEPT_S: Final = 7 * 24 * 3600
 STREAM_BYTES_MAX: Final = 1 << 30
-SMALL_STREAMS_BYTES: Final = tuple(1 << bits for bits in range(28, 19, -1))  # 256 MiB to 1 MiB
+# 240 MiB to 960 KiB: an account of a round size keeps room for the revocations of a fleet.
+SMALL_STREAMS_BYTES: Final = tuple(15 << bits for bits in range(24, 15, -1))
 MAILBOXES_MAX: Final = 1_000_000  # without a number, nats-server 2.15 allows 1,000
 # Between two accounts, nats-server adds a header of some 120 bytes, which a cluster counts.
 POSTED_BYTES_MAX: Final = FRAME_BYTES_MAX - 256
@@ -161,6 +162,9 @@ async def ask(
     """Send a request to JetStream, and return its answer. Raises MailRefused."""
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     answer = await session.request(subject, data)
+    if answer.status == ABSENT and subject.startswith(FLEET_API):
+        hint = "at a site, see that its server reaches the fleet's broker; else see that one's log"
+        raise MailRefused("the fleet's mail is out of its reach", hint=hint, code=ABSENT)
     if answer.status == ABSENT:
         raise _no_jetstream()
     if answer.status == DENIED:

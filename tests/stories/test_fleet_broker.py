@@ -12,10 +12,10 @@ from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.jetstream import FLEET_API, STREAM
 from identity.files import load_node_key
-from identity.keys import Did
+from identity.keys import Did, SigningKey
 from testnet import broker
-from testnet.broker import configured_broker
-from testnet.fleet import free_ports, running_fleet
+from testnet.broker import configured_broker, running_broker
+from testnet.fleet import free_ports, running_fleet, wait_mailbox
 from tests.attacks import test_member_at_broker as at_broker
 from tests.attacks.test_member_at_broker import logged_in, member
 from tests.brokers import needs_broker
@@ -28,8 +28,8 @@ pytestmark = [pytest.mark.slow, needs_broker]
 CONFIG = {"bob": world.agent("echo", "echo")}
 
 
-def task_ids(node: Node) -> list[str]:
-    return [one["id"] for one in node.must("task", "list", "--json").objects]
+def task_ids(node: Node, *options: str) -> list[str]:
+    return [one["id"] for one in node.must("task", "list", "--json", *options).objects]
 
 
 @pytest.mark.parametrize(("kind", "program"), [("accounts", "OLDEST"), ("stock", "NEWEST")])
@@ -73,7 +73,8 @@ def test_of_two_copies_of_a_member_one_works_and_both_say_so():
             sent = [send(ann, target, "hi") for target in ("bob/echo", "@gpu/echo") * 5]
             for task_id in sent:
                 wait_for(ann, task_id, text="hi")
-            assert (sorted(task_ids(bob)), task_ids(copy)) == (sorted(sent), [])
+            done = task_ids(bob, "--state", "completed")  # a full member also lists what it refused
+            assert (sorted(done), task_ids(copy)) == (sorted(sent), [])
             assert "only the other one works" in str(copy.must("status"))
             wait_until(lambda: "only this one works" in bob.type("doctor").out, "the warning")
         finally:
@@ -129,3 +130,18 @@ async def fill_and_post(fleet):
             await post(eve, 100)
         await post(ann, 60_000)
         assert (await jetstream.ask(owner, info))["state"]["messages"] == 2
+
+
+def test_a_stock_broker_that_refuses_the_revocations_is_named():
+    only_mail = "accounts { A { users: [{user: a, password: a}], jetstream { max_streams: 1 } } }"
+    with world.directory() as path, running_broker(path, f"{only_mail}\nno_auth_user: a") as nats:
+        hq = world.node(path, "hq")
+        hq.must("fleet", "init", "--broker", nats.url, "--stock")
+        hq.start(listen="off")
+        try:
+            wait_mailbox(hq.process)
+            said = hq.must("fleet", "revoke", str(SigningKey.from_seed(bytes(32)).did)).err
+            assert "maximum number of streams" in said
+            assert "raise max_streams" in hq.type("doctor").err
+        finally:
+            hq.process.stop()

@@ -24,6 +24,7 @@ from akshi_mesh.process.containment import contained
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.circuit import ABSENT, DENIED
 from akshi_mesh.transport.errors import BrokerLost, MailRefused
 from akshi_mesh.transport.jetstream import API, FLEET_API
 from akshi_mesh.transport.kept_lists import store_list
@@ -83,7 +84,8 @@ class BrokerChore:
                     trouble = ""
                 except (BrokerLost, MailRefused) as failure:
                     trouble = str(failure)
-                    is_named = isinstance(failure, MailRefused) and failure.code > _STATUS_MAX
+                    code = failure.code if isinstance(failure, MailRefused) else 0
+                    is_named = code == DENIED or code > _STATUS_MAX
                     self.hint = (is_named and failure.hint) or ""
                     if trouble != before:
                         log.warning(self._event, why=trouble)
@@ -125,8 +127,11 @@ class RegistrarBroker:
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield what is wrong at the broker, each with its remedy."""
         start = f"run nats-server with its file from {self._host.home.path / FOLDER}"
-        if trouble := self.account.trouble or self.lists.trouble:
-            yield f"revocations do not reach the broker: {trouble}", self.lists.hint or start
+        if trouble := self.account.trouble:
+            yield f"revocations do not reach the broker: {trouble}", start
+        elif trouble := self.lists.trouble:
+            hint = self.lists.hint or (start if self._registrar() else "see the log of nats-server")
+            yield f"the broker does not keep the revocations for starting nodes: {trouble}", hint
         if trouble := self.mailboxes.trouble:
             yield f"mailboxes are not made: {trouble}", self.mailboxes.hint or start
         if (registrar := self._registrar()) is not None:
@@ -187,10 +192,15 @@ class RegistrarBroker:
         if servers:
             await store(self._session(registrar), replicas=servers, api=FLEET_API)
         elif newest is not None:
-            for session in self._sessions():
-                if session.url in contact.brokers:
-                    with suppress(MailRefused):  # it may have no JetStream
-                        await store(session, replicas=1, api=API)
+            refusals = []
+            for session in [one for one in self._sessions() if one.url in contact.brokers]:
+                try:
+                    await store(session, replicas=1, api=API)
+                except MailRefused as refusal:
+                    if refusal.code != ABSENT:  # the mail reports a broker without JetStream
+                        refusals.append(refusal)
+            if refusals:
+                raise refusals[0]
 
     async def keep_shares(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED

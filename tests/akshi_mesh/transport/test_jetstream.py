@@ -4,7 +4,8 @@ import pytest
 
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.errors import MailRefused
-from akshi_mesh.transport.jetstream import API, STREAM
+from akshi_mesh.transport.jetstream import API, FLEET_API, STREAM
+from akshi_mesh.transport.kept_lists import fetch_list, store_list
 from testnet.broker import running_broker
 from tests.brokers import needs_broker, session_at
 
@@ -24,9 +25,10 @@ async def config_of(session) -> dict:
     ("limits", "room_bytes"),
     [
         ("max_file: 512M", -1),
-        ("max_file: 512M, max_bytes_required: true", 1 << 28),
-        ("max_file: 3MB, max_mem: 1MB, max_bytes_required: true", 1 << 21),
-        ("disk_max_stream_bytes: 512M", 1 << 28),
+        ("max_file: 512M, max_bytes_required: true", 240 << 20),
+        ("max_file: 256MB, max_mem: 1MB, max_bytes_required: true", 240 << 20),
+        ("max_file: 3MB, max_mem: 1MB, max_bytes_required: true", 1920 << 10),
+        ("disk_max_stream_bytes: 512M", 240 << 20),
     ],
 )
 async def test_the_stream_fits_a_small_account(tmp_path, limits, room_bytes):
@@ -35,6 +37,8 @@ async def test_the_stream_fits_a_small_account(tmp_path, limits, room_bytes):
             await jetstream.make_mailbox(session, KEYS[0])
             await jetstream.ask(session, jetstream.letter_subject(KEYS[0], sender=KEYS[1]), b"hi")
             assert (await config_of(session))["max_bytes"] == room_bytes
+            await store_list(session, KEYS[2], b"list", replicas=1, api=API)
+            assert await fetch_list(session, KEYS[2], api=API) == b"list"
 
 
 async def test_an_accounts_own_limit_of_mailboxes_holds_and_is_named(tmp_path):
@@ -65,3 +69,11 @@ async def test_a_session_keeps_to_the_payload_of_its_account(tmp_path):
     with running_broker(tmp_path, account("limits { max_payload: 32K }")) as nats:
         async with session_at(nats.url, KEYS[0]) as session:
             assert session.payload_bytes_max == 32_000
+
+
+async def test_a_site_without_its_hub_is_not_told_to_start_jetstream(tmp_path):
+    with running_broker(tmp_path) as nats:
+        async with session_at(nats.url, KEYS[0]) as session:
+            with pytest.raises(MailRefused, match="out of its reach") as refusal:
+                await jetstream.has_stream(session, STREAM, api=FLEET_API)
+            assert "reaches the fleet's broker" in refusal.value.hint
