@@ -155,7 +155,11 @@ def as_grantee(trust: TrustedNodes, me: Did) -> str:
 
     A right for a tag ends with the membership; one for the DID makes this node a peer of its own.
     """
-    own = own_membership(trust)
-    if own is None:
-        return str(me)
-    return f"{own.appointment.name} --tag {shlex.quote(min(own.tags, default='*'))}"
+    return next(iter(own_grantees(trust)), str(me))
+
+
+def own_grantees(trust: TrustedNodes) -> list[str]:
+    """Return each fleet and tag that covers this node, as words of `trust add`; `*` is last."""
+    if (own := own_membership(trust)) is None:
+        return []
+    return [f"{own.appointment.name} --tag {shlex.quote(tag)}" for tag in (*sorted(own.tags), "*")]

@@ -164,6 +164,7 @@ def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:
     """Return the error for a key that two running nodes use, or for a peer's claim of that."""
     why = f"two running nodes use the key of {whose}, a home was copied"
     hint = "stop one of them; on that machine: akshi-node init --home NEW, and trust its new key"
+    hint += ", or let it join the fleet"
     if is_claim:
         return DialFailed(f"it says: {why}", hint=f"if you have copied the home, {hint}")
     return DialFailed(why, hint=hint)

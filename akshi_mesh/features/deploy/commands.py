@@ -15,6 +15,7 @@ from akshi_mesh.features.deploy.operations import (
     DeployRight,
     DeployTarget,
     ReceivedOrder,
+    show_line,
 )
 
 LOOK_S: Final = 0.2
@@ -93,9 +94,10 @@ def _print(session: Session, deployment: Deployment) -> None:
     nodes: dict[tuple[str, str], list[str]] = {}
     for one in deployment.targets:
         if one.hint:
-            nodes.setdefault((one.state, one.hint), []).append(one.node)
-    for (state, hint), names in nodes.items():
-        purpose = _PURPOSES.get(state, f"to use {deployment.agent} from here")
+            purpose = _PURPOSES.get(one.state, f"to use {deployment.agent} from here")
+            purpose = "to see what it lacks" if one.hint == show_line(deployment.agent) else purpose
+            nodes.setdefault((purpose, one.hint), []).append(one.node)
+    for (purpose, hint), names in nodes.items():
         output.note(f"{purpose}, go to {_named(names)}, and type there: {hint}")
 
 

@@ -105,6 +105,11 @@ class CeilingWords(NamedTuple):
     errors: bool = False
 
 
+def show_line(agent: str) -> str:
+    """Return the command that says what an agent lacks."""
+    return f"akshi-node agents show {agent}"
+
+
 operations = Operations("deploy")
 
 

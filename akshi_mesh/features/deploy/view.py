@@ -6,7 +6,7 @@ from typing import Final
 
 from akshi_mesh.api.readiness import FAILING, UNABLE, in_words
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState
-from akshi_mesh.features.deploy.operations import Deployment, DeployTarget
+from akshi_mesh.features.deploy.operations import Deployment, DeployTarget, show_line
 from akshi_mesh.features.deploy.review import purge_line
 from akshi_mesh.features.deploy.rollout import (
     NO_ORDER,
@@ -95,7 +95,7 @@ class DeploymentViews:
         if report is not None and report.state == OrderState.RUNNING:
             state, hint = self._readiness(target), self._line_to_use(target.peer, report)
             if state in UNABLE:
-                return "running", in_words(state), hint or f"akshi-node agents show {report.agent}"
+                return "running", in_words(state), hint or show_line(report.agent)
             return "running", in_words(state) if state == FAILING else "", hint
         if report is not None and report.state.is_final:
             hint = purge_line(report.agent) if report.state == OrderState.REMOVED else ""

@@ -1,6 +1,6 @@
 """The service for journals: it shares and writes them, and runs readers and searches."""
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import KW_ONLY, dataclass, field
 from functools import lru_cache, partial
@@ -24,7 +24,7 @@ from akshi_mesh.features.journal.operations import (
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.process.machine_clock import now, settled_ms
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
 from identity.files import load_trust
 from identity.keys import Did
 from identity.trust import Fleet, Right, TrustStore, check_tags
@@ -381,9 +381,14 @@ class JournalService:
                 if node not in older or node == author
             },
             offering=offering,
-            me=str(Did(self.mesh.me)),
+            me=self._as_grantee(Did(self.mesh.me), offering),
             name_of=self._peer_name,
         )
+
+    def _as_grantee(self, me: Did, peers: Iterable[bytes]) -> str:
+        """Return the words by which `trust add` on `peers` names this node."""
+        trust = self.trust
+        return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
 
 
 def quota_warnings(

@@ -17,7 +17,7 @@ from akshi_mesh.features.task.operations import (
 )
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
-from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
+from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from identity.envelope import Kind
 from identity.keys import Did
 from sandbox.agents.agent import Condition
@@ -75,14 +75,17 @@ def remedy_there(view: TaskView, *, me: Did | str) -> str:
     return ""
 
 
-def remedy_of_call(view: TaskView, *, me: Did) -> str:
-    """Return the command that allows the refused call by which a task has failed, and its place."""
+def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) -> str:
+    """Return the command that allows the refused call by which a task has failed, and its place.
+
+    `as_member` has the fleet and tag by which a refusal may name the sender, each as words.
+    """
     if view.state is not TaskState.FAILED:
         return ""
     is_here = view.role == "received" or view.peer == me.public_key
     sender = Did(view.peer) if view.role == "received" else me
-    command = trust_command(view.reason, str(sender), view.agent)
-    command = command or allow_command(view.reason, view.agent)
+    found = (trust_command(view.reason, who, view.agent) for who in (str(sender), *as_member))
+    command = next(filter(None, found), "") or allow_command(view.reason, view.agent)
     return f"on the other machine: {command}" if command and not is_here else command
 
 
@@ -365,7 +368,9 @@ class Explainer:
         if view.is_ended or view.role == "received":
             is_peer = self.trust.has_entry(view.peer)
             me = self.did if is_peer else as_grantee(self.trust, self.did)
-            return remedy_there(view, me=me) or remedy_of_call(view, me=self.did)
+            return remedy_there(view, me=me) or remedy_of_call(
+                view, me=self.did, as_member=own_grantees(self.trust) if view.role == "sent" else ()
+            )
         if not self.trust.may_dial(view.peer) and view.peer != self.did.public_key:
             if self._revoked(view.peer):
                 return f"akshi-node task cancel {view.id.hex()[:ID_DIGITS]}"

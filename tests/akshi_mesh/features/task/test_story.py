@@ -13,6 +13,7 @@ from akshi_mesh.features.task.why import (
     quoted,
     received,
     remedy_here,
+    remedy_of_call,
     remedy_there,
 )
 from akshi_mesh.gateways.dashboard.wording import reason
@@ -116,3 +117,11 @@ def test_a_task_that_waits_for_room_says_so_in_the_words_of_the_peer() -> None:
     explainer.state_there = lambda _peer, _agent: ""
     waiting = REFUSED._replace(state=TaskState.SUBMITTED, reason="", ended_ms=None)
     assert explainer.briefly(waiting)[0] == 'it waits for room: bob says "its queue is full"'
+
+
+@pytest.mark.parametrize(("who", "is_ours"), [("acme --tag ci", True), ("evil --tag '*'", False)])
+def test_a_refused_call_has_a_hint_only_for_our_own_tags(who: str, is_ours: bool) -> None:
+    command = f"akshi-node trust add {who} --cap inference"
+    failed = REFUSED._replace(state=TaskState.FAILED, reason=f"no inference here; {command}")
+    hint = remedy_of_call(failed, me=ME, as_member=["acme --tag ci", "acme --tag '*'"])
+    assert hint == f"on the other machine: {command}" * is_ours
