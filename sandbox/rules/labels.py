@@ -25,6 +25,7 @@ OTHERS: Final = "others"
 ATTACHMENT: Final = "attachment"
 HISTORY: Final = "history"
 BEGINS: Final = "it has read "  # begins the `why` of each question that a label causes
+WANTS: Final = "; now it wants to "  # in it, before the destination and its values
 PRIVATE_DATA: Final = "private data"
 SHOWN_CHARS_MAX: Final = 200  # of each list in a `why`; the request shows all destinations
 _SOURCE: Final = re.compile(
@@ -260,7 +261,7 @@ def objection(rules: LabelRules, label: Label, exit: Egress, typed: str = "") ->
     read += [f"{PRIVATE_DATA} ({_shown(sorted(private))})"] if private else []
     to = f" ({_shown(exit.values)})" if exit.is_tool and exit.values else ""
     wish = f"{'send to' if private else 'act at'} {_shown([exit.place])}{to}"
-    return f"{BEGINS}{' and '.join(read)}; now it wants to {wish}"
+    return f"{BEGINS}{' and '.join(read)}{WANTS}{wish}"
 
 
 def is_allowed(rules: LabelRules, exit: Egress, typed: str = "") -> bool:

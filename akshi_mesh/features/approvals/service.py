@@ -55,6 +55,7 @@ from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AuditPort
 from sandbox.rules.approvals import DEPLOYMENT, HASH_BYTES, Approval, ApprovalState
+from sandbox.rules.labels import WANTS
 from sandbox.rules.permissions import claimed_hops
 from sync.clock import Moment, SteadyClock
 from sync.errors import StoreError
@@ -551,26 +552,30 @@ class ApprovalService:
         )[1]
 
 
+def _for_notifications(asked: ApprovalInfo) -> Waiting:
+    is_open = asked["state"] == "pending" and asked["answer"] is None
+    words = in_short(asked)
+    return Waiting(
+        asked["id"],
+        asked["agent"],
+        asked["name"],
+        asked["summary"],
+        is_open,
+        sentence=words.sentence,
+        # The rest has values that the agent chose, and they may be the private data.
+        reason=words.warning.partition(WANTS)[0] or words.reason,
+        parts=words.parts,
+        node="self" if asked["name"] == "self" else asked["node"],
+    )
+
+
 def build(node: NodeContext) -> ApprovalService:
     """Construct the service of a running node."""
 
     async def waiting() -> AsyncGenerator[Waiting]:
         async with aclosing(service.watch(None)) as changes:
             async for change in changes:
-                asked = change.question
-                is_open = asked["state"] == "pending" and asked["answer"] is None
-                words = in_short(asked)
-                yield Waiting(
-                    asked["id"],
-                    asked["agent"],
-                    asked["name"],
-                    asked["summary"],
-                    is_open,
-                    sentence=words.sentence,
-                    reason=words.warning or words.reason,
-                    parts=words.parts,
-                    node="self" if asked["name"] == "self" else asked["node"],
-                )
+                yield _for_notifications(change.question)
 
     service = ApprovalService(
         node.database,
