@@ -1,4 +1,4 @@
-"""A file that is attached in the terminal or in a chat program reaches the model of a real node."""
+"""A file that is attached in the terminal, the browser or a chat program reaches the model."""
 
 import base64
 import json
@@ -7,7 +7,13 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import openai
 import pytest
+from playwright.sync_api import expect
 
+from tests.akshi_mesh.gateways.dashboard.test_browser import (
+    chromium,  # noqa: F401 - a fixture
+    home_of,
+    log_in,
+)
 from tests.akshi_mesh.gateways.test_models import route
 from tests.promises import world
 from tests.sandbox.builtin.pdf_files import write_pdf
@@ -92,6 +98,18 @@ def test_a_file_from_a_chat_program_does_so_too(node) -> None:
                 {"role": "assistant", "content": said},
                 {"role": "user", "content": "And?"},
             ]
+
+
+def test_a_file_from_the_browser_does_so_too(node, chromium) -> None:  # noqa: F811 - the fixture
+    page = log_in(chromium, node)
+    page.goto(f"{home_of(page)}/chat/self/assistant")
+    page.locator("#files").set_input_files([node.home.parent / n for n in ("lease.pdf", "all.zip")])
+    expect(page.locator("#attached")).to_contain_text("all.zip")
+    page.get_by_label("Message").fill("The rent?")
+    page.get_by_label("Message").press("Enter")
+    expect(page.locator("main")).to_contain_text("The rent is 940.")
+    expect(page.locator("main")).to_contain_text("all.zip: this kind of file is not read")
+    page.context.close()
 
 
 def test_the_assistant_for_documents_answers_from_an_attached_file(node) -> None:

@@ -8,9 +8,13 @@ from operator import mul
 
 import akshi
 
+from sandbox.builtin.documents.query import sentences_of
+
 MODEL = "vectors"  # the node's name for that model, whichever it is
 TEXTS_MAX = 16  # of one call
 CHARS_MAX = 2_000
+SENTENCES_MAX = 5 * TEXTS_MAX  # of one question
+_SENTENCE_CHARS_MIN, _SENTENCES_OF_TEXT_MAX = 20, 24
 # Models differ in the cosine of texts that have nothing in common: from 0 to 0.75.
 _UNRELATED = (
     "How long must rice be boiled?",
@@ -38,6 +42,32 @@ def _quantised(vector: Sequence[float]) -> bytes:
 def cosine(first: bytes, second: bytes) -> float:
     one, two = (memoryview(vector).cast("b").tolist() for vector in (first, second))
     return float(sum(map(mul, one, two)) / (math.hypot(*one) * math.hypot(*two)))
+
+
+def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:
+    """Return the cosine of the nearest sentence, for the first texts with several. Raises Fault.
+
+    The vector of a text about five things is near to none of them.
+    """
+    parts = [(text, one) for text in texts if (some := _sentences(text))[1:] for one in some]
+    found: dict[str, float] = {}
+    for at in range(0, min(len(parts), SENTENCES_MAX), TEXTS_MAX):
+        wholes, sentences = zip(*parts[at : at + TEXTS_MAX], strict=True)
+        for text, vector in zip(wholes, vectors_of(sentences), strict=True):
+            found[text] = max(found.get(text, -1.0), cosine(asked, vector))
+    return found
+
+
+def _sentences(text: str) -> list[str]:
+    """Return the sentences of a text; a short one stays with the next."""
+    least = max(_SENTENCE_CHARS_MIN, len(text) // _SENTENCES_OF_TEXT_MAX)
+    parts: list[str] = []
+    for sentence in sentences_of(text):
+        if parts and len(parts[-1]) < least:
+            parts[-1] += f" {sentence}"
+        else:
+            parts.append(sentence)
+    return parts
 
 
 def baseline() -> float:

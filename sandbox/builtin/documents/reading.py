@@ -47,7 +47,8 @@ def read_piece(path: str, after: str = "", problem: str = "") -> TextRead:
         )
     if document.kind == "other":
         return TextRead(State.LEFT_OUT, NO_DOCUMENT)
-    problem = ". ".join(filter(None, dict.fromkeys([problem, *map(str, document.notes)])))
+    notes = (note for note in dict.fromkeys(map(str, document.notes)) if note not in problem)
+    problem = ". ".join(filter(None, [problem, *notes]))
     if len(problem) > PROBLEM_CHARS_MAX:
         problem = problem[:PROBLEM_CHARS_MAX] + "…"
     state = State.READ if document.next is None else State.WAITING

@@ -25,6 +25,8 @@ ENOUGH, GOOD, SURE = Fit(0.4, 1.5), Fit(0.6, 1.5), Fit(0.75, 2.5)
 NEAR_MIN, NEAR_PER_DECADE, NEAR_MIN_MAX = 0.24, 0.03, 0.36
 NEAR_WITHOUT_NAME = 0.45  # if no passage has a name or a number of the question
 NEAR_SHARE_MIN = 0.6
+# Unless words or a passage are convincing, the sentences of the nearest passages are compared, too.
+NEAR_SURE, SENTENCE_DISCOUNT = 0.55, 0.02
 
 
 class Findings(NamedTuple):
@@ -41,7 +43,9 @@ def search(corpus: Documents, question: str, earlier: Sequence[str] = ()) -> Fin
     vector = _vector(corpus, f"{earlier[-1]} {question}" if goes_on else question)
     for _ in range(3):  # in a large folder, files may have changed that were not listed
         by_words, fit, absent = _by_words(corpus, words, with_earlier=goes_on)
-        near = _by_meaning(corpus, vector, lacks_name=any(word.is_name for word in absent))
+        cosines = _cosines(corpus, vector, looks_closer=fit.proof < GOOD.proof)
+        lacks_name = any(word.is_name for word in absent)
+        near = None if cosines is None else _near(corpus, cosines, lacks_name=lacks_name)
         found = _within_limits(_merged(corpus, by_words, fit, near))
         if not corpus.has_changed(passage.path for passage in found):
             break
@@ -99,10 +103,10 @@ def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, floa
     return asked, {one: meaning.cosine(asked, its) for one, its in zip(fresh, others, strict=True)}
 
 
-def _by_meaning(
-    corpus: Documents, vector: tuple[bytes, dict[Passage, float]] | None, *, lacks_name: bool
-) -> list[Passage] | None:
-    """Return the passages that are near to the question, the nearest first; None if not known."""
+def _cosines(
+    corpus: Documents, vector: tuple[bytes, dict[Passage, float]] | None, *, looks_closer: bool
+) -> dict[Passage, float] | None:
+    """Return the nearest passages, each with its cosine above the baseline; None if not known."""
     if vector is None:
         return None
     try:
@@ -115,6 +119,23 @@ def _by_meaning(
     cosines = {one: cosines[one] for one in _current(corpus, cosines)} | vector[1]
     baseline = corpus.index.settings.baseline or 0.0
     near = {one: (cosine - baseline) / (1 - baseline) for one, cosine in cosines.items()}
+    if not looks_closer or max(near.values(), default=1.0) >= NEAR_SURE:
+        return near
+    texts = list(dict.fromkeys(one.text for one in sorted(near, key=lambda one: -near[one])))
+    try:
+        closer = meaning.by_sentence(vector[0], texts)
+    except akshi.Fault as fault:
+        if fault.code == "cancelled":
+            raise
+        return near  # whole passages still tell
+    for one in (one for one in near if one.text in closer):
+        of_sentence = (closer[one.text] - baseline) / (1 - baseline) - SENTENCE_DISCOUNT
+        near[one] = max(near[one], of_sentence)
+    return near
+
+
+def _near(corpus: Documents, near: dict[Passage, float], *, lacks_name: bool) -> list[Passage]:
+    """Return the passages that are near enough to the question, the nearest first."""
     best = max(near.values(), default=0.0)
     decades = math.log10(corpus.index.counts.vectors + 1)
     least = min(NEAR_MIN + NEAR_PER_DECADE * decades, NEAR_MIN_MAX)

@@ -153,6 +153,18 @@ def test_words_and_meaning_are_merged_whatever_the_baseline_of_the_model(desk, c
     assert desk.sources("Which colour has my car?") == ["new.md"]
 
 
+def test_a_sentence_is_found_by_meaning_in_a_passage_about_other_things(desk) -> None:
+    def mean(text):
+        return [sum(column) for column in zip(*map(topics, text.split(". ")), strict=True)]
+
+    clauses = [f"Clause {number} is about matter {number}" for number in range(17)]
+    desk.write("lease.md", ". ".join([*clauses, "Pets are not permitted here", "That is all."]))
+    desk.embed, desk.model = mean, "small"
+    desk.let_read()
+    assert desk.sources("May I keep a dog?") == ["lease.md"]
+    assert desk.ask("How far is the moon?") == NOTHING
+
+
 def test_another_model_makes_all_vectors_anew_and_a_failing_one_is_named(desk) -> None:
     def fail(_):
         raise desk.testing.Refusal("unavailable", "model small cannot be reached")
