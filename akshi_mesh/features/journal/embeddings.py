@@ -45,7 +45,7 @@ class OnnxEmbedder:
                     digest.update(hashlib.file_digest(file, "sha256").digest())
             except OSError as failure:
                 raise UsageError(
-                    f"[embeddings] model_path: {directory / name}: {failure.strerror}".lower(),
+                    f"[embeddings] model_path: {directory / name}: {str(failure.strerror).lower()}",
                     hint=f"put {' and '.join(files)} there, or remove [embeddings]",
                 ) from failure
         try:
