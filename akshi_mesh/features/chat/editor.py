@@ -177,8 +177,8 @@ class EditorAgent:
                     said.append(text)
                 case {"type": "resource_link", "uri": str(uri)}:
                     said.append(uri)
-                case {"type": "image" | "audio" as kind, "data": str(data)}:
-                    files.append((_decoded(data), block.get("uri") or kind, block.get("mimeType")))
+                case {"type": "image" | "audio" as kind, "data": str(data), **rest}:
+                    files.append((_decoded(data), rest.get("uri") or kind, rest.get("mimeType")))
                 case {"type": "resource", "resource": {"text": str(text), "uri": uri} as inner}:
                     media = inner.get("mimeType") or "text/plain"
                     files.append((text.encode(errors="replace"), uri, media))

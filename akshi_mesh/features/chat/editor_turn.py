@@ -65,7 +65,7 @@ class EditorTurn:
                     raise event
                 if event["task"] is not None:
                     return self._end(event["task"])
-                self._show(event, cancelled)
+                self.question = self._show(event, cancelled)
                 if self.question is not None:
                     return "end_turn"
             self._session.call(tasks.cancel, self.task_id)
@@ -73,7 +73,8 @@ class EditorTurn:
         finally:
             self._view.end_step()
 
-    def _show(self, event: TaskEvent, cancelled: threading.Event) -> None:
+    def _show(self, event: TaskEvent, cancelled: threading.Event) -> TaskQuestion | None:
+        """Show an event; return its question if the person must answer that in words."""
         question = event["question"]
         if event["piece"]:
             self._written += event["piece"]
@@ -83,13 +84,15 @@ class EditorTurn:
                 self._view.begin_step(event["text"])
         elif self._is_asking(question) and not self._took_permission(question, cancelled):
             self._view.write(("\n\n" if self._written else "") + question["text"])
-            self.question = None if cancelled.is_set() else question
+            return None if cancelled.is_set() else question
+        return None
 
     def _is_asking(self, question: TaskQuestion) -> bool:
         try:
-            return self._session.call(tasks.get, self.task_id)["question"] == question
+            task: TaskInfo = self._session.call(tasks.get, self.task_id)
         except NoNode:
             return True
+        return task["question"] == question
 
     def _took_permission(self, question: TaskQuestion, cancelled: threading.Event) -> bool:
         """Show an agent's own request for permission with buttons; return False for any other."""
