@@ -5,7 +5,7 @@ ask TITLE     asks for a permission, and says the outcome
 wait          waits for a cancel, and then writes the file ~/cancelled
 recall        says how its session began, and all that it was told
 steps N SIZE  asks the node's model N times, with a history that grows to SIZE bytes
-stop REASON, refuse, die    end the turn in other ways
+stop REASON, refuse, fail WHY, die    end the turn in other ways
 
 REMEMBERS in its environment is the way to go on with a session: resume, load or nothing.
 """
@@ -107,6 +107,9 @@ class Obedient:
 
     async def do_refuse(self, _):
         raise acp.RequestError.auth_required()
+
+    async def do_fail(self, why):
+        raise acp.RequestError(-32603, f"Internal error: {why}", {"errorName": "APIError"})
 
     async def do_die(self, _):
         os.write(2, b"out of ideas\n")

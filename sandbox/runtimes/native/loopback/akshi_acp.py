@@ -35,6 +35,7 @@ POLL_S = 0.05  # for a cancel, after which the node waits half a second
 TITLE_CHARS_MAX = 2_000
 HISTORY_CHARS_MAX = 100_000  # for a session that has lost its own; the latest count
 KEPT = "its files are kept, and the next message of the conversation goes on"
+_OF_THE_NODE = "akshi: "  # begins each refusal of the node
 _NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
 # The kinds of options that each reply chooses, the best one first.
 _YES, _NO = ("allow_once",), ("reject_once",)
@@ -358,6 +359,8 @@ def _words(parts: list[Json]) -> str:
 
 
 def _why_failed(error: Json) -> str:
+    if refusal := _text(error, "message").partition(_OF_THE_NODE)[2]:
+        return refusal[:1_000]  # such as a budget that is used up; agents call it an internal error
     data: Any = error.get("data")
     why = f"{_text(error, 'message')} {json.dumps(data) if data else ''}".strip()[:1_000]
     if error.get("code") == _NEEDS_LOGIN and "auth" in why.lower():
