@@ -121,11 +121,14 @@ def test_the_work_comes_back_as_a_patch_that_git_applies(both):
     assert talk.sh("ls -A; git remote; cat ~/AGENTS.md").split("\n") == [
         *(".git", "calc.py", "notes", "run_tests.sh", "Be brief."),
     ]
-    large = talk.ask("sh head -c 400000 /dev/urandom > noise; seq 20000")
+    large = talk.ask("sh echo b > notes; head -c 400000 /dev/urandom > noise; seq 20000")
     client = both.laptop.process.client
     assert client.text_of(large).endswith("19999\n20000")
-    (both.at / "second.patch").write_bytes(client.download(large["id"], parts_of(large)[-1]))
-    git(both.at / "mine", "am", "-3", str(both.at / "second.patch"))
+    second = client.download(large["id"], parts_of(large)[-1])
+    base = second.partition(b"\nbase-commit: ")[2].split()[0].decode()
+    git(both.at / "mine", "switch", "-qc", "second", base)
+    git(both.at / "mine", "am", stdin=second)
+    assert (both.at / "mine" / "notes").read_text() == "b\n"
     assert (both.at / "mine" / "noise").stat().st_size == 400_000
 
 
@@ -148,6 +151,8 @@ def test_files_questions_and_ends_of_a_turn_arrive(both):
 
     assert talk.ask("stop max_tokens")["text"] == "The agent has stopped early: max_tokens."
     assert "no login works here" in talk.ask("refuse")["why"]
+    assert "AgentFailed: no money; its files" in talk.ask("fail akshi: no money")["why"]
+    assert "APIError" in talk.ask("fail of its own")["why"]
 
 
 def test_a_cancel_arrives_and_the_session_goes_on(both):

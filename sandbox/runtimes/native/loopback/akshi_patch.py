@@ -18,7 +18,7 @@ PATCH_BYTES_MAX = 32 << 20  # of a blob
 # These undo the settings with which `git am` could not read the patch.
 _FORMAT = (
     *("format-patch", "--stdout", "--binary", "--no-signature", "--no-cover-letter", "--no-color"),
-    *("--no-ext-diff", "--no-textconv", "--no-attach", "--no-base", "--no-relative", "-U3"),
+    *("--no-ext-diff", "--no-textconv", "--no-attach", "--no-relative", "-U3"),
     *("--src-prefix=a/", "--dst-prefix=b/"),
 )
 _CARRIAGE_RETURNS = "Some lines end with CR LF, so apply changes.patch with: git am --keep-cr"
@@ -46,7 +46,7 @@ def make_patch(project: Path) -> tuple[bytes, str]:
                 last, message = "HEAD", "Uncommitted changes"
         if tree != git.word("rev-parse", f"{last}^{{tree}}"):
             last = git.word("commit-tree", "--no-gpg-sign", "-p", last, "-m", message, tree)
-        patch = git.run(*_FORMAT, f"{base}..{last}")
+        patch = git.run(*_FORMAT, f"--base={base}", f"{base}..{last}")
     if len(patch) > PATCH_BYTES_MAX:
         limit = PATCH_BYTES_MAX >> 20
         raise NoPatch(f"it would have over {limit} MiB; let the agent remove large files")
