@@ -148,9 +148,19 @@ class LoopShare:
         burst_ms: time that may be used at once after a pause.
         takes_idle_time: whether it may exceed its share while no other task has work.
         clock_s: the clock that measures the work, in seconds.
+        stretch_ms: work between two pauses, at least. Each task may overdraw the share by that
+            much, so it is not for a sender who chooses the number of tasks.
     """
 
-    __slots__ = ("_began_s", "_budget", "_clock_s", "_unbroken_ms", "_waiting", "takes_idle_time")
+    __slots__ = (
+        "_began_s",
+        "_budget",
+        "_clock_s",
+        "_stretch_ms",
+        "_unbroken_ms",
+        "_waiting",
+        "takes_idle_time",
+    )
 
     def __init__(
         self,
@@ -159,9 +169,11 @@ class LoopShare:
         burst_ms: float = BURST_MS,
         takes_idle_time: Callable[[], bool] = lambda: False,
         clock_s: Callable[[], float] = time.perf_counter,
+        stretch_ms: float = 0.0,
     ) -> None:
         import trio
 
+        self._stretch_ms = stretch_ms
         self._clock_s = clock_s
         self.takes_idle_time = takes_idle_time
         self._budget = TokenBucket(burst=burst_ms, per_s=1_000 * share, now_s=trio.current_time())
@@ -231,6 +243,8 @@ class LoopShare:
 
         If neither is needed, this returns without a checkpoint: most pieces take microseconds.
         """
+        if self._unbroken_ms < self._stretch_ms:
+            return
         import trio
 
         pause_s = self._budget.wait_s(trio.current_time())

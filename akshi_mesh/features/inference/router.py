@@ -80,6 +80,9 @@ FAILURES_MAX: Final = 5
 PAUSE_S: Final = 30.0
 PAUSES_S: Final = (0.25, 1.0)  # before the second and the third attempt, which is the last one
 LOADING_PAUSE_S: Final = 1.0  # between two requests to a local model that is being loaded
+# Of work on a model's answers between two pauses. With a pause after each line, an ordinary answer
+# costs a third more, and only agents choose the number of prompts.
+STRETCH_MS: Final = 2.0
 WORDS_CHARS_MAX: Final = 300
 # By which a cost may exceed the ceiling. A tokenizer that normalises the text (NFKC) makes at most
 # 11 tokens of a byte.
@@ -322,7 +325,7 @@ class Router:
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, allowed: StillAllowed
     ) -> ModelAnswer:
         """Do as `prompt`, but without the search for secrets and the circuit breaker."""
-        share = state.share = state.share or LoopShare()
+        share = state.share = state.share or LoopShare(stretch_ms=STRETCH_MS)
         clean = partial(self._without_secrets, agent, state.spec)
         sent, halt = RequestContext(allowed), _Halt(allowed)
         received = None

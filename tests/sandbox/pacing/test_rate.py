@@ -219,3 +219,13 @@ async def test_many_tasks_look_for_idle_time_no_more_often_than_a_few(
         for _ in range(256):
             nursery.start_soon(share.settle)
     assert looks.total() < 100 * IDLE_POLLS_MAX + 4 * 256  # and a few each, at start and end
+
+
+async def test_a_stretch_of_work_has_one_pause_for_its_whole_debt(autojump_clock):
+    share, pauses = LoopShare(share=0.25, burst_ms=1, stretch_ms=2), []
+    for _ in range(8):
+        share.charge(0.5)
+        began_s = trio.current_time()
+        await share.settle()
+        pauses.append(round(1_000 * (trio.current_time() - began_s)))
+    assert pauses == [0, 0, 0, 8, 0, 0, 0, 8]

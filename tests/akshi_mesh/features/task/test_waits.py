@@ -4,27 +4,31 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.features.task.waits import WaitReporter
+from akshi_mesh.features.task.waits import BRISK, WaitReporter
 from sandbox.agents.agent import Condition
 from sync.tasks.messages import status_text
 from sync.tasks.states import WaitReason
 from tests.sync.task_nodes import linked, pair, pass_time
 
 
-def told(ann, bob, task_id, *, condition=Condition.READY, asking=()):
-    """Let bob look at his tasks once, and return the last progress that ann has."""
+def reporter_of(bob, *, condition=Condition.READY, asking=()):
     mesh = SimpleNamespace(
         tasks=bob.tasks, transaction=bob.db.transaction, after_commit=bob.perform
     )
     agents = SimpleNamespace(conditions=lambda: {"echo": condition})
-    WaitReporter(
+    return WaitReporter(
         mesh,
         bob.store,
         agents,
         asking=lambda: asking,
         is_held=lambda _: "",
         clock=lambda: bob.clock.now,
-    ).report()
+    )
+
+
+def told(ann, bob, task_id, *, reporter=None, **state):
+    """Let bob look at his tasks once, and return the last progress that ann has."""
+    (reporter or reporter_of(bob, **state)).report()
     pass_time(1, ann, bob)
     progress = ann.store.sent.get(task_id).progress
     return progress and status_text(progress)
@@ -53,3 +57,15 @@ def test_only_a_task_without_a_place_is_told_of_the_queue(nodes):
     pass_time(6, ann, bob)
     assert ids[-1] not in bob.begun
     assert (told(ann, bob, ids[0]), told(ann, bob, ids[-1])) == (None, WaitReason.QUEUE)
+
+
+def test_a_queue_that_moves_briskly_is_told_only_once_it_stalls(nodes):
+    ann, bob = nodes
+    ids, reporter = [ann.submit(bob, f"{number}") for number in range(30)], reporter_of(bob)
+    pass_time(1, ann, bob)
+    reporter.report()
+    pass_time(5, ann, bob)
+    for task_id in ids[:BRISK]:
+        bob.finish(task_id)
+    assert told(ann, bob, ids[-1], reporter=reporter) is None
+    assert told(ann, bob, ids[-1], reporter=reporter) == WaitReason.QUEUE
