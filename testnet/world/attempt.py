@@ -309,6 +309,7 @@ class SimulatedAttempt:
             left_s=lambda: left_s,
             remaining_s=lambda timeout_ms: min(timeout_ms / 1000, left_s),
             charge=lambda _: None,
+            pass_label=lambda _: None,
         )
         return cast(CallContext, context)
 

@@ -15,6 +15,7 @@ from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouteSpec, is_loopback
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
+from sandbox.pacing.ticks import wait_tick
 from sandbox.ports import SecretsPort
 from sandbox.rules.endpoint import Url
 
@@ -89,4 +90,4 @@ class ModelNeeds:
             states = self.router.states.values() if self.is_watched() else ()
             urls = {one.spec.base_url for one in states if is_loopback(one.spec.base_url)}
             self._closed = {url for url in urls if await is_refused(url)}
-            await trio.sleep(LOOK_S)
+            await wait_tick(LOOK_S)

@@ -400,7 +400,10 @@ def _brokers(session: Session) -> "Iterator[Finding]":
         yield _bad("broker", str(failure), failure.hint)
         return
     for one in found:
-        yield _bad("broker", one.why, one.hint) if one.why else network_checks.broker_finding(one)
+        if one.why:
+            yield _bad("broker", one.why, one.hint)
+        else:
+            yield network_checks.broker_finding(one.url, one.version, is_unsafe=one.is_unsafe)
 
 
 def _mail(session: Session) -> "Iterator[Finding]":

@@ -10,7 +10,6 @@ from akshi_mesh.process.late_address import is_missing
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding, NodeStatus
     from akshi_mesh.config.model import Config
-    from akshi_mesh.features.peers.operations import BrokerInfo
 
 _ONLY_HERE: Final = ", which only this machine reaches"
 _ANOTHER: Final = "akshi-node run --listen HOST:PORT --keep"
@@ -72,14 +71,14 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
         yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
 
 
-def broker_finding(broker: "BrokerInfo") -> "Finding":
+def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
     """Return the version of a connected broker. An unsafe one is a fault unless it is private."""
     from akshi_mesh.transport.broker_url import BrokerUrl
 
-    why = broker.url + (broker.version and f", nats-server {broker.version}")
-    if broker.is_unsafe:
+    why = url + (version and f", nats-server {version}")
+    if is_unsafe:
         why += ", which is unsafe on a public port"
-        address = BrokerUrl.parse(broker.url).address
+        address = BrokerUrl.parse(url).address
         try:
             may_be_public = ipaddress.ip_address(address.host).is_global
         except ValueError:

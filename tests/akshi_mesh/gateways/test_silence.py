@@ -46,6 +46,9 @@ class SlowNode:
                 return self._steps()
             case "task_wait":
                 await trio.sleep(min(self.work_s, kwargs["wait_s"]))
+                self.work_s -= kwargs["wait_s"]
+                if self.work_s > 0:
+                    return task | {"state": "TASK_STATE_WORKING"}
                 state = "TASK_STATE_REJECTED" if self.fails else "TASK_STATE_COMPLETED"
                 result = {"artifacts": [{"parts": [{"text": "done"}]}]}
                 return task | {"final": True, "state": state, "result": result}
@@ -60,6 +63,7 @@ class SlowNode:
 
     async def _steps(self):
         await trio.sleep(self.work_s)
+        self.work_s = 0
         return
         yield
 

@@ -6,7 +6,6 @@ import pytest
 
 from akshi_mesh.features.node.network_checks import broker_finding
 from akshi_mesh.features.peers import brokers
-from akshi_mesh.features.peers.operations import BrokerInfo
 from akshi_mesh.features.peers.server_version import is_unsafe
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
@@ -39,5 +38,5 @@ def test_a_node_that_knows_of_its_revocation_names_it(monkeypatch, revoked, hint
     ],
 )
 def test_doctor_fails_for_an_unsafe_server_that_may_be_public(host, version, ok):
-    found = broker_finding(BrokerInfo(f"tls://{host}:4222", "", "", version, is_unsafe(version)))
+    found = broker_finding(f"tls://{host}:4222", version, is_unsafe=is_unsafe(version))
     assert (found["ok"], f"nats-server {version}" in found["why"]) == (ok, True)

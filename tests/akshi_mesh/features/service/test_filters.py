@@ -31,6 +31,7 @@ SETTINGS = {
 }
 OF_THE_MANAGER = (
     "Type=",
+    "Delegate=",
     "Exec",
     "Restart",
     "KillMode=",

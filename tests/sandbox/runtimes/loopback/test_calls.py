@@ -12,6 +12,11 @@ from sandbox.runtimes.native.loopback.calls import STATUS_OF, refusal, web
 from sandbox.runtimes.native.loopback.server import WebRequest
 
 
+def answering(answer):
+    call = AsyncMock(body=None, answer=AsyncMock(return_value=answer))
+    return AsyncMock(start=AsyncMock(return_value=call))
+
+
 async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> None:
     headers = {
         "host": "api.example.org",
@@ -26,11 +31,9 @@ async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> No
     asked = WebRequest(
         "https", "api.example.org", 443, "POST", "/v1?a=b", (*headers.items(),), b"a\xff"
     )
-    calls = AsyncMock(
-        call=AsyncMock(return_value=await long_json.write(answer_of(200, {}, b"", asked.url)))
-    )
+    calls = answering(await long_json.write(answer_of(200, {}, b"", asked.url)))
     await web(asked, calls)
-    function, argument = calls.call.call_args.args
+    function, argument = calls.start.call_args.args
     assert function == "http-fetch.fetch"
     assert isinstance(argument, bytes)
     request = read_fetch(json_cbor.loads(argument))
@@ -43,7 +46,7 @@ async def test_a_request_of_a_common_client_is_one_that_a_guest_may_make() -> No
 async def test_an_answer_is_the_response_of_the_server(body: bytes) -> None:
     asked = WebRequest("http", "example.org", 8080, "GET", "/")
     answer = await long_json.write(answer_of(418, {"content-type": "text/plain"}, body, asked.url))
-    response = await web(asked, AsyncMock(call=AsyncMock(return_value=answer)))
+    response = await web(asked, answering(answer))
     assert (response.status, response.body) == (418, body)
     assert response.headers == (("content-type", "text/plain"),)
 
