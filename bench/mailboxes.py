@@ -30,7 +30,7 @@ from identity.files import load_node_key
 from identity.keys import Did, SigningKey
 from testnet.fleet import RunningFleet, enrol, running_fleet
 
-MANY = 1_000  # 5,000, with `--long 5`, need more than two cores
+MANY = 1_000  # 5,000, with `--long 5`, need more than two cores to get their mail
 SETTLED_S = 10.0
 QUIET_S = 20.0
 LETTERS = 200

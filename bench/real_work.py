@@ -27,6 +27,7 @@ from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import process_tree, pss_mb, temporary_directory, tree_cpu_s, tree_sum
 from bench.peers import contest, model
 from bench.peers.orders import TEXT
+from sandbox.agents import pool
 from sandbox.runtimes.python.source import LIBRARIES
 from testnet.processes import NodeProcess, Testnet
 from testnet.processes import agent as example_agent
@@ -120,6 +121,7 @@ class Rig:
     def waiting(self) -> _Waiting:
         """Let 10,000 tasks ask their sender, and then answer some."""
         count = int(10_000 * self.scale)
+        time.sleep(pool.IDLE_S + IDLE_S)  # else other agents give up their processes meanwhile
         self.client.ask("there/asker", "hello", on_question=lambda _: "yes")
         processes = len(process_tree(self._pid))
         asked = self._send_all("asker", "hello", count // 10, until="TASK_STATE_INPUT_REQUIRED")
@@ -168,8 +170,8 @@ class Rig:
                 assert task["state"] == until, f"{task['state']}: {task['why']}"
             return ids
 
-        with ThreadPoolExecutor(SENDERS) as pool:
-            shares = pool.map(share, (range(first, count, SENDERS) for first in range(SENDERS)))
+        with ThreadPoolExecutor(SENDERS) as threads:
+            shares = threads.map(share, (range(first, count, SENDERS) for first in range(SENDERS)))
             return [one for ids in shares for one in ids]
 
     def _cpu_s_of(self, work: Callable[[], object], times: int, pids: Sequence[int] = ()) -> float:

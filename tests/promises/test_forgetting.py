@@ -58,7 +58,7 @@ def test_its_texts_and_files_leave_both_nodes(nodes, tmp_path):
     assert (tables_with(ann, "rotator"), tables_with(bob, "rotator")) == ([], [])
     assert send(ann, "count", "work")["text"] == "2 before"
     assert send(ann, "a rotator", "trip", "--id", "first")["text"] == ""  # and has not run again
-    ann.must("audit", "reconcile", "--with", "bob")
+    wait_until(lambda: ann.type("audit", "reconcile", "--with", "bob").code == 0, "all receipts")
     for node in nodes:
         node.must("audit", "verify")
 

@@ -109,7 +109,7 @@ def test_the_work_comes_back_as_a_patch_that_git_applies(both):
     work = "sed -i s/-/+/ calc.py && ./run_tests.sh && git commit -qam Repair && echo a > notes"
     out = both.at / "out"
     sent = both.laptop.must(
-        *("task", "send", "server/coder", f"sh {work}", "--conversation", "fix", "--save", str(out))
+        *("task", "send", "server/coder", f"sh {work}", "--conversation", "add", "--save", str(out))
     )
     assert sent.out == "I run it.\n\npassed\n"
     git(both.at, "clone", "-q", "--no-local", "shop", "mine")
@@ -117,7 +117,7 @@ def test_the_work_comes_back_as_a_patch_that_git_applies(both):
     log = git(both.at / "mine", "log", "--format=%an: %s")
     assert log == "coder: Uncommitted changes\ncoder: Repair\nAnn: Begin"
 
-    talk = Talk(both.laptop, "fix")
+    talk = Talk(both.laptop, "add")
     assert talk.sh("ls -A; git remote; cat ~/AGENTS.md").split("\n") == [
         *(".git", "calc.py", "notes", "run_tests.sh", "Be brief."),
     ]

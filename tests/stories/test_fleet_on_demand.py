@@ -100,7 +100,7 @@ def test_a_few_keepers_keep_what_members_write_also_after_these_have_gone(monkey
     ):
         one, two, ann, bob = map(Node, (fleet.registrar, *fleet.nodes.values()))
         share = ("journal", "share", "results", "--with", "@keeper")
-        writers = ("trust", "add", fleet.did, "--tag", "ci", "--allow", "journal:results")
+        writers = ("trust", "add", "fleet", "--tag", "ci", "--allow", "journal:results")
         two.process.stop()
         for node in (ann, bob, one):
             assert "is kept by @keeper" in node.must(*share).out

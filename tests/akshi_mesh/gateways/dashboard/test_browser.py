@@ -176,7 +176,7 @@ def test_everybody_can_use_every_page_and_no_text_becomes_html(page: Page) -> No
     routes = {route.path for route, _ in ROUTES if "GET" in (route.methods or ())}
     # Downloads, a stream, and second addresses of a page.
     of_chats = {"/chat/{node}/{agent}/file", "/chat/{node}/{agent}/live"}
-    in_stories = {"/tools/{agent}/{server}"}
+    in_stories = {"/tools/{agent}/{server}", "/chat/{node}/{agent}/edit"}
     assert len(seen) == len(routes - {"/audit/export", "/approvals/{id}", *of_chats, *in_stories})
 
 
