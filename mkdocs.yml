@@ -10,6 +10,8 @@ theme:
 markdown_extensions:
   - toc:
       permalink: true
+hooks:
+  - .ci/manual.py
 validation:
   omitted_files: warn
   unrecognized_links: warn
