@@ -80,8 +80,8 @@ FAILURES_MAX: Final = 5
 PAUSE_S: Final = 30.0
 PAUSES_S: Final = (0.25, 1.0)  # before the second and the third attempt, which is the last one
 LOADING_PAUSE_S: Final = 1.0  # between two requests to a local model that is being loaded
-# Of work on a model's answers between two pauses. With a pause after each line, an ordinary answer
-# costs a third more, and only agents choose the number of prompts.
+# Of work on a model's answers between two pauses: each pause costs time itself. A model cannot
+# multiply it, since only agents choose the number of prompts.
 STRETCH_MS: Final = 2.0
 WORDS_CHARS_MAX: Final = 300
 # By which a cost may exceed the ceiling. A tokenizer that normalises the text (NFKC) makes at most
