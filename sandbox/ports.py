@@ -32,6 +32,7 @@ from sandbox.capabilities.mcp import ToolPort
 from sandbox.capabilities.on_cancel import OnCancelPort
 from sandbox.capabilities.reader import ReaderPort
 from sandbox.capabilities.spend import SpendPort
+from sandbox.capabilities.steps import StepPort
 from sandbox.errors import Fault
 from sandbox.pacing.spans import OFF, Tracer
 from sandbox.rules.approvals import Decision, Question
@@ -344,5 +345,6 @@ class Ports:
     labels: LabelPort | None = None
     readers: ReaderPort | None = None
     workspaces: WorkspacePort | None = None
+    steps: StepPort | None = None
     tracer: Tracer = OFF
     acts: "OpenActs" = field(default_factory=_open_acts)

@@ -2,7 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -89,3 +89,17 @@ def _save(path: Path, data: bytes, task: Mapping[str, Any]) -> None:
         hint = f"akshi-node task get {task['id'][:8]} --save DIR"
         raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
     output.note(f"saved {path}")
+
+
+def ends_without_answer(turns: Sequence[Mapping[str, Any]]) -> list[str]:
+    """Return for each message how its task has ended behind it without an answer, or nothing."""
+    last = {turn["task_id"]: turn for turn in turns}
+
+    def end(turn: Mapping[str, Any]) -> str:
+        state = TaskState(turn["state"] or TaskState.COMPLETED)
+        if turn is not last[turn["task_id"]] or state is TaskState.COMPLETED or not state.is_final:
+            return ""
+        why = turn["why"].partition("\n")[0]
+        return f"task {turn['task_id'][:8]}, {state.word}" + (f": {why}" if why else "")
+
+    return list(map(end, turns))

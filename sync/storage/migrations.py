@@ -146,6 +146,10 @@ def _labels(database: "Database") -> None:
         database.execute("INSERT INTO kept_defaults SELECT ?, agent FROM agent_modules", (kind,))
 
 
+def _task_steps(_: "Database") -> None:
+    """Format 11: the steps of tasks, which an older release would not erase with them."""
+
+
 def _columns(database: "Database", table: str) -> set[str]:
     """Return the columns of `table`; none if the table does not exist."""
     return {name for (name,) in database.rows("SELECT name FROM pragma_table_info(?)", (table,))}
@@ -162,6 +166,7 @@ STEPS: Final[tuple[Callable[["Database"], None], ...]] = (
     _journal_holes,
     _pools,
     _labels,
+    _task_steps,
 )
 FORMAT: Final = len(STEPS)
 # Later steps only add tables, so a reader takes this format as it is. A node of the older release

@@ -62,6 +62,8 @@ from sync.tasks.questions import Asking, NewReply, Replying
 from sync.tasks.receiver import TaskReceiver
 from sync.tasks.rows import Outgoing
 from sync.tasks.sender import NewTask, TaskSender
+from sync.tasks.step_delivery import StepDelivery
+from sync.tasks.steps import WorkStep
 from sync.tasks.store import TaskStore
 from sync.tasks.views import TaskViews
 from sync.tasks.waits import WaitNotices
@@ -116,6 +118,7 @@ class TaskEngine:
         self.views = TaskViews(store, outbox, clock, self._receiver, self._sender.previews)
         self.waits = WaitNotices(store, outbox)
         self._previews = self._receiver.previews
+        self._steps = StepDelivery(store, outbox, me=author.public_key)
         self._of_questions: dict[Kind, Asking | Replying] = {
             Kind.QUESTION: self._receiver.asking,
             Kind.REPLY: self._sender.replying,
@@ -133,6 +136,7 @@ class TaskEngine:
         """The time on the monotonic clock when `wake` is next due."""
         unpark_at = -math.inf if self._store.parked.has_woken else self._unpark_at
         at = min(self._outbox.deadline, self._sweep_at, unpark_at, self._previews.deadline)
+        at = min(at, self._steps.deadline)
         for progress in self._progress.values():
             if progress.text is not None:
                 at = min(at, progress.next_at)
@@ -211,7 +215,7 @@ class TaskEngine:
 
     def wake(self, now: Moment) -> list[Effect]:
         """Retry, expire and purge, and send delayed progress updates and pieces."""
-        effects = self._outbox.retry(now) + self._previews.wake(now)
+        effects = self._outbox.retry(now) + self._previews.wake(now) + self._steps.wake(now)
         for task_id, progress in list(self._progress.items()):
             if progress.text is not None and progress.next_at <= now.mono_s:
                 effects += self._send_progress(task_id, now)
@@ -279,6 +283,7 @@ class TaskEngine:
         """Give a task that may run twice to another member of its pool; see `Placing.move`."""
         if effects := self.placing.move(task_id, member, tags, now):
             self._sender.previews.forget(task_id)
+            self._store.steps.drop(task_id)
         return effects
 
     def reply(self, order: NewReply, now: Moment) -> list[Effect]:
@@ -304,6 +309,15 @@ class TaskEngine:
         """
         asked = self._receiver.asking.ask(task_id, call, parts, now, label)
         return self._previews.flush(task_id, now) + self._send_progress(task_id, now) + asked
+
+    def record_step(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
+        """Keep a step of a task that runs here, and send it behind the text so far.
+
+        Raises:
+            MalformedTask: the task has ended, or has no step with this number.
+        """
+        number, effects = self._steps.record(task_id, step, now)
+        return number, self._previews.flush(task_id, now) + effects
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
         """Take back the open question of a task that runs here; with `call`, only that call's."""
@@ -343,7 +357,7 @@ class TaskEngine:
                 self._outbox.delivery.link_up(peer)
                 self._previews.send_again(peer, now)
                 self.waits.link_up(peer)
-                return self._outbox.pump(peer, now)
+                return self._steps.send_again(peer, now) + self._outbox.pump(peer, now)
             case LinkDown(peer):
                 self._outbox.link_down(peer)
                 return []
@@ -351,11 +365,13 @@ class TaskEngine:
                 self._outbox.delivery.link_full(peer, envelope_id, now.mono_s)
                 if envelope_id is None:
                     self._previews.link_full(peer)
+                    self._steps.link_full(peer)
                 return []
             case LinkRoom(peer):
                 self._outbox.delivery.link_room(peer, now.mono_s)
                 self._previews.link_room(peer, now)
-                return self._outbox.retry(now) + self._outbox.pump(peer, now)
+                steps = self._steps.link_room(peer, now)
+                return steps + self._outbox.retry(now) + self._outbox.pump(peer, now)
             case _:
                 assert_never(event)
 

@@ -14,7 +14,7 @@ pages when it is submitted and accepted, 4 and 4 when it is answered and finishe
 result is acknowledged; fewer for each where several share a commit.
 """
 
-from sync.tasks import conversations, moving, parked, pools, running
+from sync.tasks import conversations, moving, parked, pools, running, steps
 
 SCHEMA = (
     """
@@ -159,4 +159,5 @@ SCHEMA = (
     *parked.SCHEMA,
     *pools.SCHEMA,
     *moving.SCHEMA,
+    *steps.SCHEMA,
 )

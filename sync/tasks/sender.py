@@ -47,6 +47,7 @@ from sync.tasks.progress import ProgressUpdate
 from sync.tasks.questions import Replying
 from sync.tasks.rows import Outgoing, SentTask
 from sync.tasks.states import SENDER_TRANSITIONS, DeliveryStatus, SenderEvent, SenderPhase
+from sync.tasks.steps import steps_in
 from sync.tasks.store import TaskStore
 
 SHORT_LIFE_MS = 7 * DAY_MS  # the longest life of a task that every release accepts
@@ -358,11 +359,15 @@ class TaskSender:
         assert task_id is not None, "progress without in_reply_to is not an envelope"
         update = JsonBody.decode(envelope.body).text
         messages.check_update(update, task_id.hex())
-        task = self._store.sent.get_for(task_id, envelope.author)
-        if task is None or task.ended_ms is not None:
+        task, steps = self._store.sent.get_for(task_id, envelope.author), steps_in(update)
+        # Steps may follow the result, unless the task has lost its title, and so was erased.
+        if task is None or (task.ended_ms is not None and not (steps and task.title)):
             return []
         if task.peer != envelope.author:
             raise MalformedTask("progress from a node that did not get the task")
+        if steps is not None:
+            self._store.steps.put(task_id, task.peer, steps)
+            return [Changed(task_id)]
         if envelope.issued_ms < task.progress_ms:
             return []
         if question := self._store.questions.open(task_id):

@@ -16,7 +16,7 @@ from functools import cache
 from typing import Any, Generic
 
 from sync.sql import SqlConnection
-from sync.tasks import conversations, parked, pools, progress, running
+from sync.tasks import conversations, parked, pools, progress, running, steps
 from sync.tasks.rows import (
     RECEIVED,
     SENT,
@@ -83,6 +83,7 @@ class TaskStore:
         self.asked = conversations.QuestionTable(database, conversations.Side.RECEIVER)
         self.conversations = conversations.ConversationTable(database)
         self.orders = pools.OrderTable(database)
+        self.steps = steps.StepTable(database)
         self.recent_progress = progress.RecentProgress()
         self._accounts: dict[bytes, dict[str, Any]] = {}  # the fields of `PeerTotals`
         self._unwritten: set[bytes] = set()  # peers whose accounts this transaction has changed

@@ -94,6 +94,7 @@ class TaskViews:
         previews: IncomingPreviews,
     ) -> None:
         self.conversations = store.conversations
+        self.steps = store.steps
         self._previews = previews
         self._store = store
         self._lists = TaskLists(store.database)

@@ -1,6 +1,6 @@
 """A coding agent on the official SDK of ACP, which obeys the first word of its prompt.
 
-sh COMMAND    runs it as a tool call, and says its output
+sh COMMAND    runs it as a tool call, which ends as one of opencode does, and says its output
 ask TITLE     asks for a permission, and says the outcome
 wait          waits for a cancel, and then writes the file ~/cancelled
 recall        says how its session began, and all that it was told
@@ -58,8 +58,9 @@ class Obedient:
         chunk = schema.AgentMessageChunk(session_update="agent_message_chunk", content=content)
         await self.client.session_update("s1", chunk)
 
-    async def begin(self, title):
-        call = schema.ToolCallStart(session_update="tool_call", tool_call_id=title, title=title)
+    async def begin(self, title, **more):
+        more |= {"tool_call_id": title, "title": title}
+        call = schema.ToolCallStart(session_update="tool_call", **more)
         await self.client.session_update("s1", call)
 
     async def prompt(self, session_id, prompt, **_):
@@ -73,9 +74,15 @@ class Obedient:
 
     async def do_sh(self, command):
         await self.say("I run it.")
-        await self.begin(command)
+        await self.begin(command, kind="execute", raw_input={"command": command})
         process = await asyncio.create_subprocess_shell(command, stdin=-3, stdout=-1, stderr=-2)
-        await self.say((await process.communicate())[0].decode().strip())
+        output = (await process.communicate())[0].decode()
+        raw = {"output": output, "metadata": {"exit": process.returncode}}
+        end = {"tool_call_id": command, "status": "completed", "raw_output": raw}
+        await self.client.session_update(
+            "s1", schema.ToolCallProgress(session_update="tool_call_update", **end)
+        )
+        await self.say(output.strip())
 
     async def do_ask(self, title):
         options = [schema.PermissionOption(option_id=f"#{k}", name=k, kind=k) for k in KINDS]

@@ -1,5 +1,6 @@
 """What people see of a patch."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -38,7 +39,40 @@ def test_a_long_patch_says_that_it_is_cut():
 @given(st.lists(st.sampled_from([*(HUNK + BINARY).encode().split(b"\n"), b"+a"]) | st.binary()))
 def test_any_bytes_are_read_and_no_line_with_a_sign_is_lost(lines):
     data = b"\n".join(lines)
-    shown = [one.text for one in read_diff(data, lines_max=10_000).lines]
+    diff = read_diff(data, lines_max=10_000)
+    shown = [one.text for one in diff.lines]
+    by_file = [line for file in diff.files for line in file.lines]
+    for kind in ("added", "removed"):
+        assert [one for one in by_file if one.kind == kind] == [
+            one for one in diff.lines if one.kind == kind
+        ]
+    assert bool(diff.warnings) or "GIT binary patch" not in shown or "@@" in "".join(shown)
     for sign in "+-@":
         wanted = sum(line.startswith(sign.encode()) for line in data.split(b"\n"))
         assert sum(text.startswith(sign) for text in shown) == wanted
+
+
+def test_the_lines_are_sorted_by_file_also_those_without_a_header():
+    text = f"Subject: [PATCH] Repair\n{HUNK} same\n-old\n+new\n-- \n"
+    text += "--- a/y\n+++ b/y\n@@ -0,0 +1 @@\n+y\n"
+    files = read_diff(text.encode(), lines_max=99).files
+    assert [(one.name, one.added, one.removed) for one in files if one.name] == [
+        ("x", 1, 1),
+        ("y", 1, 0),
+    ]
+    assert files[0].subject == "Repair"
+    assert [line.text for line in files[1].lines] == ["@@ -1,2 +1,2 @@", " same", "-old", "+new"]
+
+
+@pytest.mark.parametrize("change", [BINARY, "Binary files a/calc.py and b/calc.py differ\n"])
+def test_a_text_file_that_passes_as_binary_is_named(change):
+    diff = read_diff(f"diff --git a/calc.py b/calc.py\n{change}{HUNK}".encode(), lines_max=99)
+    assert diff.warnings == ["the patch changes calc.py in binary form, which is not shown"]
+
+
+def test_the_files_behind_the_cut_are_named():
+    data = f"{HUNK} same\n-old\n+new\ndiff --git a/late b/late\n{BINARY}".encode()
+    assert read_diff(data, lines_max=5).warnings == [
+        "this is only the beginning; the file has all changes, also those of late"
+    ]
+    assert read_diff(HUNK.encode(), lines_max=5).warnings == []

@@ -112,6 +112,11 @@ def test_the_work_comes_back_as_a_patch_that_git_applies(both):
         *("task", "send", "server/coder", f"sh {work}", "--conversation", "add", "--save", str(out))
     )
     assert sent.out == "I run it.\n\npassed\n"
+    step = f"step 1, run (exit code 0): {work}\n  | passed\n"
+    assert step in sent.err
+    task_id = both.laptop.must("task", "list").out.split()[0]
+    for one in (both.laptop, both.server):
+        assert step in one.must("task", "get", task_id).out
     git(both.at, "clone", "-q", "--no-local", "shop", "mine")
     git(both.at / "mine", "am", str(out / "changes.patch"))
     log = git(both.at / "mine", "log", "--format=%an: %s")
@@ -304,6 +309,7 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
     server = both.server
     with Terminal("chat", "self/coder", "--home", str(server.home)) as terminal:
         terminal.say("sh sed -i s/-/+/ calc.py; printf '\\033[2J' > clear")
+        terminal.see("step 1, run (exit code 0): sed -i")
         terminal.see("| -    return a - b")
         terminal.see("| +    return a + b")
         terminal.see("| +\\x1b[2J")
@@ -314,6 +320,8 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
 
     page = log_in(chromium, server)
     page.goto(f"{home_of(page)}/chat/self/coder?c={name}")
+    expect(page.locator(".step summary").last).to_contain_text("seq 9000 > long exit code 0")
+    expect(page.locator(".change summary b").first).to_have_text("a.html")
     expect(page.locator(".diff")).to_have_count(1)
     expect(page.locator(".diff del")).to_have_text("    return a - b")
     expect(page.locator(".diff ins").first).to_have_text(SCRIPT)

@@ -220,8 +220,8 @@ class TerminalChat:
             data = self._session.node().download(task["id"], part)
         diff = read_diff(data, lines_max=DIFF_LINES_MAX)
         output.print_quoted("\n".join(("", *(line.text for line in diff.lines))))
-        if diff.is_cut:
-            output.note("this is only the beginning; the file has all changes")
+        for warning in diff.warnings:
+            output.note(warning)
 
     def _cancel(self) -> None:
         turn, self._turn = self._turn, None
@@ -287,7 +287,7 @@ def _is_own(turn: Turn) -> bool:
 
 
 def _repeat(turns: Sequence[Turn]) -> None:
-    for turn in turns:
+    for turn, end in zip(turns, answers.ends_without_answer(turns), strict=True):
         text = " ".join(
             (turn["text"], *(f"[{one}]" for one in _file_names(turn["message"]["parts"])))
         )
@@ -297,6 +297,8 @@ def _repeat(turns: Sequence[Turn]) -> None:
                 output.print_wrapped(line)
         else:
             output.print_quoted(text)
+        if end:
+            output.note(end)
 
 
 def _file_names(parts: Sequence[dict[str, object]]) -> list[str]:

@@ -16,6 +16,7 @@ from akshi_mesh.features.chat.asking import ShownRequest, requests_of
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 from akshi_mesh.hooks import home_hooks
+from akshi_mesh.step_printer import StepPrinter
 
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
@@ -42,6 +43,7 @@ class ChatTurn:
         self._answered_s = -ANSWERED_S
         self._status = ExitStack()  # the line that shows how long nothing has come
         self._show_status: output.Advance | None = None
+        self._steps = StepPrinter(session, self._make_room)
 
     def follow(self) -> None:
         """Wait without a limit, then print the answer or the question, if there is one.
@@ -70,6 +72,7 @@ class ChatTurn:
         """Leave out what the agent has written so far."""
         written = self._session.call(tasks.wait, self.task["id"], wait_s=0.0, shown=0)
         self._written = written["piece"]
+        self._steps.skip(written)
 
     def _step(self, began_s: float) -> bool:
         """Show what is new, and return True if the task has ended or asks."""
@@ -85,6 +88,8 @@ class ChatTurn:
         shown = len(self._written) if self._has_preview else None
         task = self._session.call(tasks.wait, self.task["id"], wait_s=wait_s, shown=shown)
         piece, self.task = task.pop("piece", ""), task
+        if not self._session.as_json:
+            self._steps.show(task)
         if piece:
             self._end_status()
             self._written += piece
@@ -115,7 +120,7 @@ class ChatTurn:
         elif self.task["why"]:
             prefix = "" if self.task.get("wait_reason") else "waits: "
             self._say(prefix + self.task["why"], hint=self.task["hint"])
-        elif progress := self._progress():
+        elif not self._steps.has_steps and (progress := self._progress()):
             self._say(f"{self.task['agent']}: {progress}")
         if self._has_preview and not self._printer.shown:
             if self._show_status is None:

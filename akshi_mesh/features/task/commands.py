@@ -20,7 +20,9 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, print_result
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
 from akshi_mesh.hooks import home_hooks
+from akshi_mesh.step_printer import StepPrinter, print_steps, steps_of
 from identity.blobs import fits_inline
+from sandbox.formats.plain_text import truncate
 from sync.tasks.states import TaskState
 
 STATES = {state.word: state for state in TaskState}
@@ -168,7 +170,7 @@ def reply(
     earlier = session.call(operations.wait, task_id, wait_s=0.0, shown=0).get("piece", "")
     task = session.call(operations.reply, task_id, parts=parts)
     if wait:
-        follow(session, task, timeout, save, stream=stream, skipped=len(earlier))
+        follow(session, task, timeout, save, stream=stream, skipped=len(earlier), is_reply=True)
     else:
         session.answer(task, text=task["id"])
 
@@ -208,9 +210,12 @@ def turns(
     if not found:
         why = f"no conversation {conversation[:40]!r} with {target}"
         raise UsageError(why, hint="akshi-node task conversations")
-    for turn in found:
+    ends = answers.ends_without_answer(found)
+    for turn, end in zip(found, ends, strict=True):
         output.print_lines(f"{output.when(turn['at_ms'])}  {turn['kind']}")
         output.print_quoted(turn["text"])
+        if end:
+            output.note(end)
 
 
 def forget(
@@ -259,22 +264,23 @@ def _incomplete(session: Session, target: str) -> UsageError:
 
 
 def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
-    """Show one task, with its label and its provenance.
+    """Show one task, with its steps, its label and its provenance.
 
     Example: akshi-node task get 9b1c02de
     """
     task = session.call(operations.get, task_id)
     answers.save_files(session, task, save)
-    labelled = _label(session, task)
+    labelled, steps = _label(session, task), steps_of(session, task)
     if session.as_json:
-        output.print_json({**task, "labels": labelled} if labelled else task)
+        more = {"labels": labelled, "steps": steps}
+        output.print_json({**task, **{key: one for key, one in more.items() if one}})
         return
     why, _, trace = task["why"].partition("\n")
     output.print_table(
         [
             ("id      ", task["id"]),
             ("text    ", task["title"] or "-"),
-            ("agent   ", _address(task, _names(session))),
+            ("agent   ", (_agent_of if sys.stdout.isatty() else _address)(task, _names(session))),
             ("state   ", TaskState(task["state"]).word),
             ("delivery", task["delivery"] + (f": {why}" if why else "")),
             ("created ", output.when(task["created_ms"])),
@@ -284,6 +290,7 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
     )
     provenance = labelled.way if labelled else ()
     output.print_table(("provenance", one.what, one.in_words()) for one in provenance)
+    print_steps(steps)
     for text in filter(None, (trace, answers.text_of(session, task))):
         output.print_quoted(text)
     if task["hint"]:
@@ -312,19 +319,17 @@ def list_tasks(
     """
     a2a = None if state is None else _a2a(state)
     tasks, names = session.call(operations.list_, state=a2a, limit=limit), _names(session)
-    session.rows(
-        tasks,
-        lambda task: (
-            task["id"],
-            output.when(task["created_ms"]),
-            task["direction"],
-            TaskState(task["state"]).word
-            if task["final"]
-            else f"{TaskState(task['state']).word}, {task['delivery']}",
-            _address(task, names),
-        ),
-        empty="no tasks",
-    )
+
+    def row(task: TaskInfo) -> tuple[str, ...]:
+        when, word = output.when(task["created_ms"]), TaskState(task["state"]).word
+        word += "" if task["final"] else f", {task['delivery']}"
+        if not sys.stdout.isatty():  # programs read these columns
+            return task["id"], when, task["direction"], word, _address(task, names)
+        name = "-" if task["context_id"] == task["id"] else truncate(task["context_id"], 16)
+        text = truncate(" ".join(task["title"].split()), 40)
+        return task["id"][:8], when, word, _agent_of(task, names), name, text
+
+    session.rows(tasks, row, empty="no tasks")
 
 
 def watch(session: Session, task_id: TaskId) -> None:
@@ -332,10 +337,12 @@ def watch(session: Session, task_id: TaskId) -> None:
 
     Example: akshi-node task watch 9b1c02de
     """
-    has_events = False
+    has_events, steps = False, StepPrinter(session)
     try:
         for step in session.call(operations.watch, task_id):
             event, has_events = step.event, True
+            if not session.as_json and (event["task"] or event["text"]):
+                steps.show(event["task"] or session.call(operations.get, event["id"]))
             if event["task"] is not None and event["final"]:
                 print_result(session, event["task"])
                 return
@@ -470,3 +477,10 @@ def _address(task: TaskInfo, name_of: Callable[[str], str]) -> str:
     if (pool := task.get("pool")) and pool != node:
         return f"{pool}/{task['agent']} on {node}"
     return f"{node}/{task['agent']}"
+
+
+def _agent_of(task: TaskInfo, name_of: Callable[[str], str]) -> str:
+    """Return the agent for people: `_address` names that of a received task after its sender."""
+    if task["direction"] == "received":
+        return f"self/{task['agent']} for {name_of(task['peer'])}"
+    return _address(task, name_of)

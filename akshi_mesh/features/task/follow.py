@@ -18,6 +18,7 @@ from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
+from akshi_mesh.step_printer import StepPrinter
 from sync.tasks.states import TaskState
 
 PROGRESS_S = 6.0  # between two notes while an agent is compiled
@@ -31,12 +32,15 @@ class _Preview:
     It may differ from the answer. So a pipe gets only the answer, unless `stream` asks for more.
     """
 
-    def __init__(self, *, stream: bool | None, offset: int = 0) -> None:
+    def __init__(self, session: Session, *, stream: bool | None, offset: int = 0) -> None:
         self.offset = offset
         self.is_watched = sys.stdout.isatty()
         self.is_result = self.is_watched or bool(stream)
         target = sys.stdout if self.is_result else sys.stderr
         self.printer = PreviewPrinter(target, has_marks=self.is_watched or not self.is_result)
+        # In a pipe that gets the text, a step must not add a line feed to it.
+        is_shared = self.is_watched or not self.is_result
+        self.steps = StepPrinter(session, self.printer.end_line if is_shared else lambda: None)
 
     def show(self, piece: str) -> None:
         self.offset += len(piece)
@@ -51,14 +55,19 @@ def follow(
     *,
     stream: bool | None,
     skipped: int = 0,
+    is_reply: bool = False,
 ) -> None:
     """Print the answer to a task. On a terminal, let the person reply to its questions."""
     # A node of the last release that still runs has no such key, and no pieces.
     has_preview = stream is not False and not session.as_json and "question" in task
-    preview = _Preview(stream=stream, offset=skipped) if has_preview else None
+    preview = _Preview(session, stream=stream, offset=skipped) if has_preview else None
+    if preview is not None and is_reply:
+        preview.steps.skip(task)
     is_patient, has_said = _is_patient(save), False
     while True:
         task = _wait(session, task, wait_s=span_s(timeout) - FIRST_POLL_S, preview=preview)
+        if preview is not None:  # it may have ended before the first poll
+            preview.steps.show(task)
         goes_on = is_patient and _is_at_work(session, task)
         if goes_on and has_said:
             continue
@@ -132,6 +141,8 @@ def _wait(
             step_s, began_s = min(wait_s, POLL_S), time.monotonic()
             passed = {} if preview is None else {"shown": preview.offset}
             task = session.call(operations.wait, task["id"], wait_s=step_s, **passed)
+            if preview is not None:
+                preview.steps.show(task)
             if preview is not None and (piece := task.pop("piece", "")):
                 preview.show(piece)
                 step_s = 0.0 if preview.is_watched else time.monotonic() - began_s
@@ -140,7 +151,7 @@ def _wait(
             if not _is_compiled_for(session, task):
                 wait_s -= step_s
             elif (compiled_s := compiled_s + step_s) % PROGRESS_S < step_s:
-                so_far = f"agent {task['agent']} is being compiled: {compiled_s:.0f} s so far"
+                so_far = f"{task['why'].partition(' (')[0]}: {compiled_s:.0f} s so far"
                 output.note(f"task {task['id'][:8]} waits: {so_far}")
             if task["final"] or wait_s <= 0 or task["why"] in ("", last_reason):
                 continue

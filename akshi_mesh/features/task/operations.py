@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.task.service import TaskService
 
 PATIENT_S = 3_600.0  # for a task that runs once more
+_VERBS = {"execute": "run", "other": "use"}  # of steps; each other kind is a verb
 
 
 class TaskQuestion(TypedDict):
@@ -36,6 +37,7 @@ class TaskInfo(TypedDict):
     whose parts are those of the only artifact. `pool` is the pool to which it was sent, such as
     ``@gpu``, or empty; until it has a member, `peer` is the same. `wait_reason` is the code
     of `why` if the agent's node has told it: approval, subtask, start or queue; else it is empty.
+    `step_count` is the number of its last step, if it has `steps`.
     """
 
     id: str
@@ -60,7 +62,44 @@ class TaskInfo(TypedDict):
     question: TaskQuestion | None
     is_message: bool
     wait_reason: NotRequired[str]
+    step_count: NotRequired[int]
     piece: NotRequired[str]  # only from `wait` with `shown`
+
+
+@dataclass(frozen=True, slots=True)
+class AgentStep:
+    """A step of a coding agent, in its own words.
+
+    Attributes:
+        kind: read, edit, delete, move, search, execute, think, fetch or other; or resume, with
+            which the agent's node says that the task goes on after an interruption.
+        title: its command, or its files.
+        status: unfinished if the task has ended, or was interrupted, while the step ran.
+        exit_code: None unless the agent has told it.
+        output: the end of its output.
+    """
+
+    number: int
+    kind: str
+    title: str
+    status: Literal["running", "completed", "failed", "unfinished"]
+    exit_code: int | None
+    output: str
+
+    @property
+    def verb(self) -> str:
+        return _VERBS.get(self.kind, self.kind)
+
+    @property
+    def has_failed(self) -> bool:
+        return self.status == "failed" or bool(self.exit_code)
+
+    @property
+    def outcome(self) -> str:
+        """How it has ended, for people; empty if it has simply completed."""
+        if self.exit_code is not None and self.has_failed == bool(self.exit_code):
+            return f"exit code {self.exit_code}"
+        return "" if self.status == "completed" else self.status
 
 
 @dataclass(frozen=True, slots=True)
@@ -350,6 +389,17 @@ async def forget(tasks: "TaskService", target: str, context_id: str) -> Forgotte
 async def get(tasks: "TaskService", caller: Caller, task_id: TaskId) -> TaskInfo:
     """Return one task."""
     return tasks.get(caller, task_id)
+
+
+@operations.reads(for_clients=True)
+async def steps(
+    tasks: "TaskService", caller: Caller, task_id: TaskId, *, after: int = 0, limit: int = 500
+) -> list[AgentStep]:
+    """Return the last steps of a coding agent's task, oldest first.
+
+    Only those with a number above `after` count.
+    """
+    return tasks.steps(caller, task_id, after=after, limit=limit)
 
 
 @operations.reads(for_clients=True)

@@ -30,6 +30,7 @@ from akshi_mesh.features.task.forgetting import FORGET, ForgetService
 from akshi_mesh.features.task.forgetting import SCHEMA as FORGET_SCHEMA
 from akshi_mesh.features.task.listing import PAGE_MAX, TaskListing
 from akshi_mesh.features.task.operations import (
+    AgentStep,
     ConversationInfo,
     TaskInfo,
     TaskPage,
@@ -38,6 +39,7 @@ from akshi_mesh.features.task.operations import (
     Turn,
     Why,
 )
+from akshi_mesh.features.task.steps import StepAdapter, as_shown
 from akshi_mesh.features.task.talk import ConversationAdapter
 from akshi_mesh.features.task.waits import WaitReporter
 from akshi_mesh.features.task.watch import TaskWatcher
@@ -321,6 +323,11 @@ class TaskService:
     def get(self, caller: Caller, task_id: str) -> TaskInfo:
         return self._info(self.view(caller, task_id))
 
+    def steps(self, caller: Caller, task_id: str, *, after: int, limit: int) -> list[AgentStep]:
+        view = self.view(caller, task_id)
+        kept = self.mesh.tasks.views.steps.of(view.id, after=after, limit=limit)
+        return as_shown(kept, is_ended=view.is_ended)
+
     async def wait(self, caller: Caller, task_id: str, *, wait_s: float) -> TaskInfo:
         return await self._wait_ended(self.view(caller, task_id), wait_s)
 
@@ -533,7 +540,7 @@ class TaskService:
         why, hint = self.explainer.briefly(view)
         wait = self.explainer.wait_reason(view, why)
         artifacts = (result or {}).get("artifacts", ())
-        return {
+        info: TaskInfo = {
             "id": view.id.hex(),
             "direction": "local" if view.peer == self._me else view.role,
             "peer": node_of(view.peer),
@@ -557,6 +564,9 @@ class TaskService:
             "question": self._question(view),
             "is_message": [one["artifactId"] for one in artifacts] == [MESSAGE_ARTIFACT],
         }
+        if count := self.mesh.tasks.views.steps.count(view.id):
+            info["step_count"] = count
+        return info
 
     def _question(self, view: TaskView) -> TaskQuestion | None:
         is_asking = view.state is TaskState.INPUT_REQUIRED
@@ -652,6 +662,10 @@ def build(
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
     node.ports.conversations = ConversationAdapter(
         node.mesh, node.secrets.redactor, now, node.hooks.label_bits
+    )
+    known = node.secrets.known
+    node.ports.steps = StepAdapter(
+        node.mesh, cleaned=known.cleaned, cleaned_for_others=known.cleaned_for_others, clock=now
     )
     node.client_removed.insert(0, service.release)
     return service

@@ -229,8 +229,7 @@ class Explainer:
             return quoted(self.name_of(view.peer), HELD), resume
         state = self.state_there(view.peer, view.agent) if self._is_there(view) else ""
         if state == Condition.STARTING and self.clock().wall_ms - view.created_ms >= SLOW_START_MS:
-            there = f"is being compiled or started on {self.name_of(view.peer)}"
-            return f"agent {view.agent} {there} (the first in Python takes half a minute)", ""
+            return f"agent {view.agent} is starting on {self.name_of(view.peer)}", ""
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
             return why, f"on the other machine: {AGENTS}"
@@ -313,6 +312,8 @@ class Explainer:
             why = f"agent {agent.name} is stopped: {agent.why}"
             return why, agent.hint or "akshi-node agents list"
         if agent.condition is Condition.STARTING and not agent.cid:
+            if self.supervisor.agent(agent.name).spec.command:
+                return f"agent {agent.name} is starting", ""
             why = (
                 f"agent {agent.name} is being compiled (once; the first takes about half a minute)"
             )

@@ -1,16 +1,18 @@
-"""Find the tools that ran for the tasks of a conversation.
+"""Find the steps and the tools that ran for the tasks of a conversation.
 
-They come from the audit log of the agent's node. Another node tells them only to an own device.
+Steps are kept with a task. The calls of tools come from the audit log of the agent's node;
+another node tells them only to an own device.
 """
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.features.audit import operations as audit_operations
-from akshi_mesh.features.task.operations import TaskState, Turn
+from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.features.task.operations import AgentStep, TaskState, Turn
 from akshi_mesh.gateways.dashboard.host_calls import ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.process.machine_clock import wall_ms
@@ -18,11 +20,67 @@ from akshi_mesh.process.machine_clock import wall_ms
 TASKS_MAX: Final = 20  # the latest of a conversation; each is one search in the log
 KEPT_MAX: Final = 128  # tasks in `_ended`
 SETTLED_MS: Final = 5_000  # after an answer, all records of its task are in the log
+STEPS_MAX: Final = 50  # the latest of each task; its own page has all
+FOLDED_MIN: Final = 4  # downloads of one task
 _NO_TOOLS: Final = ("inference.", "mcp.list-", "a2a.wait", "a2a.cancel")
 _ended: dict[str, list[ShownCall]] = {}  # by task; an open page asks every few seconds
 
 
-async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCall]]:
+@dataclass(frozen=True, slots=True)
+class Downloads:
+    """The GET requests of one task that went well, and asked nobody."""
+
+    at_ms: int
+    urls: list[str]
+
+    @property
+    def count(self) -> int:
+        return len(self.urls)
+
+    @property
+    def hosts(self) -> list[str]:
+        return list(dict.fromkeys(url.partition("://")[2].partition("/")[0] for url in self.urls))
+
+
+@dataclass(frozen=True, slots=True)
+class TaskWork:
+    """What ran for one task."""
+
+    steps: list[AgentStep]
+    calls: list[ShownCall]
+    downloads: Downloads | None
+
+
+def fold_downloads(calls: Sequence[ShownCall]) -> tuple[list[ShownCall], Downloads | None]:
+    """Return the other calls of a task, and its downloads if they are many."""
+    found = list(filter(_is_download, calls))
+    if len(found) < FOLDED_MIN:
+        return list(calls), None
+    urls = [call.what.removeprefix("GET ") for call in found]
+    return [call for call in calls if not _is_download(call)], Downloads(found[0].at_ms, urls)
+
+
+def _is_download(call: ShownCall) -> bool:
+    is_get = call.function == "http-fetch.fetch" and call.what.startswith("GET ")
+    return is_get and call.kind == "fine" and not call.by_person
+
+
+async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
+    """Return what ran for the latest tasks, by task."""
+    calls, found = await _calls_of(view, turns), {}
+    task_ids = list(dict.fromkeys(turn["task_id"] for turn in turns))[-TASKS_MAX:]
+    for task_id in dict.fromkeys((*calls, *task_ids)):
+        steps: list[AgentStep] = []
+        with suppress(ControlError):  # the conversation outlasts its tasks
+            steps = await view.call(task_operations.steps, task_id, limit=STEPS_MAX)
+        if steps:  # then the agent is a coding agent
+            found[task_id] = TaskWork(steps, *fold_downloads(calls.get(task_id, ())))
+        else:
+            found[task_id] = TaskWork([], calls.get(task_id, []), None)
+    return found
+
+
+async def _calls_of(view: View, turns: Sequence[Turn]) -> dict[str, list[ShownCall]]:
     """Return the calls of the latest tasks, by task."""
     began = {turn["task_id"]: turn["at_ms"] for turn in reversed(turns)}
     last = list({turn["task_id"]: turn for turn in turns}.values())

@@ -9,6 +9,7 @@ from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.capabilities import FUNCTIONS, RISKS, a2a, blobs, mcp, on_cancel, reader
 from sandbox.capabilities.base import Allow, Deny, Effect, HostCall, NodeState, Rules, no_flow
+from sandbox.capabilities.steps import RecordStep
 from sandbox.errors import PortRefused
 from sandbox.gate import Request, decide
 from sandbox.rules.approvals import ApprovalRule
@@ -70,6 +71,7 @@ def allowing(*lines, **changes):
         on_cancel.OnCancel,
         reader.ReadFileText,
         reader.ReadPartText,
+        RecordStep,
     ],
 )
 def test_each_function_declares_its_flow(function):

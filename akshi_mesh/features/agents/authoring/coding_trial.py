@@ -71,6 +71,8 @@ class _CodingTrial(ProgramTrial):
             return json_response(_TASK)
         if is_ours and request.path in ("/task/history", "/task/progress", "/task/write"):
             return json_response([])
+        if is_ours and request.path == "/task/step":
+            return json_response({"number": 1})
         if is_ours and request.path == "/answer":
             self._end(_why_answered(request.body) + self._elsewhere)
         elif (is_ours and request.path.startswith("/v1/")) or request.host in MODEL_HOSTS:

@@ -17,6 +17,7 @@ from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState
 from akshi_mesh.gateways.dashboard.host_calls import DOES, ShownCall, host_calls
 from akshi_mesh.gateways.dashboard.refusals import offers_of_task
+from akshi_mesh.gateways.dashboard.tool_calls import fold_downloads
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
 
@@ -149,8 +150,10 @@ async def task(view: View) -> Response:
     spans = await view.call(operations.spans, info["id"])
     lines = await records_of(view, spans)
     asking = await asking_tasks(view)
+    steps = await view.call(operations.steps, info["id"]) if info.get("step_count") else []
     return view.page(
         "task.j2",
+        steps=steps,
         task=row(info, view.names, set(asking)),
         answer=info["text"],
         why=info["why"],
@@ -159,7 +162,7 @@ async def task(view: View) -> Response:
         is_signed=any(line["event"] == "receipt" for line in lines),
         offers=await offers_of_task(view, info, lines),
         labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
-        line=Timeline.of(spans, host_calls(lines)),
+        line=Timeline.of(spans, host_calls(lines), has_steps=bool(steps)),
     )
 
 
@@ -211,7 +214,9 @@ class Timeline:
     left_out: int
 
     @classmethod
-    def of(cls, spans: Sequence[TaskSpan], calls: Sequence[ShownCall]) -> "Timeline":
+    def of(
+        cls, spans: Sequence[TaskSpan], calls: Sequence[ShownCall], *, has_steps: bool = False
+    ) -> "Timeline":
         began = min(span.began_ms for span in spans)
         known = [span.ended_ms or span.began_ms for span in spans]
         ended = max([*known, *(call.at_ms for call in calls), began + 1])
@@ -252,18 +257,29 @@ class Timeline:
             [(1 + 98 * part / 4, took((ended - began) * part // 4)) for part in range(5)],
             border_y=min(others) - 36 if others and is_mixed else 0,
             height=max(lane.y for lane in lanes.values()) + 34,
-            steps=_steps(spans, calls, began),
+            steps=_steps(spans, calls, began, has_steps=has_steps),
             left_out=len(names) - len(shown),
         )
 
 
-def _steps(spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int) -> list[LineStep]:
-    """Return the host calls, and the tasks for other agents, in their order."""
+def _steps(
+    spans: Sequence[TaskSpan], calls: Sequence[ShownCall], began: int, *, has_steps: bool
+) -> list[LineStep]:
+    """Return the host calls, and the tasks for other agents, in their order.
+
+    If the task `has_steps`, these stand for its progress, and its downloads are one row.
+    """
     agents = {
         span.id: span.agent if span.node == "self" else f"{span.agent} on {span.node}"
         for span in spans
     }
     steps = []
+    if has_steps:
+        calls, folded = fold_downloads([one for one in calls if one.function != "task.progress"])
+        if folded is not None:
+            after, what = took(max(0, folded.at_ms - began)), f"{folded.count} downloads from"
+            line = LineStep(after, spans[0].agent, what, ", ".join(folded.hosts), "fine", "done")
+            steps.append((folded.at_ms, line))
     for call in calls:
         if call.function == "a2a.send" and call.kind == "fine":
             continue  # the task is a step itself

@@ -3,7 +3,7 @@
     akshi_acp.py NAME SOURCE PROGRAM [WORD ...]
 
     a task ──▶ session/prompt                   text ──▶ task.write
-    a cancel ──▶ session/cancel                 a tool call ──▶ task.progress
+    a cancel ──▶ session/cancel                 a tool call ──▶ task.progress, task.step
     the workspace ──▶ changes.patch             session/request_permission ──▶ task.ask
 
 This runs in the jail, and has no right that the agent lacks. So the node trusts nothing here, and
@@ -28,6 +28,7 @@ from typing import Any
 from akshi_agent import RefusedByNode, Task, serve
 from akshi_parts import Json, answer_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
+from akshi_steps import StepReporter
 
 VERSION = 1
 SILENT_S_MAX = 180.0  # while the agent starts; it needs 2 to 10 s on a quiet machine
@@ -277,6 +278,7 @@ class _Turn:
         self._written = 0  # characters of `text`
         self._has_paused = False  # the next text begins a paragraph
         self._titles: dict[str, str] = {}  # of the tool calls
+        self._steps = StepReporter(task)
 
     def show(self, update: Json) -> None:
         kind = update.get("sessionUpdate")
@@ -286,8 +288,9 @@ class _Turn:
         elif kind in ("tool_call", "tool_call_update"):
             self._has_paused = True
             known = self._titles.get(_text(update, "toolCallId"))
+            self.flush(ends_line=True)
+            self._steps.take(update)
             if (title := self._title_of(update)) and title != known:
-                self.flush()
                 with suppress(RefusedByNode):
                     self.task.progress(title)
 
@@ -297,10 +300,15 @@ class _Turn:
         self._say(text)
         self._has_paused = True
 
-    def flush(self) -> None:
-        """Show the text that has come since the last time."""
-        if piece := self.text[self._written :]:
-            self._written = len(self.text)
+    def flush(self, *, ends_line: bool = False) -> None:
+        """Show the text that has come since the last time.
+
+        The node's search for secrets holds back the last word of a line. With `ends_line`, the
+        first line feed of the next paragraph goes ahead.
+        """
+        text = self.text + "\n" * (ends_line and self.text[-1:] not in ("", "\n"))
+        if piece := text[self._written :]:
+            self._written = len(text)
             with suppress(RefusedByNode):  # the answer has all of it
                 self.task.write(piece)
 

@@ -32,7 +32,7 @@ _CUT_OFF: Final = Fault(FaultCode.UNKNOWN, "it was cut off: its task has ended")
 _FETCH: Final = "http-fetch.fetch"
 _RANGES: Final = "accept-ranges"  # an index gets no header that asks for one
 _MARK: Final = "task.random"  # no request of a program becomes this call
-_SHOWN: Final = ("task.progress", "task.write")  # these may differ from one attempt to the next
+_SHOWN: Final = ("task.progress", "task.write", "task.step")  # these may differ between attempts
 _QUICK: Final = (*_SHOWN, "task.history", _MARK)
 
 

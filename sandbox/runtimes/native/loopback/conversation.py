@@ -6,6 +6,7 @@ POST /task/ask         {"text": "..."} or {"parts": [...]}; waits for the reply,
                        or answers null after "timeout_ms"
 POST /task/write       {"text": "..."}, the next piece of the answer
 POST /task/progress    {"text": "..."}
+POST /task/step        a step of a coding agent; answers {"number": N}
 """
 
 import json
@@ -44,6 +45,9 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
             await write(task.calls, _text_in(request))
         case "POST", "progress":
             await task.calls.call("task.progress", _text_in(request))
+        case "POST", "step":
+            number = await task.calls.call("task.step", request.body.decode(errors="replace"))
+            return json_response({"number": int(number)})
         case _:
             raise MalformedInput("expected GET current or history, or POST ask, write or progress")
     return json_response({})

@@ -40,4 +40,4 @@ async def test_a_task_says_that_its_agent_on_a_peer_is_slow_to_start(monkeypatch
                 await trio.sleep(0.01)
         assert a.task.get(OWNER, sent["id"])["why"] == ""
         monkeypatch.setattr(why, "SLOW_START_MS", 0)
-        assert "echo is being compiled or started on" in a.task.get(OWNER, sent["id"])["why"]
+        assert "echo is starting on" in a.task.get(OWNER, sent["id"])["why"]

@@ -123,7 +123,8 @@ def test_watch_distinguishes_a_stopped_node_from_a_missing_one(
     with pytest.raises(NoNode):
         commands.watch(session, "64f24a2f")
     half_way = step("TASK_STATE_WORKING", "half way", None)
-    monkeypatch.setattr(Session, "call", lambda *_: steps(half_way))
+    answers = {operations.watch: steps(half_way), operations.get: {"id": "64f24a2f"}}
+    monkeypatch.setattr(Session, "call", lambda _, operation, *__: answers[operation])
     with pytest.raises(Unreachable, match="the node ended before the task did"):
         commands.watch(session, "64f24a2f")
     assert capsys.readouterr().out == "working  half way\n"

@@ -1,0 +1,62 @@
+"""The `StepPort`, and the steps of a task as its readers get them."""
+
+import json
+from collections.abc import Callable, Sequence
+from dataclasses import KW_ONLY, dataclass, replace
+from typing import Any, cast
+
+from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.features.task.operations import AgentStep
+from sandbox.errors import FaultCode, PortRefused
+from sandbox.ports import TaskRun
+from sync.clock import Moment
+from sync.engine import SyncEngine
+from sync.errors import MalformedTask
+from sync.tasks.steps import RESUME, WorkStep
+
+
+@dataclass(eq=False, repr=False)
+class StepAdapter:
+    """Stores steps. It removes the secrets that an answer loses, and only then cuts the texts."""
+
+    mesh: SyncEngine
+    _: KW_ONLY
+    cleaned: Callable[[str], str]  # for the owner
+    cleaned_for_others: Callable[[str], str]
+    clock: Callable[[], Moment]
+
+    def record(self, task: TaskRun, step_json: str) -> int:
+        try:
+            step = WorkStep.read(json.loads(step_json))
+        except (MalformedTask, ValueError, RecursionError) as malformed:
+            raise PortRefused(FaultCode.INVALID, f"expected a step: {malformed}") from malformed
+        peer, chain = self.mesh.tasks.views.sender_of(task.id)
+        cleaned = self.cleaned if peer == self.mesh.me and not chain else self.cleaned_for_others
+        kind = "other" if step.kind == RESUME else step.kind  # only the node says that
+        step = replace(step, kind=kind, title=cleaned(step.title), output=cleaned(step.output))
+        return self._store(task, step)
+
+    def note_resumed(self, task: TaskRun, why: str) -> None:
+        self._store(task, WorkStep(0, RESUME, why, "completed"))
+
+    @refuse_without_storage()
+    def _store(self, task: TaskRun, step: WorkStep) -> int:
+        try:
+            with self.mesh.transaction():
+                number, effects = self.mesh.tasks.record_step(task.id, step, self.clock())
+                self.mesh.after_commit(effects)
+        except MalformedTask as refusal:
+            raise PortRefused(FaultCode.INVALID, str(refusal)) from refusal
+        return number
+
+
+def as_shown(steps: Sequence[WorkStep], *, is_ended: bool) -> list[AgentStep]:
+    """Return the last steps of a task. One that ran at its end or an interruption is unfinished."""
+    resumed = max((step.number for step in steps if step.kind == RESUME), default=0)
+
+    def shown(step: WorkStep) -> AgentStep:
+        is_cut = step.status == "running" and (is_ended or step.number < resumed)
+        status = cast(Any, "unfinished" if is_cut else step.status)
+        return AgentStep(step.number, step.kind, step.title, status, step.exit_code, step.output)
+
+    return list(map(shown, steps))

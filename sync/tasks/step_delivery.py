@@ -1,0 +1,88 @@
+"""Store the steps of the tasks that run here, and send them to their senders; see `steps.py`."""
+
+import math
+from dataclasses import replace
+from typing import Final
+
+from identity.envelope import Kind
+from sync.clock import Moment
+from sync.errors import MalformedTask
+from sync.support import Feature, PeerSupport
+from sync.tasks.dialogue import OURS, state_update
+from sync.tasks.events import Changed, Effect
+from sync.tasks.messages import JsonBody
+from sync.tasks.outbox import Outbox
+from sync.tasks.steps import KEY, WorkStep
+from sync.tasks.store import TaskStore
+
+UPDATE_BYTES_MAX: Final = 48 << 10  # of the steps in one envelope
+UPDATES_A_TURN: Final = 8  # for one peer; its link has other things to carry, too
+PAUSE_S: Final = 0.05  # between two such turns
+
+
+class StepDelivery:
+    """Call its methods in a transaction."""
+
+    def __init__(self, store: TaskStore, outbox: Outbox, *, me: bytes) -> None:
+        self._store = store
+        self._outbox = outbox
+        self._me = me
+        self._support = PeerSupport(store.database, me=me)
+        self._due: dict[bytes, float] = {}  # the next turn of each peer that has unsent steps
+        self._lossy: set[bytes] = set()  # peers whose link has refused an envelope
+
+    @property
+    def deadline(self) -> float:
+        """When `wake` is next due."""
+        return min(self._due.values(), default=math.inf)
+
+    def record(self, task_id: bytes, step: WorkStep, now: Moment) -> tuple[int, list[Effect]]:
+        """Store a new step of an unfinished task, or replace one; return its number.
+
+        Raises:
+            MalformedTask: the task has ended, or has no step with this number.
+        """
+        task, count = self._store.received.get(task_id), self._store.steps.count(task_id)
+        if task is None or task.finished_ms is not None or step.number > count:
+            raise MalformedTask("the task has ended, or has no step with this number")
+        step = replace(step, number=step.number or count + 1)
+        self._store.steps.put(task_id, task.peer, [step], is_unsent=task.peer != self._me)
+        return step.number, [Changed(task_id), *self._send(task.peer, now)]
+
+    def wake(self, now: Moment) -> list[Effect]:
+        due = [peer for peer, at in self._due.items() if at <= now.mono_s]
+        return [effect for peer in due for effect in self._send(peer, now)]
+
+    def link_full(self, peer: bytes) -> None:
+        self._lossy.add(peer)
+
+    def link_room(self, peer: bytes, now: Moment) -> list[Effect]:
+        return self.send_again(peer, now) if peer in self._lossy else []
+
+    def send_again(self, peer: bytes, now: Moment) -> list[Effect]:
+        """Send the steps that `peer` may have missed."""
+        self._lossy.discard(peer)
+        if peer == self._me or not self._store.steps.is_used:
+            return []
+        self._store.steps.doubt(peer)
+        return self._send(peer, now)
+
+    def _send(self, peer: bytes, now: Moment) -> list[Effect]:
+        self._due.pop(peer, None)
+        is_ready = self._outbox.delivery.is_up(peer) and peer not in self._lossy
+        if not (is_ready and self._support.supports(peer, Feature.STEPS)):
+            return []
+        effects: list[Effect] = []
+        for _ in range(UPDATES_A_TURN):
+            task_id, steps = self._store.steps.take_unsent(peer, bytes_max=UPDATE_BYTES_MAX)
+            if not steps:
+                return effects
+            task = self._store.received.get(task_id)
+            update = state_update(task_id, task and task.context_id, None, now.wall_ms)
+            update = f'{update[:-1]},"metadata":{{"{OURS}":{{"{KEY}":[{",".join(steps)}]}}}}}}'
+            body = JsonBody(update).encode()
+            effects += self._outbox.send_once(
+                Kind.PROGRESS, body, peer=peer, now=now, about=task_id
+            )
+        self._due[peer] = now.mono_s + PAUSE_S
+        return effects

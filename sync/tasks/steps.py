@@ -1,0 +1,196 @@
+"""The steps of a coding agent, such as its commands and edits, as both nodes of a task keep them.
+
+    agent ──▶ StepTable ── StepDelivery ══PROGRESS══▶ the sender's StepTable
+
+An update may be lost. So each new link carries the steps of the tasks whose result is not
+acknowledged again, before that result. Spec: docs/spec/tasks.md, "Steps".
+"""
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict, astuple, dataclass
+from typing import Final, Self
+
+from sync.errors import MalformedTask
+from sync.sql import SqlConnection
+from sync.tasks.dialogue import OURS, compact
+
+SCHEMA: Final = (
+    """
+    CREATE TABLE IF NOT EXISTS task_steps (
+        task_id BLOB NOT NULL,
+        peer BLOB NOT NULL,
+        is_unsent INTEGER NOT NULL,
+        number INTEGER NOT NULL,
+        kind TEXT NOT NULL,
+        title TEXT NOT NULL,
+        status TEXT NOT NULL,
+        exit_code INTEGER,
+        output TEXT NOT NULL,
+        PRIMARY KEY (task_id, number)
+    ) STRICT
+    """,
+    "CREATE INDEX IF NOT EXISTS task_steps_of ON task_steps (peer)",
+    "CREATE INDEX IF NOT EXISTS task_steps_unsent ON task_steps (peer) WHERE is_unsent",
+    """
+    CREATE TRIGGER IF NOT EXISTS task_steps_sent_purged AFTER DELETE ON tasks_sent
+    BEGIN DELETE FROM task_steps WHERE task_id = old.id; END
+    """,
+    """
+    CREATE TRIGGER IF NOT EXISTS task_steps_received_purged AFTER DELETE ON tasks_received
+    WHEN NOT EXISTS (SELECT 1 FROM tasks_sent WHERE id = old.id)
+    BEGIN DELETE FROM task_steps WHERE task_id = old.id; END
+    """,
+)
+RESUME: Final = "resume"  # the kind of the step that the node adds after an interruption
+KINDS: Final = ("read", "edit", "delete", "move", "search", "execute", "think", "fetch", RESUME)
+STATUSES: Final = ("running", "completed", "failed")
+TEXT_BYTES_MAX: Final = 1_000  # of the start of a title, and of the end of an output
+STEPS_MAX: Final = 500  # of one task; the oldest go
+PEER_STEPS_MAX: Final = 10_000  # of all tasks with one node, at most 22 MB; likewise
+UPDATE_STEPS_MAX: Final = 100  # in one update
+_NUMBER_MAX: Final = (1 << 31) - 1
+_CUT: Final = "…"
+KEY: Final = "steps"  # in the metadata of an update
+
+
+@dataclass(frozen=True, slots=True)
+class WorkStep:
+    """One step. They are numbered from 1; 0 asks for the next number."""
+
+    number: int
+    kind: str
+    title: str
+    status: str
+    exit_code: int | None = None
+    output: str = ""
+
+    @classmethod
+    def read(cls, fields: object) -> Self:
+        """Return the step in a JSON object. Unknown keys are ignored, and an unknown kind is other.
+
+        Raises:
+            MalformedTask
+        """
+        if not isinstance(fields, dict):
+            raise MalformedTask("a step is not an object")
+        number, code = fields.get("number", 0), fields.get("exit_code")
+        kind, title, output = (fields.get(key, "") for key in ("kind", "title", "output"))
+        if type(number) is not int or not 0 <= number <= _NUMBER_MAX:
+            raise MalformedTask("the number of a step is out of range")
+        if code is not None and (type(code) is not int or abs(code) > _NUMBER_MAX):
+            raise MalformedTask("the exit code of a step is out of range")
+        if not (isinstance(title, str) and isinstance(output, str)):
+            raise MalformedTask("the title or the output of a step is not text")
+        if (status := fields.get("status")) not in STATUSES:
+            raise MalformedTask(f"the status of a step is none of {', '.join(STATUSES)}")
+        return cls(number, kind if kind in KINDS else "other", title, str(status), code, output)
+
+    def encode(self) -> str:
+        return compact(asdict(self))
+
+
+def _cut(text: str, *, keeps_end: bool = False) -> str:
+    data = text.encode(errors="replace")
+    if len(data) <= TEXT_BYTES_MAX:
+        return data.decode()
+    room = TEXT_BYTES_MAX - len(_CUT.encode())
+    if keeps_end:
+        return _CUT + data[-room:].decode(errors="ignore")
+    return data[:room].decode(errors="ignore") + _CUT
+
+
+def steps_in(update: str) -> list[WorkStep] | None:
+    """Return the steps in a checked TaskStatusUpdateEvent; None if it is other progress.
+
+    Raises:
+        MalformedTask
+    """
+    ours = json.loads(update).get("metadata", {}).get(OURS) if f'"{KEY}"' in update else None
+    if not isinstance(ours, dict) or KEY not in ours:
+        return None
+    if not isinstance(ours[KEY], list) or len(ours[KEY]) > UPDATE_STEPS_MAX:
+        raise MalformedTask(f"an update has an array of at most {UPDATE_STEPS_MAX} steps")
+    steps = list(map(WorkStep.read, ours[KEY]))
+    if not all(step.number for step in steps):
+        raise MalformedTask("a step has no number")
+    return steps
+
+
+class StepTable:
+    """The steps of sent and of received tasks. Methods write in the caller's transaction."""
+
+    def __init__(self, database: SqlConnection) -> None:
+        self._db = database
+        self._is_used: bool | None = None  # a node without coding agents saves a statement a task
+
+    @property
+    def is_used(self) -> bool:
+        if self._is_used is None:
+            self._is_used = self._db.value("SELECT 1 FROM task_steps LIMIT 1") is not None
+        return self._is_used
+
+    def count(self, task_id: bytes) -> int:
+        """Return the number of the last step of a task, or 0."""
+        sql = "SELECT coalesce(max(number), 0) FROM task_steps WHERE task_id = ?"
+        return int(self._db.value(sql, (task_id,))) if self.is_used else 0
+
+    def of(self, task_id: bytes, *, after: int = 0, limit: int = STEPS_MAX) -> list[WorkStep]:
+        """Return the last steps of a task with a number above `after`, oldest first."""
+        rows = self._db.rows(
+            "SELECT number, kind, title, status, exit_code, output FROM task_steps"
+            " WHERE task_id = ? AND number > ? ORDER BY number DESC LIMIT ?",
+            (task_id, max(0, min(after, _NUMBER_MAX)), max(0, min(limit, STEPS_MAX))),
+        )
+        return [WorkStep(*row) for row in reversed(rows)]
+
+    def put(
+        self, task_id: bytes, peer: bytes, steps: Sequence[WorkStep], *, is_unsent: bool = False
+    ) -> None:
+        """Store steps of a task with `peer`; each replaces the one with its number."""
+        self._is_used = True
+        for step in steps:
+            number, kind, title, status, code, output = astuple(step)
+            fields = (number, kind, _cut(title), status, code, _cut(output, keeps_end=True))
+            self._db.execute(
+                "INSERT OR REPLACE INTO task_steps VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
+                (task_id, peer, is_unsent, *fields),
+            )
+        self._db.execute(
+            "DELETE FROM task_steps WHERE task_id = ? AND number <= ?",
+            (task_id, self.count(task_id) - STEPS_MAX),
+        )
+        self._db.execute(
+            "DELETE FROM task_steps WHERE peer = ?1 AND rowid <= (SELECT rowid FROM task_steps"
+            " WHERE peer = ?1 ORDER BY rowid DESC LIMIT 1 OFFSET ?2)",
+            (peer, PEER_STEPS_MAX),
+        )
+
+    def drop(self, task_id: bytes) -> None:
+        if self.is_used:
+            self._db.execute("DELETE FROM task_steps WHERE task_id = ?", (task_id,))
+
+    def take_unsent(self, peer: bytes, *, bytes_max: int) -> tuple[bytes, list[str]]:
+        """Return a task of `peer` and the JSON of some of its unsent steps, which count as sent."""
+        rows = self._db.rows(
+            "SELECT task_id, number, kind, title, status, exit_code, output FROM task_steps"
+            " INDEXED BY task_steps_unsent WHERE peer = ? AND is_unsent ORDER BY rowid LIMIT ?",
+            (peer, UPDATE_STEPS_MAX),
+        )
+        first, taken = rows[0][0] if rows else b"", list[str]()
+        for task_id, *fields in rows:
+            text = WorkStep(*fields).encode()
+            if task_id != first or (bytes_max := bytes_max - len(text.encode()) - 1) < 0:
+                continue
+            sql = "UPDATE task_steps SET is_unsent = 0 WHERE task_id = ? AND number = ?"
+            self._db.execute(sql, (task_id, fields[0]))
+            taken.append(text)
+        return first, taken
+
+    def doubt(self, peer: bytes) -> None:
+        """Count the steps of each task of `peer` as unsent whose result is not acknowledged."""
+        self._db.execute(
+            "UPDATE task_steps SET is_unsent = 1 WHERE peer = ? AND EXISTS (SELECT 1"
+            " FROM tasks_received WHERE id = task_id AND (finished_ms IS NULL OR outbox NOT NULL))",
+            (peer,),
+        )
