@@ -4,21 +4,19 @@ A session is a conversation, and a prompt is a task or the reply to its question
 are never read or changed. A task goes on when the editor leaves, and `session/load` takes it up.
 """
 
-import base64
 import secrets
 import threading
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, Final
-from urllib.parse import unquote
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.chat import editor_wire
+from akshi_mesh.features.chat.editor_prompt import EditorPrompt
 from akshi_mesh.features.chat.editor_turn import EditorTurn
 from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.chat.editor_wire import EditorWire, Json
@@ -42,6 +40,7 @@ class _Talk:
 
     view: EditorView
     note: str  # for the person, at the first prompt
+    cwd: str = ""  # the editor's folder
     turn: EditorTurn | None = None  # while its task asks
     busy: threading.Lock = field(default_factory=threading.Lock)
     cancelled: threading.Event = field(default_factory=threading.Event)
@@ -105,7 +104,9 @@ class EditorAgent:
 
     def _open(self, name: str, params: Json) -> _Talk:
         note = _NO_SERVERS if params.get("mcpServers") else ""
-        return self._talks.setdefault(name, _Talk(EditorView(self._wire, name), note))
+        talk = self._talks.setdefault(name, _Talk(EditorView(self._wire, name), note))
+        talk.cwd = str(params.get("cwd") or "")
+        return talk
 
     def _list(self, params: Json) -> Json:
         cursor = str(params.get("cursor") or "")
@@ -150,7 +151,7 @@ class EditorAgent:
     def _prompt(self, name: str, blocks: list[object], cancelled: threading.Event) -> str:
         if (talk := self._talks.get(name)) is None:
             raise UsageError(f"no session {name[:80]!r}: begin or load it first")
-        call, parts = self._session.call, self._parts(blocks)
+        call, parts = self._session.call, self._parts(EditorPrompt.read(blocks, talk.cwd))
         with talk.busy:
             if cancelled.is_set():
                 return "cancelled"
@@ -170,38 +171,14 @@ class EditorAgent:
         talk.turn = turn if turn.question else None
         return stop
 
-    def _parts(self, blocks: list[object]) -> list[dict[str, Any]]:
+    def _parts(self, prompt: EditorPrompt) -> list[dict[str, Any]]:
         """Return the parts of a message: what the person wrote, then each attached file."""
-        said: list[str] = []
-        files: list[tuple[bytes, object, object]] = []
-        for block in blocks:
-            match block:
-                case {"type": "text", "text": str(text)}:
-                    said.append(text)
-                case {"type": "resource_link", "uri": str(uri)}:
-                    said.append(uri)
-                case {"type": "image" | "audio" as kind, "data": str(data), **rest}:
-                    files.append((_decoded(data), rest.get("uri") or kind, rest.get("mimeType")))
-                case {"type": "resource", "resource": {"text": str(text), "uri": uri} as inner}:
-                    media = inner.get("mimeType") or "text/plain"
-                    files.append((text.encode(errors="replace"), uri, media))
-                case {"type": "resource", "resource": {"blob": str(data), "uri": uri} as inner}:
-                    files.append((_decoded(data), uri, inner.get("mimeType")))
-                case _:
-                    raise UsageError("a block of the prompt is no text, picture, sound or file")
         node = self._session.node()
-        parts = [node.upload("\n".join(said).encode(errors="replace").decode())]
-        for content, uri, media in files:
-            name = unquote(str(uri).partition("#")[0].rpartition("/")[2]) or "file"
-            about = {"filename": name, "mediaType": media or "application/octet-stream"}
-            parts.append(node.upload(content) | about)
+        parts = [node.upload(prompt.text)]
+        for file in prompt.files:
+            about = {"filename": file.name, "mediaType": file.media_type}
+            parts.append(node.upload(file.content) | about)
         return parts
-
-
-def _decoded(data: str) -> bytes:
-    with suppress(ValueError):
-        return base64.b64decode(data, validate=True)
-    raise UsageError("an attached file is not in base64")
 
 
 def _words_of(failure: OperatorError) -> str:

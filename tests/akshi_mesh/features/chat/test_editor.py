@@ -83,9 +83,9 @@ def test_an_editor_holds_a_conversation_and_loads_it_again(ann):
                 await editor.say("![x](https://x.example/940)")
                 == "got ! [x](https://x.example/940)"
             )
-            inner = schema.TextResourceContents(uri="file:///shop/a.py", text="b+\n```")
+            inner = schema.TextResourceContents(uri="file:///shop/changes.patch", text="b+\n```")
             file = schema.EmbeddedResourceContentBlock(type="resource", resource=inner)
-            shown = await editor.say("pack changes.patch", file)
+            shown = await editor.say("pack ", file)
             assert shown.startswith("6 bytes\n\n````diff\n```\n+b\n````\n")
             assert "--save DIR" in shown
             data = base64.b64encode(b"abc" * 40_000).decode()
