@@ -108,6 +108,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     """Give a server of `agent` to `other`, too: the same rights and tools, and data of its own."""
     edit = ConfigEdit(setup.config_path)
     table = edit.get(_known_key_path(edit, agent, name))
+    _refuse_coding_agent(edit, other)
     if _key_path_of(edit, other, name) is not None:
         raise UsageError(f"{other} has a server {name} already")
     prefix, env = _secret_prefix(agent, name), table.get("env")
@@ -395,15 +396,30 @@ def needs_assistant(edit: ConfigEdit, named: str | None) -> bool:
 
 
 def _users_of_tools(edit: ConfigEdit) -> list[str]:
-    """Return the names of all agents, except the built-in ones that never call a tool."""
+    """Return the names of all agents, except those that never call a tool of a server."""
     without = [key for key, one in BUILTINS.items() if Capability.MCP not in one.needs]
-    return [one["name"] for one in edit.get(("agents",), []) if one.get("builtin") not in without]
+    agents = (one for one in edit.get(("agents",), []) if not _has_own_tools(one))
+    return [one["name"] for one in agents if one.get("builtin") not in without]
+
+
+def _has_own_tools(agent: Mapping[str, Any]) -> bool:
+    """Return True for a coding agent, unless its owner has connected it to servers by hand."""
+    return agent.get("protocol") == "acp" and not agent.get("mcp_servers")
+
+
+def _refuse_coding_agent(edit: ConfigEdit, name: str) -> None:
+    if _has_own_tools(edit.get(edit.agent(name))):
+        raise UsageError(
+            f"{name} is a coding agent, which uses only its own tools; choose another agent",
+            hint="akshi-node agents add assistant",
+        )
 
 
 def _agent(edit: ConfigEdit, named: str | None) -> str:
     names: list[str] = [agent["name"] for agent in edit.get(("agents",), [])]
     users = _users_of_tools(edit) or names
     if named in names or (named is None and len(users) == 1):
+        _refuse_coding_agent(edit, named or users[0])
         return named or users[0]
     if named is None and names:
         raise UsageError(f"name the agent with --agent: {', '.join(users)}")
