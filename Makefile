@@ -92,7 +92,7 @@ test-libraries: $(DEV) $(FRAMEWORKS) $(STRANDS)
 	$(BIN)/python -m pytest --slow frameworks
 
 # Each coding agent downloads up to 400 MB, so CI runs only opencode, as a story.
-test-recipes: $(DEV) $(AGENTS)
+test-recipes: $(DEV) $(AGENTS) ripgrep
 	$(BIN)/python -m pytest --slow recipes
 
 # The client scenarios of MCP's conformance suite.

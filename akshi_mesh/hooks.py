@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from akshi_mesh.trusted_nodes import TrustedNodes
     from sandbox.agent_spec import AgentSpec
     from sandbox.formats.a2a.profile import Profile
+    from sandbox.models.traits import ModelTraits
     from sandbox.ports import SecretsPort
     from sandbox.rules.budget import Money, SpendPolicy
     from sync.storage.database import Database
@@ -143,6 +144,12 @@ def _no_pool(tag: str) -> None:
     raise NotKnown(f"@{tag}: this node has no pools")
 
 
+async def _no_model(_agent: str, _name: str) -> ModelTraits:
+    from sandbox.errors import ActFailed, FaultCode
+
+    raise ActFailed(FaultCode.UNAVAILABLE, "this node has no models")
+
+
 class NodeHooks:
     """The hooks of a running node."""
 
@@ -153,6 +160,8 @@ class NodeHooks:
         self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
         self.encoder: Hook[[], Encoder | None] = Hook(lambda: None)
         self.vector_model: Hook[[], str] = Hook(str)
+        # What an agent gets if it asks for the model of this name.
+        self.model_traits: Hook[[str, str], Awaitable[ModelTraits]] = Hook(_no_model)
         # True if payments are stopped, and what each agent has spent.
         self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
         # The budget of a program with a token, such as `client.editor`.

@@ -16,11 +16,11 @@ FRAMEWORKS := .venv-frameworks/.installed
 STRANDS := .venv-frameworks/strands/.installed
 RUST_PACKAGES := rustc cargo libstd-rust-dev-wasm32 lld
 
-.PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract model
+.PHONY: tools agents rust java browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract ripgrep model
 
 # The tools without which some tests are skipped. One after the other: only one apt can run at a time.
 tools: ## install compilers, browser, broker and model for the tests
-	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract java model
+	$(MAKE) --no-print-directory -j1 agents browser clients mcp-servers a2a-0.3 promtool nats-server caddy ntfy nftables tesseract ripgrep java model
 
 agents: $(AGENTS) rust ## rebuild the example agents, and compare their bytes
 	.venv-agents/bin/python -m examples.build --check
@@ -128,6 +128,10 @@ nftables:
 # Without it, the test with a scanned page is skipped.
 tesseract:
 	@command -v tesseract >/dev/null || $(call from_debian,tesseract-ocr,tests of scans)
+
+# Without it, opencode cannot search, and is not called ready.
+ripgrep:
+	@test -x /usr/bin/rg -o -x /usr/local/bin/rg || $(call from_debian,ripgrep,tests of opencode)
 
 # Without it, the test with a real language model is skipped. 950 MB, most of it for the server.
 model: $(DEV)

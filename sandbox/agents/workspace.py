@@ -25,10 +25,10 @@ from sandbox.pacing import alarm
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptFailed, OpenWorkspace, Outcome
 from sandbox.rules.permissions import Use, refusal
+from sandbox.runtimes.native.loopback.last_prompt import KEPT
 
 PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
 POLL_S: Final = 1.0  # between two polls of the rights of a running task; their end rings no alarm
-KEPT: Final = "its files are kept, and the next message of the conversation goes on"
 _INTERRUPTED: Final = f"it was interrupted, and a prompt never runs twice; {KEPT}"
 _HALTED: Final = "payments are stopped; to go on, on its node, run: akshi-node spend resume"
 

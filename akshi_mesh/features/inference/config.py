@@ -22,6 +22,7 @@ from identity.trust import Capability
 from sandbox.capabilities.inference import EFFORTS, TOKENS_MAX, TOKENS_USUAL, Price
 from sandbox.errors import MalformedInput
 from sandbox.models.provider_bodies import LIMITS
+from sandbox.models.traits import CONTEXT_TOKENS_MAX
 from sandbox.pacing.rate import Rate
 from sandbox.rules.budget import Money
 from sandbox.rules.defaults import Defaults, defaults_of
@@ -102,6 +103,8 @@ class RouteConfig:
     omit_fields: tuple[Literal["shift", "truncate"], ...] = ()
     silence_secs: Timeout | None = None
     vectors: bool | None = None
+    context_tokens: Annotated[int, Between(1, CONTEXT_TOKENS_MAX)] | None = None
+    images: bool | None = None
 
     def __post_init__(self) -> None:
         known = PROVIDERS[self.provider]
@@ -194,6 +197,8 @@ class RouteConfig:
             pass_through=self.pass_through,
             prompt_cache=self.prompt_cache,
             vectors=self.vectors,
+            context_tokens=self.context_tokens,
+            images=self.images,
             is_elastic=self.max_tokens is None,
             timeout_s=timeout_s or math.inf,
             silence_s=self.silence_secs,

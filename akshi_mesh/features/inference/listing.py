@@ -1,5 +1,6 @@
-"""Fetch the list of models from a provider."""
+"""Fetch what a provider says about its models."""
 
+import json
 from collections.abc import Mapping
 from contextlib import closing
 from typing import Any, Final
@@ -11,14 +12,19 @@ from sandbox.rules.endpoint import Url
 LIST_BYTES_MAX: Final = 4 << 20  # OpenRouter describes hundreds of models
 
 
-async def get_json(url: Url, headers: Mapping[str, str]) -> tuple[int, Any]:
-    """Return the status and the JSON at `url`. Raises PortRefused, MalformedInput."""
+async def get_json(url: Url, headers: Mapping[str, str], body: object = None) -> tuple[int, Any]:
+    """Return the status and the JSON at `url`, to which a `body` is posted.
+
+    Raises:
+        PortRefused, MalformedInput: there is no such answer.
+    """
     with closing(HttpClient()) as client:
         async with client.connection(url, is_private=True) as connection:
             response = await connection.ask(
-                "GET",
+                "GET" if body is None else "POST",
                 url,
                 tuple(headers.items()),
+                b"" if body is None else json.dumps(body).encode(),
                 context=RequestContext(),
                 bytes_max=LIST_BYTES_MAX,
             )

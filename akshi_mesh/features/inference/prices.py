@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any, Final
@@ -37,6 +38,16 @@ def listed_prices(
     starts = {one.start_date for one in rules if isinstance(one, StartDateConstraint)}
     days = sorted(day for day in {today, *starts} if day >= today)
     return {day: prices for day in days if (prices := _of_day(known, day))}
+
+
+def listed_context(model: str, *, url: str) -> int | None:
+    """Return the context window of `model` at `url`, else at its maker; None if it is not known."""
+    for place in (url, None):
+        with suppress(LookupError):
+            _, known = get_snapshot().find_provider_model(model, None, None, place)
+            if known.context_window:
+                return known.context_window
+    return None
 
 
 def _of_day(known: ModelInfo, day: date) -> dict[str, Any]:

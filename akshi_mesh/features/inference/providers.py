@@ -64,6 +64,9 @@ _EMBEDS: Final = re.compile(r"embed|minilm|mpnet|(^|[/-])(bge|e5|gte)-")
 _THINKS: Final = re.compile(
     r"gpt-[5-9]|(^|/)o[1-9]|claude-[a-z]+-[4-9]|gemini-[2-9]|grok-[3-9]|reason"
 )
+_SEES: Final = re.compile(
+    r"gpt-(4o|4[.]|[5-9])|claude-|gemini-|grok-[4-9]|vision|llava|[0-9-]vl([:-]|$)"
+)
 
 
 def provider_at(url: Url) -> ProviderName | None:
@@ -91,6 +94,11 @@ def is_for_vectors(model: str) -> bool:
 def thinks(model: str) -> bool:
     """Return True if the name of a model says that it thinks before it answers."""
     return _THINKS.search(model) is not None
+
+
+def sees_images(model: str) -> bool:
+    """Return True if the name of a model says that it takes pictures."""
+    return _SEES.search(model.lower()) is not None
 
 
 def usual_dialect(provider: ProviderName, url: Url, model: str) -> tuple[Dialect, bool]:

@@ -17,7 +17,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import partial, reduce
 from typing import Final
 
 import structlog
@@ -34,6 +34,7 @@ from akshi_mesh.features.inference.routes import PLAIN, RESPONSES, RouterSpec, R
 from akshi_mesh.features.inference.side_process import SideProcess, SideProcessLost
 from akshi_mesh.features.inference.text_stream import TextStream, before_stops, in_utf8
 from akshi_mesh.features.inference.timeouts import SILENCE_S
+from akshi_mesh.features.inference.traits import RouteTraits
 from akshi_mesh.http.client import RequestContext
 from akshi_mesh.http.fetcher import without_secrets
 from sandbox.capabilities.inference import (
@@ -67,6 +68,7 @@ from sandbox.models.provider_refusals import (
     plain_words,
     says_too_long,
 )
+from sandbox.models.traits import ModelTraits
 from sandbox.pacing import alarm
 from sandbox.pacing.drain import queued_for
 from sandbox.pacing.rate import LoopShare, settle
@@ -149,6 +151,7 @@ class RouteState:
             an answer.
         share: of the event loop.
         billing: what its provider has counted and charged.
+        traits: what its server has said of the model.
     """
 
     spec: RouteSpec
@@ -157,6 +160,7 @@ class RouteState:
     problem: str = ""
     share: LoopShare | None = None
     billing: Billing = field(default_factory=Billing)
+    traits: RouteTraits = field(default_factory=RouteTraits)
 
 
 class Router:
@@ -253,6 +257,21 @@ class Router:
         return route_for(
             state.spec, prompt, workarounds=state.workarounds, counted=counted, percent=percent
         )
+
+    async def traits(self, agent: str, name: str) -> ModelTraits:
+        """Return what holds for each route that a program's prompt for `name` may get.
+
+        Raises:
+            ActFailed: there is no such route.
+        """
+        profile = None if name in self.states else self._profiles.get(agent)
+        if profile is None:
+            prompt = Prompt((), name if name in self.states else None)
+            states = [self.states[self.route(agent, prompt).name]]
+        else:
+            states = [self.states[one] for one in (profile.prefer, profile.fallback) if one]
+        found = [await state.traits.get(state.spec, self._secrets) for state in states]
+        return reduce(ModelTraits.shared_with, found)
 
     def _chosen(self, agent: str, profile: RouteProfile, prompt: Prompt) -> Route:
         preferred = self.route(agent, replace(prompt, model=profile.prefer))

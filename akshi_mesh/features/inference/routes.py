@@ -42,6 +42,7 @@ class RouteSpec:
         keeps_temperature: a prompt with one goes plainly to Claude, whose dialect leaves it out.
         cuts_embeddings: Ollama is not told to refuse a text that is too long to embed.
         vectors: whether the owner wants it for the search by meaning, if they have said so.
+        context_tokens, images: the context window, and whether it takes pictures; likewise.
     """
 
     name: str
@@ -68,6 +69,8 @@ class RouteSpec:
     pass_through: bool = True
     prompt_cache: bool = True
     vectors: bool | None = None
+    context_tokens: int | None = None
+    images: bool | None = None
 
     @property
     def only_embeds(self) -> bool:

@@ -100,6 +100,7 @@ def build(node: "NodeContext") -> InferenceService:
     use(node.config)
     node.follow(use)
     node.hooks.model_routes.fill(lambda: router.names)
+    node.hooks.model_traits.fill(router.traits)
     needs = ModelNeeds(
         router,
         node.secrets,

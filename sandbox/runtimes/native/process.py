@@ -303,7 +303,9 @@ class ProgramProcess:
         try:
             if request.host == tasks.HOST and request.path.startswith(conversation.PREFIX):
                 return await conversation.converse(request, self._finder)
-            return await self.image.endpoints.respond(request, self._finder.calls_for(request))
+            calls = self._finder.calls_for(request)
+            last = next(iter(self._table.tasks.values())).last_prompt if self.workspace else None
+            return await self.image.endpoints.respond(request, calls, last)
         except MalformedInput as malformed:
             return refusal(Fault(FaultCode.INVALID, malformed.why))
         except ActFailed as refused:
@@ -315,6 +317,8 @@ class ProgramProcess:
         self._table.remove(task)
         if task.cancelled.is_set() or task.is_killed:
             self._finder.refuse_later(task)
+        else:
+            outcome = task.last_prompt.judged(outcome)
         if any(not call.ended.is_set() for call in task.carried):
             self._nursery.start_soon(_end_after_carried, task, outcome)
         else:

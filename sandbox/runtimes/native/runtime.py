@@ -17,7 +17,7 @@ from sandbox.runtimes.native import wider
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.image import NativeImage
 from sandbox.runtimes.native.loopback.certificates import Authority
-from sandbox.runtimes.native.loopback.endpoints import Endpoints
+from sandbox.runtimes.native.loopback.endpoints import Endpoints, FindTraits
 from sandbox.runtimes.native.microvm import Microvm, MicrovmHost
 from sandbox.runtimes.native.output import AgentLines
 from sandbox.runtimes.native.process import Jailer
@@ -43,6 +43,7 @@ class NativeRuntime:
         lines: AgentLines,
         hidden: Sequence[str] = (),
         routes: Callable[[], Collection[str]] = tuple,
+        traits: FindTraits | None = None,
         find_jail: Callable[[], NativeJail] = probe,
         command: Sequence[str] = COMMAND,
         microvms: MicrovmHost | None = None,
@@ -50,6 +51,7 @@ class NativeRuntime:
     ) -> None:
         self._jailer = Jailer(tuple(command), tuple(hidden), lines, on_card)
         self._routes = routes
+        self._traits = traits
         self._processes: ProcessTable | None = None
         self._find_jail = find_jail
         self._has_wider_jail = False
@@ -82,7 +84,7 @@ class NativeRuntime:
             tier=agent.tier,
             argv=(program, *agent.command[1:]),
             authority=Authority(agent.name),
-            endpoints=Endpoints(agent, self._routes),
+            endpoints=Endpoints(agent, self._routes, self._traits),
             a2a_port=agent.a2a_port,
             credentials=await trio.to_thread.run_sync(folder.credentials),
             has_workers=agent.keeps_slots,

@@ -16,6 +16,7 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.authoring.trial import ProgramTrial
 from sandbox.agent_spec import AgentSpec
 from sandbox.models.openai import written_models
+from sandbox.models.traits import ModelTraits
 from sandbox.runtimes.native import wider
 from sandbox.runtimes.native.loopback import tasks
 from sandbox.runtimes.native.loopback.calls import json_response
@@ -25,6 +26,7 @@ from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.program import Program
 
 PROMPT_S: Final = 240.0  # agents need 2 to 10 s; the client of ACP gives up before this
+_TRAITS: Final = ModelTraits(128_000, 32_000, takes_images=True)  # no model is asked
 _TEXT: Final = "Say hello."
 _TASK: Final = {
     **dict.fromkeys(("id", "sender", "principal", "context_id", "message_id"), "0"),
@@ -76,6 +78,8 @@ class _CodingTrial(ProgramTrial):
         if is_ours and request.path == "/answer":
             self._end(_why_answered(request.body) + self._elsewhere)
         elif (is_ours and request.path.startswith("/v1/")) or request.host in MODEL_HOSTS:
+            if request.path.startswith("/v1/models/"):
+                return json_response(_TRAITS.written("default"))
             if request.method == "GET":
                 return json_response(written_models(list(self.models)))
             self._end("")

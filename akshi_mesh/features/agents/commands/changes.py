@@ -189,9 +189,8 @@ def add(
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
     is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
     approval_s = operations.PERSON_APPROVAL_S if is_person else None
-    has_labels = is_person if labels is None else labels
+    has_labels, is_coding = is_person if labels is None else labels, workspace is not None
     choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
-    is_coding = workspace is not None
     if instructions is not None or python or (model is not None and not is_coding):
         from akshi_mesh.features.agents.commands.builtin import for_assistant
 
@@ -199,13 +198,14 @@ def add(
         choices = for_assistant("" if is_other else file, choices, instructions, model, python)
     choices = replace(choices, signer=signer, takes_settings=settings, has_indexes=indexes)
     if workspace is not None:
-        from akshi_mesh.features.agents.commands.coding import write_coding_agent
+        from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
         choices = replace(choices, model=model)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
+        missing = " and ".join(missing_packages(file, command))
     else:
-        done = _add_other(session, file, choices, command)
-    _print_added(session, done, notes_labels=is_person and labels is None)
+        done, missing = _add_other(session, file, choices, command), ""
+    _print_added(session, done, notes_labels=is_person and labels is None, missing=missing)
 
 
 def _add_other(
@@ -225,16 +225,23 @@ def _add_other(
         return packages.add(session, upload, choices)
 
 
-def _print_added(session: Session, done: operations.InstalledAgent, *, notes_labels: bool) -> None:
+def _print_added(
+    session: Session, done: operations.InstalledAgent, *, notes_labels: bool, missing: str = ""
+) -> None:
+    """Print the state of a new agent; `missing` names packages of the system that it lacks."""
     if notes_labels:
         output.note("it has labels: you are asked before others steer it, or private data leaves")
         output.note(f"to do without them: akshi-node agents labels {done.name} --off")
     if session.home.is_held():
         info = session.call(operations.show, done.name)
-        session.answer(info, text=f"{done.name} {state_text(info)}")
+        state = f"lacks {missing}" if missing and info["state"] == "ready" else state_text(info)
+        session.answer(info, text=f"{done.name} {state}")
     else:
         text = f"{done.name}: {done.cid} is approved, and runs at the next start of the node"
         session.answer(operations.ApprovedAgent(done.name, done.cid), text=text)
+    if missing:
+        output.note(f"some tools of {done.name} fail without {missing}")
+        output.hint(f"install {missing} with the packages of the system; it then works at once")
 
 
 def _add_source(

@@ -93,15 +93,19 @@ def _from_recipe(
             undo.callback(shutil.rmtree, folder, ignore_errors=True)
         _check_name(session, folder, choices)
         with output.progress(f"installs {recipe.title} {recipe.version}"):
-            recipe.install(folder, model=choices.model or DEFAULT_MODEL)
+            recipe.install(folder)
     except OSError as failure:
         why = f"{folder}: {failure.strerror}; XDG_DATA_HOME names another place"
         raise UsageError(why) from failure
     output.note(escape_text(f"{recipe.title} {recipe.version} is in {folder}"))
-    for tool, package in recipe.tools.items():
-        if not shutil.which(tool, path="/usr/local/bin:/usr/bin:/bin"):
-            output.note(f"{recipe.title} searches with {tool}: install the package {package}")
-    return folder, NativeStart(command, environment=dict(recipe.environment))
+    environment = {**recipe.environment, recipes.MODEL_VARIABLE: choices.model or DEFAULT_MODEL}
+    return folder, NativeStart(command, environment=environment)
+
+
+def missing_packages(word: str, command: str | None) -> list[str]:
+    """Return the packages of the system that the recipe `word` lacks; none for another agent."""
+    is_recipe = command is None and word in recipes.names()
+    return CodingRecipe.named(word).missing_packages() if is_recipe else []
 
 
 def _from_folder(

@@ -21,6 +21,9 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.installer import data_folder, open_to_all
 
 MODELS_URL: Final = "http://akshi.internal/v1"
+MODEL_VARIABLE: Final = "OPENAI_MODEL"  # this and the next are as in akshi_settings.py
+TEMPLATE_SUFFIX: Final = ".akshi-template"
+_JAIL_PATH: Final = "/usr/local/bin:/usr/bin:/bin"
 _FOLDER: Final = Path(__file__).parent
 
 
@@ -33,8 +36,9 @@ class CodingRecipe:
         pinned: further packages with their versions, which it would take from a range.
         node: the oldest major version of Node.js that runs `program`; 0 for a binary.
         program: a file of the package.
-        tools: programs of the system that it uses, with the package that has each.
-        home: the first files of each conversation; `$model` and `$models_url` are replaced.
+        executables: patterns for programs in the package that it would make executable itself.
+        tools: programs of the system that it needs, with the package that has each.
+        home: templates of its settings. `$models_url` is replaced here, and the rest in the jail.
     """
 
     title: str
@@ -44,6 +48,7 @@ class CodingRecipe:
     pinned: Sequence[str] = ()
     node: int = 0
     arguments: Sequence[str] = ()
+    executables: Sequence[str] = ()
     tools: Mapping[str, str] = field(default_factory=dict)
     environment: Mapping[str, str] = field(default_factory=dict)
     home: Mapping[str, str] = field(default_factory=dict)
@@ -73,7 +78,11 @@ class CodingRecipe:
             )
         return (node, program, *self.arguments)
 
-    def install(self, folder: Path, *, model: str) -> None:
+    def missing_packages(self) -> list[str]:
+        """Return the packages of the system whose programs its jail would lack."""
+        return [one for tool, one in self.tools.items() if not shutil.which(tool, path=_JAIL_PATH)]
+
+    def install(self, folder: Path) -> None:
         """Install it into `folder`; the owner's own files in its `home` stay.
 
         Raises:
@@ -84,7 +93,12 @@ class CodingRecipe:
         npm.install([f"{self.package}@{self.version}", *self.pinned], folder, needed_by=self.title)
         for name, text in self.home.items():
             (file := folder / "home" / name).parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(Template(text).substitute(model=model, models_url=MODELS_URL), "utf-8")
+            file.unlink(missing_ok=True)  # an earlier release wrote the settings themselves
+            template = Template(text).safe_substitute(models_url=MODELS_URL)
+            file.with_name(file.name + TEMPLATE_SUFFIX).write_text(template, "utf-8")
+        for pattern in self.executables:
+            for program in (folder / npm.MODULES / self.package).glob(pattern):
+                program.chmod(0o755)
         open_to_all(folder)
 
 

@@ -264,6 +264,7 @@ class AgentHost:
             lines=self._log,
             hidden=[str(node.home.path)],
             routes=node.hooks.model_routes,
+            traits=node.hooks.model_traits,
             on_card=node.hooks.card_seen,
         )
         kept, on_features = KeptCode(node.home.code_path), partial(note_features, node.database)

@@ -7,6 +7,7 @@ endpoints.py     which capability answers a request: models.py, tools.py (MCP), 
 calls.py         requests as host calls, and their answers as responses
 tasks.py         the tasks of one process, and how a program takes and answers them
 naming.py        which of these tasks a request belongs to
+last_prompt.py   a coding agent's task fails if its last prompt got no answer
 conversation.py  questions, progress, text and history of a task
 a2a.py           the tasks of a program that is an A2A server; a2a_link.py has its HTTP
 

@@ -28,6 +28,7 @@ from typing import Any
 from akshi_agent import RefusedByNode, Task, serve
 from akshi_parts import Json, answer_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
+from akshi_settings import ModelSettings
 from akshi_steps import StepReporter
 
 VERSION = 1
@@ -42,6 +43,11 @@ _NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
 _YES, _NO = ("allow_once",), ("reject_once",)
 _CHOICES = {"yes": _YES, "y": _YES, "always": ("allow_always", *_YES), "no": _NO, "n": _NO}
 _NEW_CLONE = "The earlier files of this conversation are gone: this is a new clone."
+_NO_IMAGES = (
+    "The model sees no pictures, so the agent gets only the file."
+    " If it does see them, write `images = true` into its route."
+)
+_CAN = {"session": {"notices": {}}}  # without this, Codex says its warnings as a part of the answer
 
 
 class AgentFailed(Exception):
@@ -68,14 +74,17 @@ class _Session:
         self._own = self._home / ".akshi"
         self._agent: _AgentProcess | None = None
         self._takes: Json = {}  # the kinds of content that the agent reads
+        self._settings = ModelSettings(source / "home", self._home)
 
     def answer(self, task: Task) -> list[Json]:
         """Return the agent's text for `task`, and the patch if anything has changed."""
         turn, before = _Turn(task), ""
         task.progress("reads the message")  # so `task send --save` waits for the patch
+        if self._settings.has_changed() and self._agent is not None:
+            self._agent.end()  # it reads its settings only when it starts
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
-        prompt = prompt_blocks(task, self._own / "attachments", self._takes)
+        prompt = prompt_blocks(task, self._own / "attachments", self._taken(turn))
         prompt[:0] = [{"type": "text", "text": before}] if before else []
         try:
             ended = self._agent.prompt(prompt, turn)
@@ -93,6 +102,14 @@ class _Session:
         parts: list[Json] = answer_parts(turn.text or "The agent has said nothing.", patch)
         return parts
 
+    def _taken(self, turn: _Turn) -> Json:
+        """Return the kinds of content that both the agent and its model read."""
+        if self._settings.takes_images:
+            return self._takes
+        if any(part.get("mediaType", "").startswith("image/") for part in turn.task.parts):
+            turn.note(_NO_IMAGES)
+        return {**self._takes, "image": False}
+
     def _start(self, turn: _Turn) -> tuple[_AgentProcess, str]:
         """Start the agent; return it, and what it must be told of the conversation so far."""
         is_new = not self._own.exists()
@@ -100,6 +117,7 @@ class _Session:
             if (self._source / "home").is_dir():
                 _copy(self._source / "home", self._home)
             self._own.mkdir(exist_ok=True)
+        self._settings.write()
         agent = _AgentProcess(self._argv)
         try:
             remembers = self._open(agent)
@@ -116,7 +134,7 @@ class _Session:
     def _open(self, agent: _AgentProcess) -> bool:
         """Go on with the stored session and return True, or begin a new one."""
         # The agent uses its own files and terminals: they are in the same jail.
-        hello = agent.call("initialize", {"protocolVersion": VERSION, "clientCapabilities": {}})
+        hello = agent.call("initialize", {"protocolVersion": VERSION, "clientCapabilities": _CAN})
         if (version := hello.get("protocolVersion")) != VERSION:
             raise AgentFailed(f"the agent speaks version {version} of ACP, and the node {VERSION}")
         can = _table(hello, "agentCapabilities")
@@ -139,6 +157,9 @@ class _Session:
                 return True
         agent.session = str(agent.call("session/new", where).get("sessionId"))
         stored.write_text(agent.session, "utf-8")
+        if _table(can, "sessionCapabilities").get("title") is not None:
+            with suppress(AgentFailed):  # without a title, it pays the model for one
+                agent.call("session/set_title", {"sessionId": agent.session, "title": "Akshi"})
         return False
 
 
@@ -233,8 +254,10 @@ class _AgentProcess:
             self._send(id=got.get("id"), result={"outcome": outcome})
         elif method and "id" in got:
             self._send(id=got["id"], error={"code": _NO_METHOD, "message": "Method not found"})
+        elif (update := _table(params, "update")).get("sessionUpdate") == "notice":
+            _log(f"{_text(update, 'title')} {_text(update, 'description')}".strip())
         elif method == "session/update" and turn and params.get("sessionId") == self.session:
-            turn.show(_table(params, "update"))
+            turn.show(update)
 
     def _send(self, **message: object) -> None:
         assert self._process.stdin is not None, "it is a pipe"

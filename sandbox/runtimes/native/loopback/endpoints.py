@@ -9,7 +9,7 @@
 This only translates: the gate decides each call, by the rules that hold at that time.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import replace
 from functools import reduce
@@ -21,8 +21,10 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ActFailed, Fault, FaultCode, MalformedInput, MissingRight
 from sandbox.formats.a2a.card import CARD_PATHS
 from sandbox.models.openai import written_models
+from sandbox.models.traits import ModelTraits
 from sandbox.rules.endpoint import Url
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response, refusal, web
+from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.models import ask_model
 from sandbox.runtimes.native.loopback.peers import ask_peer, card_of
 from sandbox.runtimes.native.loopback.server import BODY_BYTES_MAX, WebRequest, WebResponse
@@ -36,6 +38,9 @@ MODEL_HOSTS: Final = {
     "api.anthropic.com": {"ANTHROPIC_BASE_URL": _NODE},
 }
 _PORTS: Final = (80, 443)
+_ONE_MODEL: Final = "/v1/models/"
+
+FindTraits = Callable[[str, str], Awaitable[ModelTraits]]  # by the agent and the name of a model
 
 
 class Endpoints:
@@ -46,9 +51,15 @@ class Endpoints:
         environment: the variables that tell the program where the endpoints are.
     """
 
-    def __init__(self, agent: AgentSpec, routes: Callable[[], Collection[str]]) -> None:
+    def __init__(
+        self,
+        agent: AgentSpec,
+        routes: Callable[[], Collection[str]],
+        traits: FindTraits | None = None,
+    ) -> None:
         self._agent = agent
         self._routes = routes
+        self._traits = traits
         self._model_hosts = [
             host for host in MODEL_HOSTS if not any(r.covers_host(host) for r in agent.endpoints)
         ]
@@ -63,13 +74,18 @@ class Endpoints:
         for host in self._model_hosts:
             self.environment |= MODEL_HOSTS[host]
 
-    async def respond(self, request: WebRequest, calls: HostCalls) -> WebResponse:
-        """Return the response to a request of the program, or the reason why there is none."""
+    async def respond(
+        self, request: WebRequest, calls: HostCalls, last: LastPrompt | None = None
+    ) -> WebResponse:
+        """Return the response to a request of the program, or the reason why there is none.
+
+        `last` is told how a prompt ends.
+        """
         try:
+            if self._is_for_models(request):
+                return await self._models(request, calls, last or LastPrompt())
             if request.host == HOST:
                 return await self._node(request, calls)
-            if request.host in self._model_hosts:
-                return await self._models(request, calls)
             if len(request.body) > BODY_BYTES_MAX:  # it only has the path of a request to a model
                 raise MalformedInput(f"a request over {BODY_BYTES_MAX} bytes")
             if server := self._servers.get(request.url.removesuffix("/")):
@@ -80,6 +96,11 @@ class Endpoints:
         except ActFailed as refused:
             return refusal(refused.fault)
 
+    def _is_for_models(self, request: WebRequest) -> bool:
+        if request.host == HOST:
+            return unquote(request.path).split("/")[1:2] == ["v1"]
+        return request.host in self._model_hosts
+
     def _is_index(self, request: WebRequest) -> bool:
         rules = [rule for rule in self._agent.endpoints if rule.is_index]
         with suppress(MalformedInput):  # the gate refuses it, and records that
@@ -89,8 +110,6 @@ class Endpoints:
     async def _node(self, request: WebRequest, calls: HostCalls) -> WebResponse:
         path = reduce(str.removesuffix, (*CARD_PATHS, "/"), request.path)
         match unquote(path).split("/")[1:]:
-            case ["v1", *_]:
-                return await self._models(request, calls)
             case ["mcp"]:
                 return await serve_tools(request, tools_of_node(self._agent.capabilities, calls))
             case ["mcp", server]:
@@ -102,11 +121,15 @@ class Endpoints:
                 return json_response(card_of(f"{node}/{agent}", _NODE + path))
         raise MalformedInput(f"{HOST} has /v1, /mcp, /mcp/SERVER, /a2a/NODE/AGENT, /task, /answer")
 
-    async def _models(self, request: WebRequest, calls: HostCalls) -> WebResponse:
+    async def _models(self, request: WebRequest, calls: HostCalls, last: LastPrompt) -> WebResponse:
         if (request.method, request.path) == ("GET", "/v1/models"):
             self._require(Capability.INFERENCE)
             return json_response(written_models(list(self._routes())))
-        response = await ask_model(request, calls, self._routes())
+        if request.method == "GET" and request.path.startswith(_ONE_MODEL) and self._traits:
+            self._require(Capability.INFERENCE)
+            name = unquote(request.path.removeprefix(_ONE_MODEL))
+            return json_response((await self._traits(self._agent.name, name)).written(name))
+        response = await ask_model(request, calls, self._routes(), last)
         return replace(response, holds_status=self._agent.release_defaults.holds_status)
 
     def _require(self, capability: Capability) -> None:

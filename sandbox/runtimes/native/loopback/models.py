@@ -27,6 +27,7 @@ from sandbox.models.protocol import (
 )
 from sandbox.pacing.keep_alive import StreamEnd, Write
 from sandbox.runtimes.native.loopback.calls import HostCalls, json_response
+from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 _PROMPT: Final = "inference.prompt"
@@ -45,8 +46,10 @@ _STREAM: Final = (("content-type", "text/event-stream"),)
 _ID_BYTES: Final = 12
 
 
-async def ask_model(request: WebRequest, calls: HostCalls, routes: Collection[str]) -> WebResponse:
-    """Answer a request to a model through `inference`.
+async def ask_model(
+    request: WebRequest, calls: HostCalls, routes: Collection[str], last: LastPrompt
+) -> WebResponse:
+    """Answer a request to a model through `inference`, and tell `last` how a prompt ends.
 
     Raises:
         MalformedInput: no such path.
@@ -60,11 +63,13 @@ async def ask_model(request: WebRequest, calls: HostCalls, routes: Collection[st
             return await _embed(openai.read_embeddings(body_of(request.body)), calls, routes)
         if request.path == _COUNT:
             return json_response((await request_in(request.body, anthropic.count_tokens))[1])
-        return await _ask(request, protocol, calls, routes)
+        return await _ask(request, protocol, calls, routes, last)
     except MalformedInput as malformed:
         refusal = ModelRefusal(FaultCode.INVALID, f"akshi: {malformed.why}")
     except ActFailed as refused:
         refusal = _refusal(refused)
+    if request.path in _PROTOCOLS:
+        last.refused(refusal)
     return _refusing(protocol, refusal)
 
 
@@ -74,17 +79,23 @@ def _refusing(protocol: ModelProtocol, refusal: ModelRefusal) -> WebResponse:
 
 
 async def _ask(
-    request: WebRequest, protocol: ModelProtocol, calls: HostCalls, routes: Collection[str]
+    request: WebRequest,
+    protocol: ModelProtocol,
+    calls: HostCalls,
+    routes: Collection[str],
+    last: LastPrompt,
 ) -> WebResponse:
     id, now_s = secrets.token_hex(_ID_BYTES), int(time.time())
     read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=request.headers)
     asked = await request_in(request.body, partial(read, routes=routes))
     argument = await argument_of(asked.prompt)
     if asked.is_streamed:
-        events = partial(_write, calls, argument, asked)
+        events = partial(_write, calls, argument, asked, last)
         return WebResponse(200, _STREAM, b"", events, asked.headers)
     call = await calls.start(_PROMPT, argument, original=asked.original)
-    response = json_response(asked.whole(json.loads(await call.answer())))
+    answer = json.loads(await call.answer())
+    last.answered(protocol.api, answer)
+    response = json_response(asked.whole(answer))
     return replace(response, headers=(*response.headers, *asked.headers().items()))
 
 
@@ -105,16 +116,18 @@ async def _embed(
 
 
 async def _write(
-    calls: HostCalls, argument: bytes, asked: ProgramRequest, write: Write
+    calls: HostCalls, argument: bytes, asked: ProgramRequest, last: LastPrompt, write: Write
 ) -> StreamEnd[WebResponse] | None:
     """Ask the model, and write the events of its answer."""
     try:
         call = await calls.start(_PROMPT, argument, streams=True, original=asked.original)
         while text := await call.text():
             await write(asked.text(text, _encoded))
-        await write(asked.end(json.loads(await call.answer()), _encoded))
+        answer = json.loads(await call.answer())
+        last.answered(asked.protocol.api, answer)  # before the program can know
+        await write(asked.end(answer, _encoded))
     except ActFailed as refused:
-        refusal = _refusal(refused)
+        last.refused(refusal := _refusal(refused))
         if own := asked.refusal_events(refusal):
             await write(own)
         line = line_of(("error", asked.protocol.refuse(refusal)), _encoded)

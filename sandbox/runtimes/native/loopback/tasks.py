@@ -21,6 +21,7 @@ from sandbox.hostcall import Faulted, Frame, GuestReturned
 from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment
 from sandbox.runtimes.native.loopback.calls import TASK_HEADER, OpenCall, TaskCalls, json_response
+from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 
 HOST: Final = "akshi.internal"
@@ -57,6 +58,7 @@ class ProgramTask:
         is_resting: the program does nothing for it until the node sends a reply.
         blocks: while it waits, the program stands still.
         carried: its calls for requests that may be those of other tasks.
+        last_prompt: only followed in a workspace, where a process has one task at a time.
     """
 
     def __init__(self, facts: Message, assignment: Assignment, waits: Callable[[], None]) -> None:
@@ -70,6 +72,7 @@ class ProgramTask:
         self.cancelled = trio.Event()
         self.is_taken = self.is_killed = self.is_marked = self.is_resting = self.blocks = False
         self.carried: list[OpenCall] = []
+        self.last_prompt = LastPrompt()
 
     @property
     def described(self) -> Message:

@@ -17,10 +17,12 @@ from sandbox.capabilities.inference import ModelAnswer, answer_of_vectors, on_te
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
 from sandbox.hostcall import Answer, Frame
+from sandbox.models.traits import ModelTraits
 from sandbox.pacing.keep_alive import COMMENT, send_stream
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.runtimes.native.loopback.calls import TaskCalls
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
+from sandbox.runtimes.native.loopback.last_prompt import LastPrompt
 from sandbox.runtimes.native.loopback.server import WebRequest, WebResponse
 from sandbox.runtimes.native.loopback.tools import TOOLS, example_of
 from tests.sandbox.fakes import FakeNode, spec, task
@@ -60,8 +62,9 @@ class Inside:
         self.ports.http, self.ports.models, self.ports.tools = Weather(), Parrot(), Files()
         frames, received = trio.open_memory_channel[Frame](1)
         self.receive, self.calls = received.receive, TaskCalls(frames)
-        self.streamed = b""
-        self.endpoints = Endpoints(agent, lambda: ["small"])
+        self.streamed, self.last = b"", LastPrompt()
+        traits = AsyncMock(return_value=ModelTraits(8_000, 2_000, takes_images=False))
+        self.endpoints = Endpoints(agent, lambda: ["small"], traits)
         session = WorkerSession(self, Attempt(host_context.agent_context(agent), task()))
         nursery.start_soon(session.outcome, limits_of(agent))
 
@@ -76,7 +79,7 @@ class Inside:
         if body is not None:
             request = replace(request, method="POST", body=json.dumps(body).encode())
         with trio.fail_after(60):
-            response = await self.endpoints.respond(request, self.calls)
+            response = await self.endpoints.respond(request, self.calls, self.last)
             if response.events is None:
                 return response
             whole = await send_stream(
@@ -102,6 +105,43 @@ class Inside:
 async def test_the_stream_of_an_agent_of_0_2_holds_its_status(nursery, defaults, holds_status):
     response = await Inside(nursery, defaults=defaults).ask(MODEL_PATHS[0], PROMPT)
     assert (response.status, response.holds_status) == (200, holds_status)
+
+
+async def test_only_an_agent_that_may_ask_a_model_learns_its_traits(nursery):
+    model = json.loads((await Inside(nursery).ask("/v1/models/a%2Fb")).body)
+    assert (model["id"], model["context_window"], model["max_output_tokens"]) == ("a/b", 8000, 2000)
+    assert (await Inside(nursery, capabilities=frozenset()).ask("/v1/models/a")).status == 403
+
+
+@pytest.mark.parametrize("streams", [True, False])
+@pytest.mark.parametrize("path", MODEL_PATHS)
+async def test_the_last_prompt_is_known_as_refused_until_one_is_answered(nursery, path, streams):
+    inside, prompt = Inside(nursery), PROMPT | {"stream": streams}
+    lost = AsyncMock(side_effect=ActFailed(FaultCode.UNKNOWN, "its answer was lost"))
+    with patch.object(inside.ports.models, "prompt", lost):
+        await inside.ask(path, prompt)
+    await inside.ask("/v1/messages/count_tokens", PROMPT)
+    assert "its answer was lost" in inside.last.why
+    await inside.ask(path, prompt)
+    assert not inside.last.why
+    await inside.ask("/v1/embeddings", {"input": 5})
+    assert not inside.last.why
+    await inside.ask(path, {"model": "m"})
+    assert inside.last.why
+
+
+@pytest.mark.parametrize(
+    ("api", "end", "fails"),
+    [
+        ("responses", {"finish": "length"}, True),
+        ("responses", {"passed": {"incomplete_details": {"reason": "max_output_tokens"}}}, True),
+        ("responses", {"passed": {"incomplete_details": None}}, False),
+        ("chat", {"finish": "length"}, False),  # there the agent goes on, or tells the reason
+    ],
+)
+def test_a_cut_answer_of_the_responses_api_is_a_failure(api, end, fails):
+    (last := LastPrompt()).answered(api, {"model": "m", "finish": "", **end})
+    assert ("was cut off" in last.why) is fails
 
 
 async def test_without_capabilities_each_endpoint_is_closed_with_a_reason(

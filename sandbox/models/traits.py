@@ -1,0 +1,129 @@
+"""What a program must know of its model, and how servers tell it.
+
+A server's answer may have any form, so each reader returns what it finds, and raises nothing.
+"""
+
+import re
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from sandbox.models.openai import written_model
+
+CONTEXT_TOKENS_MAX: Final = 100_000_000
+_NUM_CTX: Final = re.compile(r"^num_ctx +([0-9]{1,9})$", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class ModelTraits:
+    """The model that a program gets.
+
+    Attributes:
+        context_tokens: of a prompt and its answer together.
+        answer_tokens: the limit that the program should name, and leave room for.
+        takes_images: a prompt may have pictures.
+    """
+
+    context_tokens: int
+    answer_tokens: int
+    takes_images: bool
+
+    def written(self, name: str) -> dict[str, Any]:
+        """Return the body of `GET /models/NAME`."""
+        return written_model(name) | {
+            "context_window": self.context_tokens,
+            "max_output_tokens": self.answer_tokens,
+            "input_modalities": ["text", "image"] if self.takes_images else ["text"],
+        }
+
+    def shared_with(self, other: "ModelTraits") -> "ModelTraits":
+        """Return what holds for both models."""
+        return ModelTraits(
+            min(self.context_tokens, other.context_tokens),
+            min(self.answer_tokens, other.answer_tokens),
+            self.takes_images and other.takes_images,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class StatedTraits:
+    """What one source says of a model; None where it says nothing."""
+
+    context_tokens: int | None = None
+    answer_tokens: int | None = None
+    takes_images: bool | None = None
+
+    def over(self, other: Self) -> "StatedTraits":
+        """Return these traits, and those of `other` where these are missing."""
+        return StatedTraits(
+            self.context_tokens or other.context_tokens,
+            self.answer_tokens or other.answer_tokens,
+            other.takes_images if self.takes_images is None else self.takes_images,
+        )
+
+
+def read_listing(body: object, model: str) -> StatedTraits:
+    """Read `GET /models` of Anthropic, OpenRouter, vLLM or llama.cpp.
+
+    >>> read_listing({"data": [{"id": "m", "max_model_len": 8192}]}, "m")
+    StatedTraits(context_tokens=8192, answer_tokens=None, takes_images=None)
+    """
+    entry = _entry(_at(body, "data"), "id", {model})
+    keys = ("max_input_tokens", "context_length", "context_window", "max_model_len")
+    limits = (_at(entry, "max_tokens"), _at(entry, "top_provider", "max_completion_tokens"))
+    is_supported = _flag(_at(entry, "capabilities", "image_input", "supported"))
+    has_images = _has(_at(entry, "architecture", "input_modalities"), "image")
+    return StatedTraits(
+        _count(*(_at(entry, key) for key in keys), _at(entry, "meta", "n_ctx")),
+        _count(*limits),
+        has_images if is_supported is None else is_supported,
+    )
+
+
+def is_llama_cpp(listing: object) -> bool:
+    """Return True if `listing` is the `GET /models` of llama.cpp, which has `/props`."""
+    return _entry(_at(listing, "data"), "owned_by", {"llamacpp"}) is not None
+
+
+def read_props(body: object) -> StatedTraits:
+    """Read `GET /props` of llama.cpp. Its `n_ctx` is that of one slot."""
+    context = _count(_at(body, "default_generation_settings", "n_ctx"))
+    return StatedTraits(context, takes_images=_flag(_at(body, "modalities", "vision")))
+
+
+def read_shown(body: object) -> StatedTraits:
+    """Read `POST /api/show` of Ollama. Its context is that of the model's own `num_ctx`."""
+    parameters = _at(body, "parameters")
+    found = _NUM_CTX.search(parameters) if isinstance(parameters, str) else None
+    has_images = _has(_at(body, "capabilities"), "vision")
+    return StatedTraits(_count(found and int(found[1])), takes_images=has_images)
+
+
+def read_loaded(body: object, model: str) -> StatedTraits:
+    """Read `GET /api/ps` of Ollama, which knows the context of a model while that is loaded."""
+    entry = _entry(_at(body, "models"), "name", {model, f"{model}:latest"})
+    return StatedTraits(_count(_at(entry, "context_length")))
+
+
+def _at(value: object, *keys: str) -> object:
+    for key in keys:
+        value = value.get(key) if isinstance(value, dict) else None
+    return value
+
+
+def _entry(entries: object, key: str, names: set[str]) -> object:
+    for entry in entries if isinstance(entries, list) else ():
+        if isinstance(name := _at(entry, key), str) and name in names:
+            return entry
+    return None
+
+
+def _count(*values: object) -> int | None:
+    return next((one for one in values if type(one) is int and 0 < one <= CONTEXT_TOKENS_MAX), None)
+
+
+def _flag(value: object) -> bool | None:
+    return value if isinstance(value, bool) else None
+
+
+def _has(values: object, word: str) -> bool | None:
+    return word in values if isinstance(values, list) else None

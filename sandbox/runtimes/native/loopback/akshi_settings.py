@@ -1,0 +1,75 @@
+"""Tell a coding agent what its model can do: fill in the templates of its settings.
+
+    SOURCE/home/FILE.akshi-template ── GET /v1/models/NAME ──▶ ~/FILE
+
+This runs in the jail before each turn; see `akshi_acp.py`. So a change of the route reaches each
+conversation with its next message.
+"""
+
+from __future__ import annotations
+
+import http.client
+import json
+import os
+from contextlib import closing
+from pathlib import Path
+from string import Template
+from urllib.parse import quote
+
+from akshi_agent import HOST, RefusedByNode
+from akshi_parts import Json
+
+SUFFIX = ".akshi-template"
+
+
+class ModelSettings:
+    """The files of `home` that have a template below `source`.
+
+    Attributes:
+        takes_images: False if the agent has been told that its model takes no pictures.
+    """
+
+    def __init__(self, source: Path, home: Path) -> None:
+        self.takes_images = True
+        self._templates = {
+            home / str(path.relative_to(source))[: -len(SUFFIX)]: path
+            for path in source.rglob(f"?*{SUFFIX}")
+            if path.is_file()
+        }
+        self._values: Json = {}
+
+    def has_changed(self) -> bool:
+        """Ask the node for the model; return True if the files must be written again."""
+        if not self._templates:
+            return False
+        name = os.environ.get("OPENAI_MODEL") or "default"
+        model = _model(name)
+        self.takes_images = "image" in model["input_modalities"]
+        values = {
+            "model": name,
+            "context_tokens": model["context_window"],
+            "answer_tokens": model["max_output_tokens"],
+            "prompt_tokens": model["context_window"] - model["max_output_tokens"],
+            "images": json.dumps(self.takes_images),
+            "modalities": json.dumps(model["input_modalities"]),
+        }
+        before, self._values = self._values, values
+        return values != before
+
+    def write(self) -> None:
+        """Write the files. Other words with `$` stay as they are."""
+        for file, template in self._templates.items():
+            text = template.read_text("utf-8", "surrogateescape")
+            text = Template(text).safe_substitute(self._values)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text, "utf-8", "surrogateescape")
+
+
+def _model(name: str) -> Json:
+    with closing(http.client.HTTPConnection(HOST)) as connection:
+        connection.request("GET", f"/v1/models/{quote(name, safe='')}")
+        response = connection.getresponse()
+        body: Json = json.loads(response.read())
+    if response.status != 200:
+        raise RefusedByNode(body["error"]["message"])
+    return body

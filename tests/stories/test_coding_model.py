@@ -1,0 +1,70 @@
+"""A coding agent learns what its model can do, and fails with it. Real ones: tests/frameworks."""
+
+import pytest
+
+from tests.coding import coder, repository
+from tests.frameworks.small_context import NAME, LongJob, serving
+from tests.promises.world import directory, node, running
+from tests.sandbox.runtimes.native_world import needs_jail
+
+pytestmark = [pytest.mark.slow, needs_jail]
+
+TEMPLATE = "$model $context_tokens $answer_tokens $prompt_tokens $images $modalities $HOME"
+ASK = """import json, sys, urllib.request
+for size in sys.argv[1:]:
+    body = {"model": "default", "messages": [{"role": "user", "content": "x" * int(size)}]}
+    try:
+        url = "http://akshi.internal/v1/chat/completions"
+        urllib.request.urlopen(url, json.dumps(body).encode()).read()
+    except OSError:
+        pass
+print("All is well.")
+"""
+
+
+@pytest.fixture(scope="module")
+def server():
+    with directory() as at:
+        at.chmod(0o755)
+        repository(at / "shop")
+        found = node(at, "server", coder(at, settings="capabilities.inference = true"))
+        (at / "program/home/ask.py").write_text(ASK)
+        (at / "program/home/settings.akshi-template").write_text(TEMPLATE)
+        with running(found):
+            yield found
+
+
+def use(server, kind, url, *more):
+    options = ("--url", url, "--model", NAME, "--name", "it", "--replace", "--no-key", "--no-test")
+    server.must("models", "add", kind, *options, "--price-in=0.00USD", "--price-out=0.00USD", *more)
+
+
+def send(server, text, *more):
+    options = ("--conversation", "one", "--timeout", "5m", *more)
+    return server.type("task", "send", "self/coder", text, *options)
+
+
+def test_its_settings_follow_the_route_within_a_conversation(server, tmp_path):
+    (shot := tmp_path / "shot.png").write_bytes(b"\x89PNG\r\n\x1a\n")
+    with serving("llama.cpp", LongJob()) as url:
+        use(server, "llama.cpp", url)
+        told = send(server, "sh cat ~/settings", "--file", str(shot)).out
+        assert told == 'I run it.\n\ndefault 32768 8192 24576 true ["text", "image"] $HOME\n'
+        assert '"began": "new"' in send(server, "recall").out, "the agent goes on"
+    with serving("ollama", LongJob(sees=False)) as url:
+        use(server, "ollama", url, "--num-ctx", "16000", "--max-tokens", "1000")
+        told = send(server, "sh cat ~/settings", "--file", str(shot)).out
+        assert 'default 16000 1000 15000 false ["text"]' in told
+        assert told.startswith("The model sees no pictures")
+        assert '"began": "resume"' in send(server, "recall").out, "it has started again"
+
+
+def test_a_turn_fails_if_its_last_prompt_was_refused_whatever_the_agent_says(server):
+    with serving("llama.cpp", LongJob()) as url:
+        use(server, "llama.cpp", url)
+        failed = send(server, "sh python3 ~/ask.py 9 200000")
+        assert failed.code == 5
+        assert "failed: AgentFailed: the provider of model it answers 400" in failed.err
+        assert "its files are kept" in failed.err
+        assert send(server, "sh true").code == 0, "the next turn begins afresh"
+        assert send(server, "sh python3 ~/ask.py 200000 9").out.endswith("All is well.\n")
