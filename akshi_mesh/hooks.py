@@ -172,6 +172,8 @@ class NodeHooks:
         self.label_bits: Hook[[bytes], LabelBits | None] = Hook(lambda _: None)
         # True if something looks for the addresses of peers.
         self.has_discovery: Hook[[], bool] = Hook(lambda: False)
+        # The way to find a peer on the local network, for a hint.
+        self.lan_hint: Hook[[], str] = Hook(str)
         # Called with an agent that is an A2A server, and what its card says.
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
         # Ends the program that has this workspace, and waits for that.
@@ -274,6 +276,8 @@ class HomeHooks:
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
         # `join` with a line, `--name`, `--accept` and `--start`; False if it is not a fleet's line.
         self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
+        # Offers `[discovery] lan`, or turns it on if the owner has agreed already.
+        self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
         # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
         self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
         # Prints a note if a device that was removed may still get notifications.

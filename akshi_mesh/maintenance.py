@@ -148,7 +148,12 @@ class ClockSteps:
 
 def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
     """Let a running node report the steps of its clock."""
-    steps = ClockSteps(stored_ms=node.tasks.clock_high_ms(), on_step=on_step)
+
+    def stepped() -> None:
+        node.mesh.clock_stepped()
+        on_step()
+
+    steps = ClockSteps(stored_ms=node.tasks.clock_high_ms(), on_step=stepped)
     node.runs.append(steps.run)
     node.warnings.insert(0, lambda: steps.warnings)  # a wrong clock explains other warnings
 

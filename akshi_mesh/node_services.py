@@ -36,12 +36,12 @@ from akshi_mesh.kept_defaults import KeptDefaults
 from akshi_mesh.maintenance import Maintenance, watch_clock
 from akshi_mesh.node_context import NodeContext, P, ResultT, Run
 from akshi_mesh.process.home import Home
-from akshi_mesh.process.machine_clock import now, settled_ms, slept_s, wall_ms
+from akshi_mesh.process.machine_clock import now, now_with_sleep, settled_ms, slept_s, wall_ms
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.authenticator import HandshakeTimestamps
 from akshi_mesh.transport.dialer import load_transports
+from akshi_mesh.transport.interfaces import reached_at
 from akshi_mesh.transport.links import Links
-from akshi_mesh.transport.tcp import reached_at
 from identity.keys import SigningKey
 from sandbox.runtimes.scan import HostReport
 from sandbox.runtimes.wasm.zygote import Zygote
@@ -268,6 +268,7 @@ class NodeServices(NodeContext):
             journals=journals,
             output=self.router,
             clock=now,
+            clock_with_sleep=now_with_sleep,
         )
 
     def _is_useful(self, peer: bytes) -> bool:

@@ -261,7 +261,8 @@ class MessageRouter:
                 hello = unpack_hello(messages[0][1])
                 self._links.note_epoch(peer, hello.epoch)
                 if Feature.WINDOWS.wire_name in hello.features:
-                    self._links.widen(peer)
+                    is_wide = Feature.WIDE_CIRCUITS.wire_name in hello.features
+                    self._links.widen(peer, has_wide_circuits=is_wide)
         # The engine does not time the handlers of `on_message`, so such a message ends the turn.
         ends = (at for at, (kind, _) in enumerate(messages, 1) if kind in self.on_message)
         turn = messages[: next(ends, None)] if messages[0][0] >= SYNC else messages

@@ -1,7 +1,8 @@
 """Measure what a long line costs: two node processes, and a proxy that delays each way by 50 ms.
 
 The yardstick is the same work through the same proxy without a delay. Each result is the
-difference of the two times, in round trips of 100 ms.
+difference of the two times, in round trips of 100 ms. For `longer_way_trips`, the delay begins
+while the link lives.
 """
 
 import contextlib
@@ -12,6 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import dataclass
 from functools import cache, partial
 from typing import NamedTuple
 
@@ -29,6 +31,9 @@ from testnet.processes import NodeProcess, agent, mesh_journal
 TRIP_S = 0.1
 FILE_BYTES = 30_000_000
 ENTRIES = 200_000
+LONGER_BYTES = 12_000_000
+LONGER_TRIP_S = 0.08
+LONGER_RUNS = 10
 TIMEOUT_S = 600.0
 POLL_S = 0.02
 
@@ -41,7 +46,14 @@ class _Times(NamedTuple):
     task_s: float
 
 
-async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay_s: float) -> None:
+@dataclass(slots=True)
+class _Delay:
+    """The time of each way through the proxy; it may change."""
+
+    way_s: float
+
+
+async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay: _Delay) -> None:
     sent, on_the_way = trio.open_memory_channel[tuple[float, bytes]](math.inf)
 
     async def arrive() -> None:
@@ -52,11 +64,11 @@ async def _carry(source: trio.SocketStream, sink: trio.SocketStream, delay_s: fl
     async with trio.open_nursery() as nursery, sent:
         nursery.start_soon(arrive)
         while data := await source.receive_some(1 << 20):
-            sent.send_nowait((trio.current_time() + delay_s, bytes(data)))
+            sent.send_nowait((trio.current_time() + delay.way_s, bytes(data)))
 
 
 @contextlib.asynccontextmanager
-async def _line(address: str, delay_s: float) -> AsyncIterator[str]:
+async def _line(address: str, delay: _Delay) -> AsyncIterator[str]:
     """Yield the address of a proxy to `address`."""
     host, _, port = address.rpartition(":")
 
@@ -66,8 +78,8 @@ async def _line(address: str, delay_s: float) -> AsyncIterator[str]:
                 await trio.open_tcp_stream(host, int(port)) as far,
                 trio.open_nursery() as both,
             ):
-                both.start_soon(_carry, near, far, delay_s)
-                both.start_soon(_carry, far, near, delay_s)
+                both.start_soon(_carry, near, far, delay)
+                both.start_soon(_carry, far, near, delay)
 
     listeners = await trio.open_tcp_listeners(0, host=host)
     async with trio.open_nursery() as nursery:
@@ -105,17 +117,31 @@ def _timed(node: NodeProcess, work: Callable[[], object]) -> tuple[float, float]
     return work_s, statistics.median(took_s)
 
 
-def _transfer(here: NodeProcess, there: NodeProcess, address: str, scale: float) -> _Times:
-    client, entries = here.client, round(scale * ENTRIES)
+def _link(here: NodeProcess, there: NodeProcess, address: str) -> None:
     there.client.call(trust.add, here.did, allow=["a2a:echo", *ALLOW])
-    client.call(trust.add, there.did, name="there", address=address)
-    _wait(lambda: any(peer["state"] == "linked" for peer in client.call(node_api.peers)))
-    client.ask("there/echo", "warm")
-    file = client.upload(os.urandom(round(scale * FILE_BYTES)))
+    here.client.call(trust.add, there.did, name="there", address=address)
+    _wait(lambda: any(peer["state"] == "linked" for peer in here.client.call(node_api.peers)))
+    here.client.ask("there/echo", "warm")
 
-    def send_file() -> None:
+
+def _sender(node: NodeProcess, size: int) -> Callable[[], float]:
+    """Store a new file; return a function that sends it, and returns the seconds for that."""
+    client = node.client
+    file = client.upload(os.urandom(size))
+
+    def send_file() -> float:
+        began = time.perf_counter()
         task = client.call(tasks.send, "there/echo", parts=[file])
         _wait(lambda: client.call(tasks.get, task["id"])["delivery"] == "acknowledged")
+        return time.perf_counter() - began
+
+    return send_file
+
+
+def _transfer(here: NodeProcess, there: NodeProcess, address: str, scale: float) -> _Times:
+    client, entries = here.client, round(scale * ENTRIES)
+    _link(here, there, address)
+    send_file = _sender(here, round(scale * FILE_BYTES))
 
     def catch_up() -> None:
         client.call(trust.add, there.did, allow=ALLOW)
@@ -144,7 +170,7 @@ def _nodes(entries: int) -> Iterator[tuple[NodeProcess, NodeProcess]]:
 @cache
 def _times(scale: float, delay_s: float) -> _Times:
     async def measure(here: NodeProcess, there: NodeProcess) -> _Times:
-        async with _line(there.address, delay_s) as address:
+        async with _line(there.address, _Delay(delay_s)) as address:
             times = await trio.to_thread.run_sync(_transfer, here, there, address, scale)
         return times
 
@@ -159,9 +185,39 @@ def _extra_trips(scale: float, what: str) -> Sample:
     return Sample((far_s - near_s) / TRIP_S)
 
 
+def _longer_way_trips(scale: float) -> Sample:
+    """Return the most extra round trips of a file on a link whose way has just become long."""
+    delay, size = _Delay(0.0), round(scale * LONGER_BYTES)
+
+    def run(here: NodeProcess, there: NodeProcess, address: str) -> list[float]:
+        _link(here, there, address)
+        near_s, far_s = statistics.median(_sender(here, size)() for _ in range(3)), []
+        for _ in range(LONGER_RUNS):
+            delay.way_s, send_file = 0.0, _sender(here, size)
+            _wait(lambda: _sender(here, size // 24)() and _round_trip_s(here) < LONGER_TRIP_S / 2)
+            delay.way_s = LONGER_TRIP_S / 2
+            far_s.append(send_file())
+        return [round((one - near_s) / LONGER_TRIP_S, 1) for one in far_s]
+
+    async def measure(here: NodeProcess, there: NodeProcess) -> list[float]:
+        async with _line(there.address, delay) as address:
+            trips = await trio.to_thread.run_sync(run, here, there, address)
+        return trips
+
+    with _nodes(0) as nodes:
+        trips = trio.run(measure, *nodes)
+    print(f"on a way that has become longer: {trips}", file=sys.stderr)
+    return Sample(max(trips))
+
+
+def _round_trip_s(node: NodeProcess) -> float:
+    (peer,) = node.client.call(node_api.peers)
+    return (peer["round_trip_ms"] or 0.0) / 1_000
+
+
 def promises(scale: float) -> tuple[Promise, ...]:
     """Return the figures for a file and a journal of `scale` times the full size."""
-    return tuple(
+    far = tuple(
         Promise(key, "trips", must, stretch, partial(_extra_trips, scale, what))
         for key, what, must, stretch in (
             ("far_file_trips", "file_s", 40, 20),
@@ -169,3 +225,4 @@ def promises(scale: float) -> tuple[Promise, ...]:
             ("far_task_trips", "task_s", 3, 1.5),
         )
     )
+    return (*far, Promise("longer_way_trips", "trips", 25, 15, partial(_longer_way_trips, scale)))

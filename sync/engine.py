@@ -52,11 +52,13 @@ from sync.messages import (
     pack_hello,
     unpack_hello,
 )
+from sync.peer_clocks import PeerClocks
 from sync.storage.database import Database
 from sync.support import FEATURE_NAMES, RELEASE, SCHEMA, Feature, PeerSupport
 from sync.tasks import events as task_events
 from sync.tasks.engine import TaskEngine
 from sync.tasks.mail import needs_link
+from sync.tasks.messages import clock_ahead
 
 Effect = task_events.Effect | journal_events.Effect
 # Kinds about tasks; accepted only from the peer that signed them.
@@ -144,6 +146,7 @@ class SyncEngine:
         journals: JournalEngine,
         output: EngineOutput,
         clock: Callable[[], Moment],
+        clock_with_sleep: Callable[[], Moment] | None = None,
     ) -> None:
         self.me = me
         self.tasks = tasks
@@ -161,7 +164,9 @@ class SyncEngine:
         # The last exception that came after a commit. No rollback repairs what it has left undone.
         self.effect_failure: Exception | None = None
         self._network = network
-        self.hello = pack_hello(epoch, RELEASE, FEATURE_NAMES)  # begins each link and letter
+        self.clocks = PeerClocks(clock_with_sleep or clock)
+        self._pack_hello = partial(pack_hello, epoch, RELEASE, FEATURE_NAMES)
+        self.hello = self._pack_hello()  # begins each letter; that of a link has the time, too
         self._database = database
         self._output = output
         self._clock = clock
@@ -276,12 +281,21 @@ class SyncEngine:
 
     def link_up(self, peer: bytes) -> None:
         """Handle a new link: send the hello, then let both engines continue their work."""
-        self._output.send(peer, HELLO, self.hello)
+        self._greet(peer)
         self.handle_task_event(LinkUp(peer))
         if peer != self.me:
             self.handle_journal_event(LinkUp(peer))
 
+    def clock_stepped(self) -> None:
+        """Tell the linked peers the time, since the clock of this machine was set."""
+        for peer in list(self.clocks.greeted):
+            self._greet(peer)
+
+    def _greet(self, peer: bytes) -> None:
+        self._output.send(peer, HELLO, self._pack_hello(wall_ms=self._clock().wall_ms))
+
     def link_down(self, peer: bytes) -> None:
+        self.clocks.link_down(peer)
         self._answers.pop(peer, None)
         self._held.drop(peer)
         self.handle_task_event(LinkDown(peer))
@@ -337,7 +351,7 @@ class SyncEngine:
             try:
                 event = self._read(peer, message_type, body, now, high_ms)
             except (UnknownKind, WrongAudience, Expired, FromTheFuture) as refusal:
-                complaints.append(partial(self._output.refused, peer, str(refusal)))
+                complaints.append(partial(self._output.refused, peer, _reason(refusal)))
             except IdentityError as wrong:
                 forged = isinstance(wrong, BadSignature)
                 complaints.append(partial(self._output.misbehaved, peer, str(wrong), forged=forged))
@@ -405,6 +419,9 @@ class SyncEngine:
             return (journal_events.Received(peer, body),)
         if message_type == HELLO:
             hello = unpack_hello(body)
+            if hello.wall_ms is not None:
+                self.clocks.heard(peer, hello.wall_ms)
+                self.clocks.greeted.add(peer)
             about = (_HelloArrived(peer, hello), task_events.PeerHello(peer, hello.epoch))
             return about if hello.reads_mutual else (*about, journal_events.OlderPeer(peer))
         return ()
@@ -429,11 +446,14 @@ class SyncEngine:
                 clock_high_ms=high_ms,
             )
         except FromTheFuture as early:
+            if kind is Kind.RECEIPT:
+                self.clocks.heard(peer, early.issued_ms)
             if kind not in _ACKNOWLEDGED:
                 raise
             id_ = envelope.envelope_id(data, network=self._network)
-            ahead_min = round((early.issued_ms - now.wall_ms) / 60_000)
-            return (task_events.EnvelopeFromFuture(peer, id_, ahead_min),)
+            return (task_events.EnvelopeFromFuture(peer, id_, _ahead_min(early)),)
+        if kind is Kind.RECEIPT:  # it is dated when it leaves, and never sent again
+            self.clocks.heard(peer, opened.issued_ms)
         if kind in _PEOPLE:
             self._output.for_people(peer, opened)
             return ()
@@ -467,7 +487,7 @@ class SyncEngine:
                     if is_late():
                         break
             except (IdentityError, MalformedTask) as wrong:  # the envelope has changed nothing
-                refusals.append(f"in a letter: {wrong}")
+                refusals.append(f"in a letter: {_reason(wrong)}")
                 handled = handled or len(envelopes)
         for why in refusals:
             self._output.refused(peer, why)
@@ -483,6 +503,8 @@ class SyncEngine:
         try:
             opened = opening(now_ms=now.wall_ms)
         except FromTheFuture:
+            if kind not in _ACKNOWLEDGED:
+                raise
             return self._envelope(peer, data, now, 0)
         except Expired as late:
             if kind is not Kind.TASK:
@@ -561,3 +583,14 @@ class SyncEngine:
                 self._output.fork_found(effect)
             case journal_events.Grew(journal):
                 self._output.grew(journal)
+
+
+def _ahead_min(early: FromTheFuture) -> int:
+    return round((early.issued_ms - early.now_ms) / 60_000)
+
+
+def _reason(refusal: Exception) -> str:
+    """Return why a message is refused, without times that would make each reason another one."""
+    if isinstance(refusal, FromTheFuture):
+        return clock_ahead(_ahead_min(refusal))
+    return "expired before it came" if isinstance(refusal, Expired) else str(refusal)

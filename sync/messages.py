@@ -24,6 +24,7 @@ _EPOCH: Final = 1
 _ATTESTATIONS: Final = 2
 _RELEASE: Final = 3
 _FEATURES: Final = 4
+_TIME: Final = 5
 FEATURES_MAX: Final = 256  # names that are read from one hello; they are stored for each peer
 _WORD: Final = re.compile(r"[a-z0-9][a-z0-9.+-]{0,31}")  # safe to show on a terminal
 # The highest version of attestations: signed by the agent's key, too; 1: by the node only.
@@ -59,12 +60,20 @@ class Hello:
     reads_mutual: bool
     release: str | None = None
     features: frozenset[str] = frozenset()
+    wall_ms: int | None = None
 
 
-def pack_hello(epoch: bytes, release: str | None = None, features: Collection[str] = ()) -> bytes:
+def pack_hello(
+    epoch: bytes,
+    release: str | None = None,
+    features: Collection[str] = (),
+    *,
+    wall_ms: int | None = None,
+) -> bytes:
     """Return our first message; this release reads mutual attestations."""
     support = {} if release is None else {_RELEASE: release, _FEATURES: sorted(features)}
-    return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support})
+    time = {} if wall_ms is None else {_TIME: wall_ms}
+    return cbor.dumps({_EPOCH: epoch, _ATTESTATIONS: MUTUAL, **support, **time})
 
 
 def unpack_hello(body: bytes) -> Hello:
@@ -79,12 +88,13 @@ def unpack_hello(body: bytes) -> Hello:
         raise Malformed("cbor", "a hello expects an epoch of 16 bytes")
     assert isinstance(fields, dict)
     newest = fields.get(_ATTESTATIONS, 1)
-    release, names = fields.get(_RELEASE), fields.get(_FEATURES)
+    release, names, wall_ms = fields.get(_RELEASE), fields.get(_FEATURES), fields.get(_TIME)
     return Hello(
         epoch,
         reads_mutual=type(newest) is int and newest >= MUTUAL,
         release=release if _is_word(release) else None,
         features=frozenset(filter(_is_word, names[:FEATURES_MAX] if type(names) is list else ())),
+        wall_ms=wall_ms if type(wall_ms) is int else None,
     )
 
 

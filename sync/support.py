@@ -34,6 +34,7 @@ class Feature(Enum):
     JOURNAL_HOLES = ("journal-holes", "catch up with a journal whose old entries are removed")
     LONG_TASKS = ("long-tasks", "take a task that lives more than 7 days")
     WINDOWS = ("windows", "move files and journals quickly over a long distance")
+    WIDE_CIRCUITS = ("wide-circuits", "relay large files quickly between two other nodes")
     QUESTIONS = ("questions", "reply to the question of an agent")
     FLEETS = ("fleets", "belong to a fleet, or trust one")
     MEMBER_JOURNALS = ("member-journals", "exchange the journal entries of a fleet's members")

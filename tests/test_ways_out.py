@@ -71,6 +71,7 @@ WAYS = {
     "deployments": "",  # likewise
     "links, relays and brokers": (
         "akshi_mesh/http/broker.py akshi_mesh/transport/nats_* akshi_mesh/transport/tcp.py"
+        " akshi_mesh/transport/interfaces.py"
     ),
     "trust and discovery": "~discovery/* ~fleet/registrar_client.py ~trust/effects.py",
     "checks and logins": (

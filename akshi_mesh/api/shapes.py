@@ -28,7 +28,8 @@ class PeerInfo(TypedDict):
     `address_from` says who has found the address: `lan`, `peers`, or null for the owner.
     `offers` has the journals that it offers and that this node has not accepted.
     `release` is the one of its last link, `lacks` has the features that it is too old for, and
-    `upgrade` says what helps then.
+    `upgrade` says what helps then. A linked peer has a `why` if something is wrong with its link.
+    `clock_ahead_ms` is how far its clock is ahead, or behind; 0 unless that stops tasks.
     """
 
     did: str
@@ -50,6 +51,7 @@ class PeerInfo(TypedDict):
     release: str | None
     lacks: list[str]
     upgrade: str
+    clock_ahead_ms: NotRequired[int]
 
 
 class AgentInfo(TypedDict):

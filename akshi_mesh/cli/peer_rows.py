@@ -15,7 +15,7 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
     state = f"{peer['state']}: {peer['why']}" if peer["why"] else peer["state"]
     if peer["round_trip_ms"] is not None:
         state = f"{state}, {peer['round_trip_ms']:g} ms"
-    if peer["state"] != "linked":
+    if peer["state"] != "linked" or peer["hint"]:
         state = f"{state}; {_next_step(peer)}"
     if older := older_release(peer):
         state = f"{state}; {older}"

@@ -4,7 +4,8 @@
       reconnect_policy.py   decides when to connect to which peer
       refusal_policy.py     decides when to refuse a trusted peer
       dialer.py    opens a connection, directly, or through another peer or a broker
-      link.py      one live link; wire.py has its format
+      link.py      one live link; wire.py has its format, pace.py its speed
+      stalls.py    notices links that stall again and again
       relay.py     links through another peer
       brokers.py   links through NATS servers; circuit.py has their format
         nats_bridge.py   one connection: nats-py on a thread, over nats_wire.py
@@ -13,6 +14,7 @@
     letter.py      envelopes for an absent peer, encrypted; `features/mail` posts and reads them
     base.py        the interface of a transport, which opens authenticated connections
       tcp.py       the transport for addresses such as 192.0.2.7:4820
+      interfaces.py   the addresses of this machine
     tls.py         the settings with which we check a server's certificate
     authenticator.py        authenticates both ends of a stream, with handshake.py
 

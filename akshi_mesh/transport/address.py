@@ -2,6 +2,7 @@
 
 tcp://127.0.0.1:4820   stored and shown as 127.0.0.1:4820
 [2001:db8::7]:4820     node.example.org:4820
+:4820                  only to listen: all addresses of IPv4 and IPv6
 did:key:z6Mk…          did:key:z6Mk…@127.0.0.1:4820
 
 The `AddressBook` collects the known addresses of peers.
@@ -11,6 +12,7 @@ import math
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from ipaddress import ip_address
 from typing import Final, NamedTuple, Self
 
 from akshi_mesh.transport.errors import MalformedAddress
@@ -26,6 +28,7 @@ PEERS_MAX: Final = 1_024  # in the address book, of those that discovery has fou
 DIALLED_MAX: Final = 4_096  # addresses whose last dial is remembered
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9._-]*[A-Za-z0-9])?")
 _IPV6: Final = re.compile(r"[0-9A-Fa-f.]*:[0-9A-Fa-f:.]*(%[A-Za-z0-9_.-]+)?")
+_PRIVATE_NAMES: Final = (".local", ".lan", ".internal", ".home.arpa")
 _PORT: Final = re.compile(r"0|[1-9][0-9]{0,4}")
 
 
@@ -70,9 +73,37 @@ class Address:
         """Return True if only this machine reaches the address."""
         return self.host.startswith("127.") or self.host in ("::1", "localhost")
 
+    @property
+    def is_private(self) -> bool:
+        """Return True if the Internet does not reach the address; of most names, nobody knows."""
+        try:
+            return not ip_address(self.host).is_global
+        except ValueError:
+            return "." not in self.host or self.host.endswith(_PRIVATE_NAMES)
+
     def __str__(self) -> str:
         place = f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
         return place if self.scheme == TCP else f"{self.scheme}://{place}"
+
+
+class Everywhere(Address):
+    """A port on all addresses of this machine, in both families. Nobody can dial it.
+
+    >>> str(Everywhere.parse(":4820"))
+    ':4820'
+    """
+
+    __slots__ = ()
+
+    def __post_init__(self) -> None:
+        if self.host or not 0 <= self.port <= 0xFFFF:
+            raise MalformedAddress(str(self), why="a port is at most 65535")
+
+
+def parse_listening(text: str) -> Address:
+    """Return the address of a listener: ``HOST:PORT``, or ``:PORT`` for all of this machine."""
+    is_port = text.startswith(":") and text.count(":") == 1
+    return Everywhere.parse(text) if is_port else Address.parse(text)
 
 
 @dataclass(frozen=True, slots=True, order=True)

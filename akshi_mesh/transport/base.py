@@ -31,6 +31,8 @@ class Connection:
         peer: the public key of the peer.
         address: the address of the peer, for people.
         arrived: the messages that arrived together with the end of the handshake.
+        own_host: the IP address of this end, if the machine can lose it.
+        on_broken: called if the link ends by an error of its way, or by a timeout.
     """
 
     peer: bytes
@@ -39,6 +41,8 @@ class Connection:
     writer: RecordWriter
     reader: RecordReader
     arrived: list[tuple[int, bytes]] = field(default_factory=list)
+    own_host: str | None = None
+    on_broken: Callable[[], None] | None = None
 
 
 class Transport(Protocol):

@@ -68,6 +68,17 @@ class NoAddressAnswers(NotReached):
     """
 
 
+class NobodyThere(NoAddressAnswers):
+    """No machine answers at an address: it is off, is in another network, or has a new address.
+
+    `Links` gives it the hint for a peer that may have moved.
+    """
+
+    def __init__(self, why: str, *, hint: str, is_private: bool) -> None:
+        super().__init__(why, hint=hint)
+        self.is_private = is_private
+
+
 class Unanswered(NotReached):
     """The peer closed the connection without an answer, as it does to nodes it does not trust.
 

@@ -11,6 +11,7 @@ link are cancelled only to close it.
     stream ◀─ write ◀─ outbox ◀─ send                            one task switch for each record
 """
 
+import errno
 import math
 import time
 import types
@@ -64,6 +65,8 @@ _CHUNK_BYTES: Final = 65_536
 # The share of the event loop that one peer may use while other tasks have work.
 SHARE: Final = 0.1
 CLOSED_THERE: Final = "the peer closed it: "
+# The errors with which the kernel ends a connection whose bytes nobody acknowledges.
+_TIMEOUTS: Final = (errno.ETIMEDOUT, errno.EHOSTUNREACH, errno.ENETUNREACH)
 ResultT = TypeVar("ResultT")
 _PING_MESSAGE: Final = pack(PING, b"")
 _PONG_MESSAGE: Final = pack(PONG, b"")
@@ -78,6 +81,10 @@ class Link:
             return the last ones to get them again later.
         on_room: called when a lane that refused a message has room again.
         share: the share of the event loop for the messages of this peer.
+
+    Attributes:
+        is_broken: True if the link has ended by an error of its way, or by a timeout.
+        has_stalled: True if it was a timeout, and the peer had not confirmed all messages.
     """
 
     def __init__(
@@ -112,8 +119,11 @@ class Link:
         self._partial_since: float | None = None
         self._pinged = False
         self._pinged_at: float | None = None  # of a ping without an answer
+        self._bytes_at_ping = 0  # received ones
+        self._silence_s = 0.0  # the longest since that ping
         self._measure_at = -math.inf
         self._round_trips: deque[float] = deque(maxlen=PINGS_KEPT)
+        self.is_broken = self.has_stalled = False
         self.bytes_sent = 0
         self.bytes_received = 0
         self._arrived = connection.arrived
@@ -150,6 +160,10 @@ class Link:
         if self._inbox.widen():
             self._send_transport(pack(WIDEN, b""))
 
+    def limit_flight(self, bytes_max: int) -> None:
+        """Keep the sync in flight within `bytes_max`, however wide the peer's window is."""
+        self._outbox.wide_bytes_max = bytes_max
+
     def close(self, why: str, *, send_bye: bool = True) -> None:
         """End the link. Send the reason to the peer if that is possible without waiting."""
         if self.is_open:
@@ -161,15 +175,20 @@ class Link:
         """Send a ping if necessary, and close a dead or old link. Call it about once a second."""
         silent_s = now - self._received_at
         if self._write_began is not None and now - self._write_began >= WRITE_S:
-            self.close(f"took no bytes for {WRITE_S:.0f} s", send_bye=False)
+            self._break(f"took no bytes for {WRITE_S:.0f} s")
         elif self._partial_since is not None and now - self._partial_since >= RECORD_S:
-            self.close(f"a record did not end within {RECORD_S:.0f} s")
+            self._break(f"a record did not end within {RECORD_S:.0f} s", send_bye=True)
         elif silent_s >= SILENT_S:
-            self.close(f"silent for {SILENT_S:.0f} s", send_bye=False)
+            self._break(f"silent for {SILENT_S:.0f} s")
         elif now - self._began >= LIFE_S:
             self.close("closed after 24 h; reconnecting")
         elif not self._pinged and (silent_s >= PING_AFTER_S or now >= self._measure_at):
             self._ping(now)
+
+    def _break(self, why: str, *, is_timeout: bool = True, send_bye: bool = False) -> None:
+        if self.is_open:
+            self.is_broken, self.has_stalled = True, is_timeout and self._outbox.is_unconfirmed
+            self.close(why, send_bye=send_bye)
 
     def probe(self, now: float) -> None:
         """Send a ping at once, with a short time limit, after a suspension or a network change."""
@@ -177,9 +196,12 @@ class Link:
         self._ping(now)
 
     def _ping(self, now: float) -> None:
-        self._pinged = True
-        self._pinged_at, self._measure_at = now, now + MEASURE_S
+        self._note_ping(now)
         self._send_transport(_PING_MESSAGE)
+
+    def _note_ping(self, now: float) -> None:
+        self._pinged, self._bytes_at_ping, self._silence_s = True, self.bytes_received, 0.0
+        self._pinged_at, self._measure_at = now, now + MEASURE_S
 
     async def run(self) -> str:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""
@@ -205,8 +227,14 @@ class Link:
             self.close(str(lost), send_bye=False)
         except MalformedRecord as failure:
             self.close(str(failure))
-        except trio.BrokenResourceError:
-            self.close("the connection broke", send_bye=False)
+        except trio.BrokenResourceError as failure:
+            is_timeout = getattr(failure.__cause__, "errno", None) in _TIMEOUTS
+            why = (
+                "the other machine has acknowledged nothing"
+                if is_timeout
+                else "the connection broke"
+            )
+            self._break(why, is_timeout=is_timeout)
 
     async def _write(self) -> None:
         while True:
@@ -234,7 +262,11 @@ class Link:
         return not (self._unsent or self._outbox.is_waiting)
 
     def _next_record(self, now: float) -> bytes:
-        messages = self._outbox.take(PAYLOAD_BYTES_MAX)
+        if self._outbox.wants_ping(now, is_pinging=self._pinged_at is not None):
+            self._note_ping(now)
+            messages = _PING_MESSAGE
+        else:
+            messages = self._outbox.take(PAYLOAD_BYTES_MAX)
         if not messages:
             return b""
         record = self._writer.seal(messages, now)
@@ -284,8 +316,10 @@ class Link:
             data = bytes(await self._stream.receive_some(_CHUNK_BYTES))
             if not data:
                 raise LinkLost("the peer closed the connection")
-        now = self._received_at = trio.current_time()
-        self._pinged = False
+        now = trio.current_time()
+        if self._pinged_at is not None:
+            self._silence_s = max(self._silence_s, now - max(self._received_at, self._pinged_at))
+        self._received_at, self._pinged = now, False
         self.bytes_received += len(data)
         began_s = time.thread_time()
         # Small records cost more than their size suggests; to dispatch them takes as long again.
@@ -310,17 +344,20 @@ class Link:
 
     def _handle_transport(self, message_type: int, body: bytes) -> None:
         if message_type == CREDIT:
-            self._outbox.granted(*unpack_credit(body), self._received_at, self.round_trip_s or 0)
+            self._outbox.granted(*unpack_credit(body), self._received_at)
             # Usually credit arrives with an answer, and no message waits for it.
             if self._outbox.is_waiting or self._outbox.has_refused:
                 self._queued.wake()
         elif message_type == PING:
             self._send_transport(_PONG_MESSAGE)
         elif message_type == PONG and self._pinged_at is not None:
-            self._round_trips.append(self._received_at - self._pinged_at)
+            self._round_trips.append(trip_s := self._received_at - self._pinged_at)
             self._pinged_at = None
+            if pace := self._outbox.pace:
+                behind = self.bytes_received - self._bytes_at_ping
+                pace.pong(trip_s, self._received_at, behind_bytes=behind, silence_s=self._silence_s)
         elif message_type == WIDEN:
-            self._outbox.widen()
+            self._outbox.widen(self.round_trip_s)
             if self._measure_at == -math.inf:  # the pace needs the time of a round trip
                 self._ping(self._received_at)
         elif message_type == BYE:

@@ -1,7 +1,7 @@
 """Keep the links of this node: listen, connect to trusted peers, and close untrusted links.
 
 One nursery has all tasks: the listener, one for each dial and each live link, a timer for the
-reconnect policy, and one tick per second for all links (pings, maximum age, ended trust).
+reconnect policy, and one tick per second for all links (pings, ages, trust, own addresses).
 `reconnect_policy.py` decides when to dial and which of two links to keep, `refusal_policy.py` when
 to refuse a trusted peer. `dialer.py` and the transports open the connections. A link is *kept* at
 all times, or made when it is *needed* and closed when it is idle (`demand.py`).
@@ -45,10 +45,12 @@ from akshi_mesh.transport.errors import (
     BUG,
     DialFailed,
     MalformedRecord,
+    NobodyThere,
     Unanswered,
     key_shared,
 )
 from akshi_mesh.transport.handshake import Initiation, Refusal
+from akshi_mesh.transport.interfaces import is_gone
 from akshi_mesh.transport.late_listener import listen_when_there
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
@@ -74,7 +76,8 @@ from akshi_mesh.transport.reconnect_policy import (
     ReconnectPolicy,
 )
 from akshi_mesh.transport.refusal_policy import RefusalPolicy
-from akshi_mesh.transport.relay import Relay, RelayStream
+from akshi_mesh.transport.relay import NARROW_FLIGHT_BYTES, WIDE_BYTES_MAX, Relay, RelayStream
+from akshi_mesh.transport.stalls import Stalls
 from akshi_mesh.transport.wire import ADDRESS, HELLO, RELAY, SYNC
 from identity.keys import Did, SigningKey
 from sandbox.pacing.rate import LoopShare
@@ -101,10 +104,17 @@ class _LiveLink:
     link: Link
     address: str
     dialled_by_us: bool
-    via: bytes | None  # the peer that relays the link
+    circuit: RelayStream | None  # if a peer relays the link
+    own_host: str | None
     upgrade_at: float  # the next attempt to replace this link, if it is not direct
     used_at: float  # of the last message that is more than upkeep
     is_wide_at_broker: bool = False
+    has_wide_circuits: bool = False  # as its hello says
+
+    @property
+    def via(self) -> bytes | None:
+        """Return the peer that relays the link."""
+        return self.circuit.via if self.circuit else None
 
     @property
     def is_direct(self) -> bool:
@@ -141,6 +151,7 @@ class Links:
 
     Attributes:
         may_dial: returns True if a key is trusted, or may prove in the handshake that it is.
+        hint_if_moved: returns the remedy if nobody answers at the address of a former peer.
     """
 
     def __init__(
@@ -165,6 +176,7 @@ class Links:
         self._me = key.public_key
         self._is_trusted = is_trusted
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
+        self.hint_if_moved: Hook[[bytes, NobodyThere], str | None] = Hook(lambda _, one: one.hint)
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
@@ -200,6 +212,7 @@ class Links:
         self._dials: dict[bytes, _OngoingDial] = {}
         self._failures: dict[bytes, DialFailed] = {}  # the last one of each peer, for `links`
         self._down_since: dict[bytes, float] = {}  # peers without a link
+        self._stalls = Stalls()
         self._loop_shares: dict[bytes, LoopShare] = {}  # by sponsor: a new key gives no new share
 
     def _make_relay(self, me: bytes, *, passes_on: bool) -> Relay:
@@ -372,6 +385,7 @@ class Links:
         if not self._policy.has(peer):
             self._failures.pop(peer, None)
             self._down_since.pop(peer, None)
+            self._stalls.forget(peer)
 
     def ban(self, peer: bytes, *, for_s: float, why: str) -> None:
         """Close the link to `peer`, and refuse new ones for `for_s` seconds."""
@@ -399,12 +413,23 @@ class Links:
             live.used_at = trio.current_time()
         return live is not None and live.link.send(message_type, body, has_more=has_more)
 
-    def widen(self, peer: bytes) -> None:
-        """Widen the window for sync on the link to `peer`, whose hello says that it can use it."""
+    def widen(self, peer: bytes, *, has_wide_circuits: bool) -> None:
+        """Widen the window for sync on the link to `peer`, whose hello says that it can use it.
+
+        A peer that `has_wide_circuits` relays a wide window, and heeds a neighbour that does not.
+        """
         live = self._current.get(peer)
         if live is None:
             return
-        if not live.is_direct and live.via is None:  # a broker holds what is in flight
+        live.has_wide_circuits = has_wide_circuits
+        if live.circuit is not None:
+            between = self._current.get(live.circuit.via)
+            if between is None or not between.has_wide_circuits:
+                live.link.limit_flight(NARROW_FLIGHT_BYTES)
+                if not has_wide_circuits:
+                    return
+            live.circuit.unread_bytes_max = WIDE_BYTES_MAX
+        elif not live.is_direct:  # a broker holds what is in flight
             if sum(one.is_wide_at_broker for one in self._live.values()) >= WIDE_AT_BROKERS_MAX:
                 return
             live.is_wide_at_broker = True
@@ -446,6 +471,7 @@ class Links:
         live, now = self._current.get(peer), trio.current_time()
         next_dial = None if live else self._policy.next_dial(peer)
         failure = self._failures.get(peer)
+        failure = failure or self._stalls.failure(peer, age_s=live.link.age_s if live else 0.0)
         if live and self._refusals.shared_keys.is_shared(peer, now):
             failure = key_shared("this peer")
         state: LinkState = "waiting"
@@ -507,11 +533,17 @@ class Links:
             raise DialFailed(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
         if (ban_s := self._refusals.banned_for_s(peer, trio.current_time())) > 0:
             raise DialFailed("this node has banned it", pause_s=ban_s)
-        return await self._dialer.connect(peer, addresses)
+        try:
+            return await self._dialer.connect(peer, addresses)
+        except NobodyThere as failure:
+            if self._had_link(peer):
+                failure.hint = self.hint_if_moved(peer, failure)
+            raise
 
     def _note_failure(self, peer: bytes, failure: DialFailed, *, had_way: bool) -> None:
         if peer in self._current:
             return  # it has dialled this node in the meantime
+        self._stalls.forget(peer)
         last = self._failures.get(peer)
         if last is None or had_way:  # else only relays were tried, which says less
             self._failures[peer] = failure
@@ -531,9 +563,11 @@ class Links:
             share=share,
         )
         stream = connection.stream
-        via = stream.via if isinstance(stream, RelayStream) else None
-        now = trio.current_time()
-        live = _LiveLink(peer, link, connection.address, dialled_by_us, via, now + SETTLED_S, now)
+        circuit = stream if isinstance(stream, RelayStream) else None
+        now, address, own_host = trio.current_time(), connection.address, connection.own_host
+        live = _LiveLink(
+            peer, link, address, dialled_by_us, circuit, own_host, now + SETTLED_S, now
+        )
         self._live[number] = live
         with share:
             self._inform_policy(LinkOpened(peer, number, dialled_by_us))
@@ -543,6 +577,12 @@ class Links:
             is_current = self._current.get(peer) is live
             if why == f"{CLOSED_THERE}{REPLACED}" and is_current and live.is_direct:
                 self._note_key_shared(peer)  # this node has opened no newer link
+            if link.is_broken and connection.on_broken:
+                connection.on_broken()
+            if link.has_stalled or not link.is_broken:
+                self._stalls.link_ended(
+                    peer, address, age_s=link.age_s, has_stalled=link.has_stalled
+                )
         except Exception as bug:
             why = BUG
             self._sink.link_bug(peer, bug)
@@ -601,7 +641,17 @@ class Links:
                     self._upgrade_if_due(live, now)
                 else:
                     self._close(live, "it is not trusted any more")
+            self._end_stranded()
             self._end_unused(now)
+
+    def _end_stranded(self) -> None:
+        """Close the links whose address this machine has lost; no packet would say so."""
+        hosts = {live.own_host for live in self._live.values() if live.own_host}
+        if gone := set(filter(is_gone, hosts)):
+            for live in [one for one in self._live.values() if one.own_host in gone]:
+                live.link.close(
+                    f"this machine has lost the address {live.own_host}", send_bye=False
+                )
 
     def _end_unused(self, now: float) -> None:
         """Close the idle links that nobody keeps, and stop the dials that nothing waits for."""

@@ -7,12 +7,15 @@ A circuit carries the bytes of a connection, as TCP does. C and A authenticate e
 encrypt their messages, so B learns only who talks, when and how much. B relays only to peers to
 which it has a direct link. So a circuit has exactly one node in the middle, and loops are
 impossible.
-B stores at most WAITING_BYTES_MAX for each direction of a circuit. If messages of
-CIRCUITS_PER_PEER_MAX circuits wait for one peer, B opens no further circuit to it.
+
+B stores WAITING_BYTES_MAX for each direction of a circuit, and up to a wide window from a pool that
+all circuits share. If messages of CIRCUITS_PER_PEER_MAX circuits wait for one peer, B opens no
+further circuit to it.
 
 Spec: docs/spec/relay.md.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from enum import IntEnum
@@ -21,14 +24,18 @@ from typing import Final
 import trio
 
 from akshi_mesh.transport.errors import MalformedRecord
-from akshi_mesh.transport.wire import RELAY
+from akshi_mesh.transport.wire import RELAY, WIDE_WINDOW_BYTES
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
 
 CIRCUIT_BYTES: Final = 16
 DATA_BYTES_MAX: Final = 16_384  # in one message
-# Two windows of a link and the largest record: a correct node never has more in flight.
+# Two windows of a link and the largest record: without WIDEN, no correct node has more in flight.
 WAITING_BYTES_MAX: Final = 4 * 65_536
+WIDE_BYTES_MAX: Final = WAITING_BYTES_MAX + WIDE_WINDOW_BYTES  # the same with WIDEN
+POOL_BYTES_MAX: Final = 8 * WIDE_WINDOW_BYTES  # of all circuits, beyond WAITING_BYTES_MAX of each
+# Sync in flight through a node that has no pool; the rest is for tasks and the heads of records.
+NARROW_FLIGHT_BYTES: Final = 176 << 10
 CIRCUITS_PER_PEER_MAX: Final = 32  # circuits that one peer may open
 # A node takes few handshakes at once from one neighbour, and each may last six seconds. So a peer
 # may open this many circuits to one node at once, and then one in two seconds, as a dialler does.
@@ -69,12 +76,13 @@ class Frame:
 
 
 class RelayStream(trio.abc.Stream):
-    """One end of a circuit, as a byte stream."""
+    """One end of a circuit, as a byte stream; it ends if more than `unread_bytes_max` wait."""
 
     def __init__(self, relay: "Relay", via: bytes, circuit: bytes) -> None:
         self._relay = relay
         self._circuit = circuit
         self.via = via
+        self.unread_bytes_max = WAITING_BYTES_MAX
         self._arrived = bytearray()
         self._is_over = self._is_closed = False
         self._event = Signal()
@@ -83,7 +91,7 @@ class RelayStream(trio.abc.Stream):
         """Add received bytes; empty `data` means the end of the stream."""
         if not self._is_over:
             self._arrived += data
-            self._is_over = not data or len(self._arrived) > WAITING_BYTES_MAX
+            self._is_over = not data or len(self._arrived) > self.unread_bytes_max
         self._wake()
 
     def _wake(self) -> None:
@@ -200,6 +208,7 @@ class Relay:
         self._opened: dict[tuple[bytes, bytes], bytes] = {}
         self._openings: dict[tuple[bytes, bytes], TokenBucket] = {}  # by sponsor and target
         self._waiting: dict[bytes, dict[bytes, _Waiting]] = {}  # by neighbour and circuit
+        self._wide: dict[tuple[bytes, bytes], _Waiting] = {}  # those of them that use the pool
         self._room = Signal()
 
     def open(self, via: bytes, to: bytes) -> RelayStream:
@@ -229,7 +238,8 @@ class Relay:
             if frame.kind is RelayKind.CLOSE:
                 self._end_passage(sender, frame.circuit)
             elif waiting and len(waiting.data) > WAITING_BYTES_MAX:
-                self._break(sender, frame.circuit)
+                self._wide[other, frame.circuit] = waiting
+                self._make_room(other, frame.circuit)
         elif frame.kind is RelayKind.DATA and not self._has_too_many_unopened(sender):
             self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
@@ -312,13 +322,16 @@ class Relay:
             del waiting[circuit]
             if frame:
                 one.sent(frame)
+                if len(one.data) <= WAITING_BYTES_MAX:
+                    self._wide.pop((peer, circuit), None)
                 waiting[circuit] = one  # moves this circuit behind the others
         del self._waiting[peer]
         self._wake()
 
     def lost(self, peer: bytes) -> None:
         """End every circuit over the direct link to `peer`, which has closed."""
-        self._waiting.pop(peer, None)
+        for circuit in self._waiting.pop(peer, ()):
+            self._wide.pop((peer, circuit), None)
         for via, circuit in [place for place in self._ends if place[0] == peer]:
             self._ends.pop((via, circuit)).feed(b"")
         for _, circuit in [place for place in self._passages if place[0] == peer]:
@@ -326,10 +339,31 @@ class Relay:
             self.send_frame(other, Frame(RelayKind.CLOSE, circuit))
         self._wake()
 
-    def _break(self, sender: bytes, circuit: bytes) -> None:
-        """End a circuit that has more bytes in flight than a correct node sends."""
-        for one in (sender, self._end_passage(sender, circuit)):
-            self.send_frame(one, Frame(RelayKind.CLOSE, circuit))
+    def _make_room(self, receiver: bytes, circuit: bytes) -> None:
+        """End this circuit if it holds more than a correct node sends, or one if the pool is full.
+
+        That one is the fullest of the receiver that takes most of the pool. So a peer that reads
+        nothing ends its own circuits.
+        """
+        if len(self._wide[receiver, circuit].data) > WIDE_BYTES_MAX:
+            self._break(receiver, circuit)
+        while sum(map(self._pooled, self._wide)) > POOL_BYTES_MAX:
+            sponsors = {place: self._sponsor_of(place[0]) for place in self._wide}
+            taken = Counter[bytes]()
+            for place, sponsor in sponsors.items():
+                taken[sponsor] += self._pooled(place)
+            self._break(*max((taken[sponsors[at]], self._pooled(at), at) for at in sponsors)[2])
+
+    def _pooled(self, place: tuple[bytes, bytes]) -> int:
+        return len(self._wide[place].data) - WAITING_BYTES_MAX
+
+    def _break(self, receiver: bytes, circuit: bytes) -> None:
+        """Drop what waits for `receiver` in a circuit, and end that at both ends."""
+        waiting = self._wide.pop((receiver, circuit))
+        waiting.data.clear()
+        waiting.is_over = True
+        if (receiver, circuit) in self._passages:  # else its sender has closed it
+            self.send_frame(self._end_passage(receiver, circuit), Frame(RelayKind.CLOSE, circuit))
 
     def _end_passage(self, one: bytes, circuit: bytes) -> bytes:
         """Remove a relayed circuit, and return its other end."""

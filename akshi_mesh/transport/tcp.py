@@ -1,24 +1,29 @@
 """Connect nodes over TCP.
 
 TCP_NODELAY is on: without it, each answer waits 88 ms for a delayed ACK.
+
+A way may drop large packets without a word, as a tunnel with a wrong MTU does. So after a link has
+broken, the next one uses small segments, in both directions.
 """
 
-import contextlib
 import errno
+import math
 import os
 import socket
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
+from contextlib import ExitStack, suppress
+from dataclasses import replace
 from functools import partial
 from ipaddress import ip_address
 from typing import Any, Final, NoReturn
 
 import trio
 
-from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.address import Address, Everywhere
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, NoAddressAnswers
+from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, NoAddressAnswers, NobodyThere
 from identity.errors import AkshiError
 from sandbox.pacing.socket_stream import FastSocketStream
 
@@ -26,37 +31,11 @@ CONNECT_S: Final = 5.0
 LOOKUPS_MAX: Final = 16  # of names at the same time; each may block a thread for half a minute
 _LOOK: Final = f"see that the address is right, and that the other machine is on; {ELSEWHERE}"
 _MISSING: Final = (errno.EADDRNOTAVAIL, errno.ENODEV)
-# Addresses for documentation (RFC 5737, RFC 3849): the default route leads there.
-_IPV4: Final = (socket.AF_INET, "192.0.2.1")
-_IPV6: Final = (socket.AF_INET6, "2001:db8::1")
-_WILDCARDS: Final = {"0.0.0.0": (_IPV4,), "::": (_IPV4, _IPV6)}  # noqa: S104 - only compared
-
-
-def reached_at(bound: Address) -> tuple[Address, ...]:
-    """Return the addresses at which other machines may reach a listener at `bound`.
-
-    For a wildcard, these are the addresses from which this machine reaches others. Without a route
-    to other networks, they are all addresses that other machines on the local network can use.
-    """
-    if bound.host not in _WILDCARDS:
-        return (bound,)
-    found = []
-    for family, elsewhere in _WILDCARDS[bound.host]:
-        with contextlib.suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.connect((elsewhere, 9))  # finds the route, and sends nothing
-            found.append(Address(probe.getsockname()[0], bound.port))
-    return tuple(found) or tuple(Address(host, bound.port) for host in _on_this_network(bound.host))
-
-
-def _on_this_network(wildcard: str) -> Iterator[str]:
-    from ifaddr import get_adapters  # only few machines need it
-
-    for adapter in get_adapters():
-        for entry in adapter.ips:
-            address = ip_address(entry.ip if isinstance(entry.ip, str) else entry.ip[0])
-            is_wanted = address.version == 4 or wildcard == "::"
-            if is_wanted and not address.is_loopback and not address.is_link_local:
-                yield str(address)
+# Bytes that the other kernel does not acknowledge for so long end the connection; a busy node does
+# not delay that. A segment is sent about six times meanwhile.
+UNACKNOWLEDGED_S: Final = 8
+SMALL_SEGMENT_BYTES: Final = 1_200  # with its headers, it fits the smallest MTU of IPv6
+SMALL_FOR_S: Final = 600.0  # after a link has broken, dials to its address ask for such segments
 
 
 class TcpTransport:
@@ -64,6 +43,7 @@ class TcpTransport:
 
     def __init__(self, authenticator: Authenticator) -> None:
         self._authenticator = authenticator
+        self._small_until: dict[Address, float] = {}
 
     async def listen(
         self,
@@ -88,20 +68,32 @@ class TcpTransport:
                 return
             connection = await self._authenticator.admit(caller, source)
             if connection is not None:
-                await accept(connection)
+                await accept(replace(connection, own_host=caller.own_host))
 
         try:
-            listeners = await trio.open_tcp_listeners(address.port, host=address.host)
+            listeners = await _open_listeners(address)
         except OSError as failure:
             hint = "choose another address: akshi-node run --listen HOST:PORT --keep"
             is_missing = isinstance(failure, socket.gaierror) or failure.errno in _MISSING
             kind = AddressMissing if is_missing else AkshiError
             raise kind(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
-        task_status.started(Address(*listeners[0].socket.getsockname()[:2]))
+        host, port = listeners[0].socket.getsockname()[:2]
+        task_status.started(Address(host, port) if address.host else Everywhere("", port))
         await trio.serve_listeners(serve, listeners)
 
     async def dial(self, peer: bytes, address: Address) -> Connection:
-        return await self._authenticator.dial(peer, partial(_connect, address), str(address))
+        is_small = trio.current_time() < self._small_until.get(address, 0.0)
+        connect = partial(_connect, address, has_small_segments=is_small)
+        connection = await self._authenticator.dial(peer, connect, str(address))
+        assert isinstance(connection.stream, TcpStream), "it is the result of `connect`"
+        own_host = connection.stream.own_host
+        on_broken = partial(self._note_broken, address) if own_host else None
+        return replace(connection, own_host=own_host, on_broken=on_broken)
+
+    def _note_broken(self, address: Address) -> None:
+        now = trio.current_time()
+        self._small_until = {one: until for one, until in self._small_until.items() if now < until}
+        self._small_until[address] = now + SMALL_FOR_S
 
 
 TRANSPORT: Final[MakeTransport] = TcpTransport
@@ -137,40 +129,92 @@ class NameLookups(trio.abc.HostnameResolver):
 
 
 class TcpStream(FastSocketStream):
-    """A TCP connection."""
+    """A TCP connection. `own_host` is the address of this end; None on loopback, or with a zone."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
+        host: str = stream.socket.getsockname()[0]
+        own = ip_address(host)
+        has_zone = own.version == 6 and own.is_link_local
+        self.own_host = None if own.is_loopback or has_zone else host
+        if not own.is_loopback and hasattr(socket, "TCP_USER_TIMEOUT"):  # only Linux has it
+            stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1_000 * UNACKNOWLEDGED_S)
         super().__init__(socket.socket(fileno=stream.socket.detach()))
 
 
-async def _connect(address: Address) -> TcpStream:
+async def _open_listeners(address: Address) -> list[trio.SocketListener]:
+    """Listen at `address`; without a host, in each family that the machine has, on one port."""
+    if address.host:
+        return await trio.open_tcp_listeners(address.port, host=address.host)
+    listeners = await trio.open_tcp_listeners(address.port, host="0.0.0.0")  # noqa: S104 - as asked
+    try:
+        listeners += await trio.open_tcp_listeners(listeners[0].socket.getsockname()[1], host="::")
+    except OSError as failure:
+        if failure.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
+            listeners[0].socket.close()
+            raise
+    return listeners
+
+
+async def _connect(address: Address, *, has_small_segments: bool = False) -> TcpStream:
+    connect = _open_with_small_segments if has_small_segments else trio.open_tcp_stream
     try:
         with trio.fail_after(CONNECT_S):
-            stream = await trio.open_tcp_stream(address.host, address.port)
+            stream = await connect(address.host, address.port)
     except trio.TooSlowError as failure:
-        raise NoAddressAnswers(
+        raise NobodyThere(
             f"{address}: no connection within {CONNECT_S:.0f} s",
             hint=f"see that the machine is on, and that its firewall lets port {address.port} in",
+            is_private=address.is_private,
         ) from failure
     except OSError as failure:
-        why = _why(failure)
-        raise NoAddressAnswers(f"{address}: {why}", hint=_remedy(why, address)) from failure
+        raise _failure(_why(failure), address) from failure
     except UnicodeError as failure:  # the resolver refuses an empty or a long label in this way
         raise NoAddressAnswers(f"{address}: not a host", hint=_LOOK) from failure
     return TcpStream(stream)
 
 
-def _remedy(why: str, address: Address) -> str:
+async def _open_with_small_segments(host: str, port: int) -> trio.SocketStream:
+    """Connect as `trio.open_tcp_stream`, which cannot set an option before the first packet."""
+    places = await trio.socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
+    failure: OSError | None = None
+    for family, kind, protocol, _, place in places:
+        with (
+            trio.move_on_after(CONNECT_S / len(places) if len(places) > 1 else math.inf),
+            ExitStack() as unless_connected,
+        ):
+            try:
+                dialling = unless_connected.enter_context(
+                    trio.socket.socket(family, kind, protocol)
+                )
+                with suppress(OSError):  # macOS allows only less than its own 512 bytes
+                    dialling.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, SMALL_SEGMENT_BYTES)
+                await dialling.connect(place)
+            except OSError as refusal:
+                failure = refusal
+            else:
+                unless_connected.pop_all()
+                return trio.SocketStream(dialling)
+    if failure is None:
+        raise trio.TooSlowError
+    raise failure
+
+
+def _failure(why: str, address: Address) -> NoAddressAnswers:
+    """Return the error of a connection that has failed for this reason, with its remedy."""
+    hint = _LOOK
+    if why == os.strerror(errno.EHOSTUNREACH).lower():
+        return NobodyThere(f"{address}: {why}", hint=hint, is_private=address.is_private)
     if why == os.strerror(errno.ECONNREFUSED).lower():
         # A machine that refuses is on. Its node is not, or listens elsewhere, such as on loopback.
-        wildcard = "::" if ":" in address.host else "0.0.0.0"  # noqa: S104 - only advice
-        listen = address if address.is_local else Address(wildcard, address.port)
+        listen = address if address.is_local else Everywhere("", address.port)
         again = f"if it runs, start it again with --listen {listen} --keep"
-        return f"on the other machine: akshi-node run; {again}"
-    if why == os.strerror(errno.ENETUNREACH).lower():
-        return f"connect this machine to its network; {ELSEWHERE}"
-    return _LOOK
+        wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
+        older = "" if address.is_local else f" (before release 0.4: {wildcard})"
+        hint = f"on the other machine: akshi-node run; {again}{older}"
+    elif why == os.strerror(errno.ENETUNREACH).lower():
+        hint = f"connect this machine to its network; {ELSEWHERE}"
+    return NoAddressAnswers(f"{address}: {why}", hint=hint)
 
 
 def _why(failure: OSError) -> str:

@@ -19,7 +19,7 @@ it has handled the messages. So slow handling of sync never delays tasks. A full
 messages, and reports when it has room again.
 
 A receiver may widen the window of sync to 2 MiB. The sender uses only as much of that as the way
-holds (`Pace`): more would wait in the buffers of the network, in front of the next task.
+holds (`pace.py`).
 
 Cost of a record of n bytes: 3 µs + n / 1.5 GB/s in each direction (measured).
 Spec: docs/spec/handshake.md §6.
@@ -37,6 +37,7 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from akshi_mesh.transport.errors import HandshakeFailed, MalformedRecord
+from akshi_mesh.transport.pace import Pace
 
 # Messages of the transport itself.
 READY: Final = 0x00  # the dialler's first message, which makes the link live at the listener
@@ -78,8 +79,6 @@ FIRST_LANE: Final = 0  # control and tasks
 SYNC_LANE: Final = 1
 WINDOW_BYTES: Final = 65_536
 WIDE_WINDOW_BYTES: Final = 2 << 20  # 20 MB/s at a round trip of 100 ms
-PACE_GAIN: Final = 1.25  # so the sender's use of the window nearly doubles with each round trip
-PACE_CREDITS_MAX: Final = 1_024  # remembered ones; a peer chooses how small they are
 QUEUE_BYTES_MAX: Final = 65_536  # per lane; about one full record
 # Credit leaves with any other message, and alone only for so many bytes: a packet for it costs a
 # tenth of a short task. The remaining window still has space for the largest message, so a sender
@@ -287,33 +286,23 @@ class RecordReader:
         return messages
 
 
-class Pace:
-    """Says how many bytes may be in flight, from the credit of the last two round trips."""
-
-    def __init__(self) -> None:
-        self._credits: deque[tuple[float, int]] = deque()
-        self._bytes = 0
-
-    def flight_bytes_max(self, credit: int, now: float, round_trip_s: float) -> int:
-        """Count the `credit` that has just arrived, and return the new limit."""
-        credits = self._credits
-        credits.append((now, credit))
-        self._bytes += credit
-        while credits[0][0] < now - 2 * round_trip_s or len(credits) > PACE_CREDITS_MAX:
-            self._bytes -= credits.popleft()[1]
-        return WINDOW_BYTES + int(PACE_GAIN * self._bytes)
-
-
 class SendQueue:
-    """The queue of messages to send: two lanes with credit, and transport messages before them."""
+    """The queue of messages to send: two lanes with credit, and transport messages before them.
+
+    Attributes:
+        pace: that of the sync lane, once it is wide.
+        wide_bytes_max: the most that it may then have in flight.
+    """
 
     def __init__(self) -> None:
+        self.pace: Pace | None = None
+        self.wide_bytes_max = WIDE_WINDOW_BYTES
+        self._is_draining = False  # no sync leaves until the way is empty
         self._transport: deque[bytes] = deque(maxlen=_PONGS_MAX)
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
         self._queued = [0] * LANES  # bytes in each queue
         self._in_flight = [0] * LANES  # sent bytes for which there is no credit yet
         self._flight_max = [WINDOW_BYTES] * LANES
-        self._pace: Pace | None = None  # of the sync lane, once it is wide
         self._handled = [0] * LANES  # received bytes for which the peer has no new credit yet
         self._refused = False
 
@@ -324,6 +313,11 @@ class SendQueue:
         return (
             bool(self._transport or first or sync) or max(self._handled) >= CREDIT_THRESHOLD_BYTES
         )
+
+    @property
+    def is_unconfirmed(self) -> bool:
+        """Return True if the peer has not given credit for all messages of the node."""
+        return any(self._in_flight) or any(self._queued)
 
     def put(self, message_type: int, body: bytes) -> bool:
         """Queue a message of the node; return False if its lane is full."""
@@ -346,11 +340,28 @@ class SendQueue:
         self._handled[lane] += size
         return self._handled[lane] >= CREDIT_THRESHOLD_BYTES
 
-    def widen(self) -> None:
+    def widen(self, round_trip_s: float | None) -> None:
         """Note that the peer has widened its window for sync."""
-        self._pace = self._pace or Pace()
+        self.pace = self.pace or Pace(bytes_min=WINDOW_BYTES, round_trip_s=round_trip_s)
 
-    def granted(self, lane: int, amount: int, now: float = 0, round_trip_s: float = 0) -> None:
+    def wants_ping(self, now: float, *, is_pinging: bool) -> bool:
+        """Return True if a ping must leave now, in a record of its own; ask before each `take`.
+
+        If the pace holds sync back and is due, the lane first runs empty.
+        """
+        pace, queue = self.pace, self._queues[SYNC_LANE]
+        if pace is None or not queue:
+            return False
+        in_flight, limit = self._in_flight[SYNC_LANE], self._flight_max[SYNC_LANE]
+        is_held = limit < min(in_flight + len(queue[0]), self.wide_bytes_max)
+        self._is_draining = not is_pinging and (self._is_draining or (is_held and pace.is_due(now)))
+        if not self._is_draining or in_flight >= CREDIT_THRESHOLD_BYTES:
+            return False
+        self._is_draining = False
+        self._flight_max[SYNC_LANE] = min(limit, pace.begin_measuring(now))
+        return True
+
+    def granted(self, lane: int, amount: int, now: float = 0) -> None:
         """Add the credit that the peer returns.
 
         Raises:
@@ -359,9 +370,9 @@ class SendQueue:
         self._in_flight[lane] -= amount
         if self._in_flight[lane] < 0:
             raise MalformedRecord("credit for what was never sent")
-        if lane == SYNC_LANE and self._pace is not None:
-            paced = self._pace.flight_bytes_max(amount, now, round_trip_s)
-            self._flight_max[lane] = min(paced, WIDE_WINDOW_BYTES)
+        if lane == SYNC_LANE and self.pace is not None:
+            paced = self.pace.flight_bytes_max(amount, now)
+            self._flight_max[lane] = min(paced, self.wide_bytes_max)
 
     def take(self, budget: int) -> bytes:
         """Return the messages for the next record, at most `budget` bytes; may be empty."""
@@ -373,6 +384,8 @@ class SendQueue:
             out.append(self._transport.popleft())
         first_of_node = len(out)
         for lane, queue in enumerate(self._queues):
+            if lane == SYNC_LANE and self._is_draining:
+                break
             room = limit = min(budget, self._flight_max[lane] - self._in_flight[lane])
             while queue and len(queue[0]) <= room:
                 room -= len(queue[0])

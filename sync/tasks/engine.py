@@ -167,7 +167,7 @@ class TaskEngine:
             case EnvelopeArrived(peer, envelope):
                 return self._envelope(peer, envelope, now)
             case EnvelopeFromFuture(peer, envelope_id, ahead_min):
-                why = f"{CLOCK_AHEAD}the sender's is {ahead_min} min ahead of the receiver's"
+                why = messages.clock_ahead(ahead_min)
                 self._outbox.receipts.note(peer, envelope_id, Disposition.BUSY, now.mono_s, why)
                 return [TaskRefusal(peer, why)]
             case AttemptEnded(task_id, outcome, label):

@@ -82,6 +82,11 @@ CLOCK_AHEAD = "clock: "
 HELD = "it was interrupted, and waits for a person"
 
 
+def clock_ahead(minutes: int) -> str:
+    """Return the reason to refuse an envelope that is dated so far in the future."""
+    return f"{CLOCK_AHEAD}the sender's is {minutes} min ahead of the receiver's"
+
+
 @dataclass(frozen=True, slots=True)
 class Completed:
     """The agent answered with a JSON array of A2A parts; as a Message: `{"parts":ARRAY}`."""

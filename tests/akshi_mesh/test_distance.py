@@ -8,13 +8,14 @@ from typing import Any
 
 import pytest
 import trio
-from trio.testing import MockClock, memory_stream_pair
+from trio.testing import MockClock
 
 from akshi_mesh.features.blob import store
 from akshi_mesh.features.blob.exchange import BlobExchange
 from akshi_mesh.router import MessageRouter
 from akshi_mesh.transport import wire
 from akshi_mesh.transport.link import Link
+from akshi_mesh.transport.pace import GAIN, Pace
 from identity.blobs import PIECE_BYTES, BlobRef
 from identity.cid import wasm_cid
 from identity.keys import SigningKey
@@ -25,6 +26,7 @@ from sync.tasks.messages import text_parts
 from sync.tasks.sender import NewTask
 from sync.tasks.store import TaskStore
 from tests.akshi_mesh.transport.test_link import ONE, TWO, met
+from tests.akshi_mesh.transport.world import Line
 from tests.sync.test_engine import ALICE, BOB, NOW, Node
 
 pytestmark = pytest.mark.slow("long")
@@ -87,7 +89,7 @@ class End:
     def send(self, _peer: bytes, message_type: int, body: bytes, *, has_more: bool) -> bool:
         return self.link.send(message_type, body)
 
-    def widen(self, _peer: bytes) -> None:
+    def widen(self, _peer: bytes, **_: bool) -> None:
         self.link.widen()
 
     def note_epoch(self, *_: object) -> None: ...
@@ -124,25 +126,8 @@ class End:
             await self.router.wait_changed(["notes"])
 
 
-async def carry(source: trio.abc.Stream, sink: trio.abc.Stream, bytes_per_s: float) -> None:
-    """Be one direction of a line, whose buffer has no end."""
-    sent, on_the_way = trio.open_memory_channel[tuple[float, bytes]](math.inf)
-
-    async def arrive() -> None:
-        async for at, data in on_the_way:
-            await trio.sleep_until(at)
-            await sink.send_all(data)
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(arrive)
-        free_at = 0.0
-        while data := await source.receive_some(1 << 16):
-            free_at = max(free_at, trio.current_time()) + len(data) / bytes_per_s
-            sent.send_nowait((free_at + TRIP_S / 2, bytes(data)))
-
-
 async def trips_of(
-    ann: End, bob: End, work: Callable[[], Awaitable[None]], bytes_per_s: float = math.inf
+    ann: End, bob: End, work: Callable[[], Awaitable[None]], line: Line | None = None
 ) -> tuple[float, float]:
     """Return the round trips of `work` on a new link, and those of the slowest task meanwhile."""
     task_trips = []
@@ -153,10 +138,8 @@ async def trips_of(
             await ann.wait_taken(ann.submit(text_parts("hello")))
             task_trips.append((trio.current_time() - began) / TRIP_S)
 
-    (left, near), (far, right) = memory_stream_pair(), memory_stream_pair()
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(carry, near, far, bytes_per_s)
-        nursery.start_soon(carry, far, near, bytes_per_s)
+        left, right = (line or Line(TRIP_S)).lay(nursery)
         await ann.start(nursery, bob.me, met(left, ONE, TWO))
         await bob.start(nursery, ann.me, met(right, TWO, ONE))
         nursery.start_soon(send_tasks)
@@ -172,6 +155,43 @@ async def test_a_file_of_30_mb_takes_few_round_trips(autojump_clock: MockClock) 
     trips, task_trips = await trips_of(ann, bob, lambda: ann.send_file(30_000_000))
     assert trips <= 25
     assert task_trips <= 2
+
+
+@pytest.mark.parametrize("after_s", [0.0, 0.1], ids=["before the file", "in mid-file"])
+async def test_a_way_that_becomes_longer_gets_a_wider_window(
+    autojump_clock: MockClock, after_s: float
+) -> None:
+    ann, bob, line = End(ALICE), End(BOB), Line(0.002, 20e6)
+
+    async def lengthen() -> None:
+        await trio.sleep(after_s)
+        line.trip_s = TRIP_S
+
+    async def work() -> None:
+        await ann.send_file(200_000)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(lengthen)
+            await ann.send_file(12_000_000)
+
+    trips, _ = await trips_of(ann, bob, work, line)
+    assert trips <= 6 + 16, "6 fill the line"
+
+
+@pytest.mark.parametrize(
+    ("is_exact", "behind_bytes", "counted_s"),
+    [(True, 400, 1.0), (True, 500_000, 0.3), (False, 400, TRIP_S)],
+    ids=["on an empty way", "behind the peer's file", "behind our own"],
+)
+def test_a_slow_ping_widens_the_window_only_by_what_no_queue_explains(
+    is_exact: bool, behind_bytes: int, counted_s: float
+) -> None:
+    """Otherwise the window would grow with the queue that it causes."""
+    pace = Pace(bytes_min=0, round_trip_s=TRIP_S)
+    if is_exact:
+        pace.begin_measuring(0)
+    pace.pong(1.0, 1.0, behind_bytes=behind_bytes, silence_s=0.3)
+    limits = [pace.flight_bytes_max(1_000, 1 + ms / 1_000) for ms in range(0, 3_000, 10)]
+    assert limits[-1] == pytest.approx(GAIN * 2 * counted_s * 100_000, rel=0.1)
 
 
 async def test_800_messages_of_a_journal_take_few_round_trips(autojump_clock: MockClock) -> None:
@@ -197,7 +217,7 @@ async def test_on_a_thin_line_no_task_waits_behind_a_window(autojump_clock: Mock
             nursery.start_soon(note_end, ann.send_file, 3_000_000)
             nursery.start_soon(note_end, bob.wait_entries, 180)
 
-    trips, task_trips = await trips_of(ann, bob, both, bytes_per_s=1e6)
+    trips, task_trips = await trips_of(ann, bob, both, Line(TRIP_S, 1e6))
     assert trips <= 70, "60 fill the line"
     assert task_trips <= 4
     assert ended[1] - ended[0] < 1, "they take turns"

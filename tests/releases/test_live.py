@@ -3,7 +3,9 @@
 `make releases` runs this file, which installs each release from the history.
 """
 
+import itertools
 import json
+import random
 import subprocess
 from pathlib import Path
 
@@ -97,6 +99,24 @@ def test_a_member_of_a_fleet_works_with_a_paired_release(release, member_dials, 
     with listener.running("--listen", "127.0.0.1:0"), dialler.running(*dialling(listener)):
         assert (new.ask("old/echo", "ping"), old.ask("new/echo", "pong")) == ("ping", "pong")
         assert old.post("status")["refusals"] == {}
+
+
+@pytest.mark.parametrize("release", [one for one in RELEASES if one != FIRST])
+@pytest.mark.parametrize("is_neighbour_old", [True, False])
+def test_large_files_cross_a_neighbour_of_another_release(release, is_neighbour_old, tmp_path):
+    releases = {"near": None, "between": release if is_neighbour_old else None, "far": release}
+    near, between, far = nodes = [new_node(tmp_path / name, one) for name, one in releases.items()]
+    for node, other in itertools.permutations(nodes, 2):
+        trust(node, other, other.home.name)
+    (tmp_path / "file.bin").write_bytes(content := random.Random(1).randbytes(5_000_000))
+    with between.running("--listen", "127.0.0.1:0"):
+        options = ("--listen", "off", *dialling(between))
+        with near.running(*options), far.running(*options):
+            for node, name in ((near, "far"), (far, "near")):
+                file = ("--file", str(tmp_path / "file.bin"), "--timeout", "5m")
+                node.command("task", "send", f"{name}/echo", "large", *file)
+            assert {peer["name"]: peer["via"] for peer in near.post("peers")}["far"] == "between"
+            assert all(peer["bytes_out"] > len(content) for peer in near.post("peers"))
 
 
 LABELLED = """

@@ -18,3 +18,9 @@ class DiscoveryConfig:
 
 
 SECTIONS: Final = {"discovery": DiscoveryConfig}
+
+
+def lan_hint(*, is_on: bool) -> str:
+    """Return how two nodes get to find each other; `is_on` if this one has `lan` already."""
+    where = "on the other machine, too" if is_on else "on both machines"
+    return f"to find it on the local network, write [discovery] lan = true {where}, and reload"

@@ -20,16 +20,18 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 import structlog
 import trio
 
-from akshi_mesh.features.discovery.config import DiscoveryConfig
+from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
 from akshi_mesh.features.discovery.records import TABLE, AddressRecords, parse_ip
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import MalformedAddress
+from akshi_mesh.transport.interfaces import own_networks
 from akshi_mesh.transport.wire import ADDRESS
 from identity.keys import Did
 from sandbox.formats.lines import LineSplitter
+from sandbox.pacing.signal import Signal
 from sandbox.pacing.ticks import wait_tick
 
 if TYPE_CHECKING:
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
 TABLES: Final = (TABLE,)
 LAN: Final = "akshi_mesh.features.discovery.lan"
 POLL_S: Final = 10.0  # between two rounds
+PAUSE_S: Final = 1.0  # at least, however often links end
 TIMEOUT_S: Final = 20.0  # for one answer of `lan.py`, which usually takes up to 1.5 s
 END_S: Final = 2.0
 ANSWER_BYTES_MAX: Final = 65_536
@@ -80,16 +83,36 @@ class DiscoveryService:
         self._reached_at = reached_at
         self._missing = missing
         self._suggest = suggest
+        self._changed = Signal()
+
+    @property
+    def is_on(self) -> bool:
+        return self._config.lan
+
+    def use(self, config: DiscoveryConfig) -> None:
+        """Follow another [discovery]."""
+        self._config = config
+        self._changed.notify()
+
+    def link_up(self, _peer: bytes, /) -> None:
+        """Do nothing."""
+
+    link_room = link_up
+
+    def link_down(self, _peer: bytes, /) -> None:
+        """Begin the next round soon: one of the two machines may have another address."""
+        self._changed.notify()
 
     async def run(self) -> None:
-        """Look for peers until cancelled. Return at once unless [discovery] wants it."""
-        if not self._config.lan:
-            return
+        """Look for peers until cancelled, while [discovery] wants it."""
         while True:
+            while not self.is_on:
+                await self._changed.wait()
             with contained("discovery.bug", exc_info=True):
                 try:
-                    while True:
+                    while self.is_on:
                         await self._poll()
+                    continue
                 except OSError as failure:  # no network yet, or another program keeps the port
                     log.warning("discovery.failed", why=str(failure), again_s=POLL_S)
             await wait_tick(POLL_S)
@@ -101,10 +124,13 @@ class DiscoveryService:
             await lan.ask(self._announcement(here) if here else None)
             if here:
                 log.info("discovery.announced", addresses=[str(address) for address in here])
-            while self._here() == here:  # a laptop changes its network
+            networks = own_networks()  # the process has a socket in each, also without a listener
+            while self.is_on and (self._here(), own_networks()) == (here, networks):
                 for peer in list(self._missing())[:ASKED_MAX]:
                     await self._find(lan, peer)
-                await wait_tick(POLL_S)
+                await trio.sleep(PAUSE_S)
+                with trio.move_on_after(POLL_S - PAUSE_S):
+                    await self._changed.wait()
 
     def _here(self) -> tuple[Address, ...]:
         return tuple(address for address in self._reached_at() if not address.is_local)
@@ -117,10 +143,16 @@ class DiscoveryService:
             log.info("discovery.found", did=str(Did(peer)), address=str(address))
 
     def _address(self, answer: "FoundPlace") -> Address | None:
-        """Return the address in an answer; None if it is of another network, or malformed."""
+        """Return the nearest address in an answer; None if it is of another network, or bad."""
         if answer["network"] != self._network:
             return None
-        for host in answer["hosts"]:
+        networks = [one.network for one in own_networks()]
+
+        def is_far(host: str) -> bool:
+            ip = parse_ip(host)
+            return ip is None or not any(ip in network for network in networks)
+
+        for host in sorted(answer["hosts"], key=is_far):
             ip = parse_ip(host.partition("%")[0])
             if ip is None or ip.is_loopback or ip.is_unspecified or ip.is_multicast:
                 continue  # a stranger must not send this node to the ports of its own machine
@@ -226,7 +258,9 @@ def build(node: NodeContext) -> DiscoveryService:
     )
     node.trust.listen(records.changed)
     node.router.on_message[ADDRESS] = records.take
-    node.observers.append(records)
+    node.observers += [records, discovery]
+    node.follow(lambda changed: discovery.use(changed.section(DiscoveryConfig)))
     node.listening += [discovery.run, records.run]
-    node.hooks.has_discovery.fill(lambda: config.lan or config.peers)
+    node.hooks.has_discovery.fill(lambda: discovery.is_on or config.peers)
+    node.hooks.lan_hint.fill(lambda: lan_hint(is_on=discovery.is_on))
     return discovery

@@ -24,7 +24,7 @@ from akshi_mesh.features.fleet.server_config import (
 )
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
-from akshi_mesh.transport.tcp import reached_at
+from akshi_mesh.transport.interfaces import reached_at
 from identity import keys
 from identity.errors import MalformedKey
 from identity.files import make_private_directory, write_private

@@ -111,7 +111,7 @@ class Registrar:
         contact = replace(contact, addresses=at, brokers=brokers or contact.brokers)
         if not (contact.addresses or contact.brokers):
             why = "no other node can reach this one; start it with an address, or give --address"
-            raise Denied(why, hint="akshi-node run --listen 0.0.0.0:4820 --keep")
+            raise Denied(why, hint="akshi-node run --listen :4820 --keep")
         line = FleetLine(contact, secrets.token_bytes(SECRET_BYTES), until_ms // 1_000 + 1)
         if self.enrolment.servers:
             signature = self.accounts.line_signature(line.id, line.until_s)

@@ -35,7 +35,7 @@ from akshi_mesh.http.broker import broker_access
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address
-from akshi_mesh.transport.tcp import reached_at
+from akshi_mesh.transport.interfaces import reached_at
 from identity.keys import Did
 from identity.membership import LIFE_MS, check_tags, is_tag
 from sandbox.pacing.backoff import Backoff

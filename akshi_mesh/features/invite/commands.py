@@ -19,9 +19,15 @@ from akshi_mesh.errors import UsageError
 from akshi_mesh.features.invite import operations
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
 from akshi_mesh.hooks import home_hooks
+from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.errors import ELSEWHERE
+from akshi_mesh.transport.limits import THROUGH
 
 SHORT_DIGITS = 12
 LINE_CHARS_MAX = 4_096  # a longer one is not an invitation
+Lan = Annotated[
+    bool, Option("--lan", help="Turn on [discovery] lan: find peers whose address has changed.")
+]
 
 
 def register(app: click.Group) -> None:
@@ -57,6 +63,7 @@ def invite(
     direct: Annotated[
         bool, Option(help="Leave out the brokers, as a node of an earlier release needs it.")
     ] = False,
+    lan: Lan = False,
 ) -> None:
     """Invite another node with one line, which works once: both nodes trust each other.
 
@@ -78,6 +85,8 @@ def invite(
         spend=spend,
         approves=own_device,
     )
+    if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
+        home_hooks().offer_lan(session, lan)
     session.answer(made, text=made.line)
     if session.as_json:
         return
@@ -97,11 +106,23 @@ def _print_ways(made: operations.NewInvitation) -> None:
         )
     elif made.is_local:
         output.note(
-            "only this machine reaches this node;"
-            " for others, start it with --listen 0.0.0.0:4820 --keep"
+            "only this machine reaches this node; for others, start it with --listen :4820 --keep"
         )
+    elif made.addresses:
+        output.note(f"the other node dials {', '.join(made.addresses)}")
+    if made.is_private and not made.is_local:
+        output.note("the line has only private addresses: it works in this network or its VPN")
+        output.hint(ELSEWHERE)
     if made.through:
         output.note(f"the other node finds this one through {', '.join(made.through)}")
+
+
+def _is_on_lan(text: str) -> bool:
+    """Return True for the address of another machine in a private network."""
+    if text.startswith(THROUGH):
+        return False
+    address = Address.parse(text)
+    return address.is_private and not address.is_local
 
 
 def register_root(app: click.Group) -> None:
@@ -121,6 +142,7 @@ def join(
     direct: Annotated[bool, Option(help="Do not use the brokers that the line names.")] = False,
     accept: Annotated[bool, Option(help="Give the rights that a fleet's line proposes.")] = False,
     start: Annotated[bool, Option(help="In a fleet: then start the node, unless it runs.")] = False,
+    lan: Lan = False,
 ) -> None:
     """Join the node that printed an invitation.
 
@@ -135,6 +157,8 @@ def join(
         output.note("other users of this machine could read the line; better: akshi-node join")
     line = (" ".join(typed) if typed else _pasted()).strip()
     if home_hooks().join_fleet(session, line, name, accept, start):
+        if lan:
+            home_hooks().offer_lan(session, lan)
         return
     if accept or start:
         raise UsageError("--accept and --start are for the line of a fleet; leave them out")
@@ -147,6 +171,9 @@ def join(
         *(f"this node uses the broker {url}; see [mesh] brokers" for url in joined.brokers),
     ]
     session.answer(joined, text=text)
+    is_own = "a2a:*" in joined.may  # the line of an own device has no other mark
+    if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
+        home_hooks().offer_lan(session, lan)
     if not session.as_json:
         _print_next_steps(joined)
 

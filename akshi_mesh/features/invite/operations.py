@@ -42,6 +42,7 @@ class NewInvitation:
     until_ms: int
     is_local: bool  # True if only programs of this machine reach the addresses
     through: tuple[str, ...] = ()  # the brokers or neighbours that the line names
+    is_private: bool = False  # True if no way of the line can be reached from the Internet
 
 
 @dataclass(frozen=True, slots=True)

@@ -282,7 +282,9 @@ class InviteService:
         places = (*at, *(url.address for url in brokers))
         is_local = not neighbours and all(place.is_local for place in places)
         through = tuple(map(str, brokers or neighbours))
-        return NewInvitation(key.hex(), line, tuple(map(str, at)), until_ms, is_local, through)
+        is_private = not neighbours and all(place.is_private for place in places)
+        named = tuple(map(str, at))
+        return NewInvitation(key.hex(), line, named, until_ms, is_local, through, is_private)
 
     def _other_ways(
         self, addresses: Sequence[Address], *, direct: bool
@@ -299,7 +301,7 @@ class InviteService:
             return (), tuple(map(Did, neighbours))
         raise Denied(
             "no other node can reach this one; stop it, and start it with an address",
-            hint="akshi-node run --listen 0.0.0.0:4820 --keep",
+            hint="akshi-node run --listen :4820 --keep",
         )
 
     async def join(self, line: str, *, name: str | None, direct: bool = False) -> Joined:

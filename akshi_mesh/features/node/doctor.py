@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 DISK_FREE_BYTES_MIN = 64 << 20  # 16 MiB stay reserved for stop and revocation, and room to breathe
 # Certificates and expiries are of no use to a clock that stands before this program was made.
 CLOCK_MS_MIN = 1_790_000_000_000
+_TIME_FORMAT = "%Y-%m-%d %H:%M:%S %Z"
 
 
 def doctor(session: Session) -> None:
@@ -44,6 +45,8 @@ def doctor(session: Session) -> None:
     Example: akshi-node doctor
     """
     findings = list(_findings(session))
+    if any(found["what"] == "clock" and not found["ok"] for found in findings):
+        findings = [found for found in findings if found["what"] != "clock" or not found["ok"]]
     report: CheckReport = {"ok": all(found["ok"] for found in findings), "findings": findings}
     print_report(session, report, what="doctor")
 
@@ -197,7 +200,7 @@ def _clock() -> "Finding":
     now_ms = time.time_ns() // 1_000_000
     if now_ms < CLOCK_MS_MIN:
         return _bad("clock", "it shows a time before this program existed", "set the clock")
-    return _passed("clock", time.strftime("%Y-%m-%d %H:%M:%S %Z"))
+    return _passed("clock", time.strftime(_TIME_FORMAT))
 
 
 def _isolation(config: "Config | None") -> "Iterator[Finding]":
@@ -425,7 +428,10 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
     locked_out = network_checks.locked_out(status, config)
     for peer in status["peers"]:
         name = peer["name"] or peer["did"]
-        if peer["state"] == "linked" or not peer["why"]:
+        if peer.get("clock_ahead_ms"):
+            why = f"{time.strftime(_TIME_FORMAT)}, which differs from the clock of {name}"
+            yield _bad("clock", why, "if it is wrong: timedatectl set-ntp true")
+        if not peer["why"]:
             older = older_release(peer)
             state = f"{peer['state']} through {peer['via']}" if peer["via"] else peer["state"]
             yield _passed(f"peer {name}", state + (older and f"; {older}: {peer['upgrade']}"))

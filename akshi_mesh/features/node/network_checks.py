@@ -20,6 +20,12 @@ def port_finding(host: str, port: int) -> "Finding":
     """Return whether a node could listen at this address."""
     from akshi_mesh.transport.address import Address
 
+    if not host:  # both families; a machine need not have IPv6
+        hosts = ("0.0.0.0", "::") if socket.has_dualstack_ipv6() else ("0.0.0.0",)  # noqa: S104
+        for one in hosts:
+            if not (found := port_finding(one, port))["ok"]:
+                return found
+        return {"what": "port", "ok": True, "why": f":{port} is free", "remedy": ""}
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     with socket.socket(family, socket.SOCK_STREAM) as trial:
         # As the node does: an old connection in its last minutes is not in the way.
@@ -51,21 +57,21 @@ def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
 def opening(status: "NodeStatus") -> str:
     """Return the commands that let other machines reach a node."""
     port = status["listen"].rpartition(":")[2] if status["listen"] else "4820"
-    return f"akshi-node stop, then: akshi-node run --detach --listen 0.0.0.0:{port} --keep"
+    return f"akshi-node stop, then: akshi-node run --detach --listen :{port} --keep"
 
 
 def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator[Finding]":
     """Yield the reasons why others cannot reach a running node."""
     from akshi_mesh.config.listener import ListenerConfig
-    from akshi_mesh.transport.address import Address
+    from akshi_mesh.transport.address import parse_listening
 
     if locked_out(status, config):
         why = f"peers must connect to this node, and it {listens(status)}"
         yield {"what": "listen", "ok": False, "why": why, "remedy": opening(status)}
-    hosts = [Address.parse(status["listen"]).host] if status["listen"] else []
+    hosts = [parse_listening(status["listen"]).host] if status["listen"] else []
     sections = config.sections.values() if config else ()
     hosts += [one.bind for one in sections if isinstance(one, ListenerConfig) and one.enabled]
-    for host in filter(is_missing, dict.fromkeys(hosts)):
+    for host in filter(is_missing, dict.fromkeys(filter(None, hosts))):
         why = f"this machine has no address {host}, so nobody reaches the node there"
         remedy = "start the network that has this address, or write another one in runtime.toml"
         yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
@@ -89,6 +95,6 @@ def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
 
 
 def _is_only_here(status: "NodeStatus") -> bool:
-    from akshi_mesh.transport.address import Address
+    from akshi_mesh.transport.address import parse_listening
 
-    return not status["listen"] or Address.parse(status["listen"]).is_local
+    return not status["listen"] or parse_listening(status["listen"]).is_local

@@ -34,6 +34,7 @@ CHANGES_LIVE: Final = frozenset(
     {
         "[mesh] relay",
         "[mesh] brokers",
+        "[discovery] lan",
         "[identity]",
         "[audit]",
         "[approval]",

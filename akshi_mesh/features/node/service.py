@@ -39,7 +39,7 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, restart_by_hand
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.base import LinkInfo, LinkState
-from akshi_mesh.transport.errors import DialFailed, no_address
+from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, NobodyThere, no_address
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
 from akshi_mesh.trusted_nodes import TrustedNodes
@@ -51,6 +51,7 @@ from sandbox.agents.supervisor import Supervisor
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import StorageUnavailable, upgrade_hint
+from sync.peer_clocks import CLOCK_HINT, clocks_differ
 from sync.storage.database import Database
 from sync.support import RELEASE
 from sync.tasks.running import RunningTasks
@@ -80,7 +81,7 @@ class Peers:
         *,
         clock: Callable[[], Moment],
         name_of: Callable[[bytes], str],
-        has_discovery: bool,
+        has_discovery: Callable[[], bool],
     ) -> None:
         self._links = links
         self._addresses = addresses
@@ -119,7 +120,7 @@ class Peers:
         if wanted.address is not None:
             self._addresses.suggest(key, wanted.address, source="operator")
         is_known = self._addresses.addresses(key, trio.current_time())
-        if not is_known and not self._has_discovery and not self._links.has_neighbours:
+        if not is_known and not self._has_discovery() and not self._links.has_neighbours:
             self._links.need(key)
             raise BadRequest(
                 f"no address of {wanted.peer} is known",
@@ -165,6 +166,7 @@ class Peers:
             "release": self._mesh.support.release_of(key),
             "lacks": lacks,
             "upgrade": upgrade_hint(self._name_of(key), RELEASE) if lacks else "",
+            "clock_ahead_ms": self._mesh.clocks.ahead_ms(key),
         }
 
     def _via(self, link: LinkInfo | None) -> str | None:
@@ -185,13 +187,15 @@ class Peers:
         return (trusted.address if trusted else None) or (link.address if link else None)
 
     def _why_down(self, key: bytes, link: LinkInfo | None) -> tuple[str, str]:
-        """Return why there is no link, and what helps; both may be empty."""
+        """Return why there is no link or it does not work, and what helps; both may be empty."""
         is_up = link is not None and link.state == "up"
         is_on_file = self._trust.store.is_on_file(key)
         if not is_up and not (self._trust.is_trusted if is_on_file else self._trust.may_dial)(key):
             return "the trust has expired", ""
         if link is not None and link.last_failure:
-            return link.last_failure, link.hint or ""  # also while up: two nodes use one key
+            return link.last_failure, link.hint or ""  # also while up: a shared key, or stalls
+        if ahead_ms := self._mesh.clocks.ahead_ms(key):
+            return clocks_differ(self._name_of(key), ahead_ms), CLOCK_HINT
         if is_up or self._links.brokers.urls or self._addresses.addresses(key, trio.current_time()):
             return "", ""
         failure = no_address(str(Did(self._mesh.me)))
@@ -463,7 +467,7 @@ def build(
         node.mesh,
         clock=now,
         name_of=node.name_of,
-        has_discovery=node.hooks.has_discovery(),
+        has_discovery=node.hooks.has_discovery,
     )
     service = NodeService(
         node.home,
@@ -488,6 +492,7 @@ def build(
         stopping=stopping,
     )
     node.follow(use)
+    node.links.hint_if_moved.fill(partial(_hint_if_moved, node))
     return service
 
 
@@ -500,6 +505,18 @@ async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> No
     await agents.change(config.agents)
     for use in node.late_followers:
         use(config)
+
+
+def _hint_if_moved(node: NodeContext, peer: bytes, failure: NobodyThere) -> str | None:
+    """Return the ways to a peer at whose address nobody answers any more."""
+    if node.trust.store.get(peer) is None:  # a member: its fleet tells its addresses
+        return failure.hint
+    command = f"akshi-node trust add {node.name_of(peer)} --address HOST:PORT"
+    ways = ["see that the other machine is on, and lets the port in"]
+    ways.append(f"if its address has changed: {command}")
+    if failure.is_private:
+        ways += [node.hooks.lan_hint(), ELSEWHERE]
+    return "; ".join(filter(None, ways))
 
 
 def _warnings(node: NodeContext) -> Iterator[str]:

@@ -188,7 +188,7 @@ def _note_differences(session: Session, config: "Config") -> None:
     note_other_config(session)
     listen = config.mesh.listen
     if listen is not None and listen.is_local and not config.mesh.brokers:
-        output.note(f"only this machine reaches {listen}; for others, add --listen 0.0.0.0:4820")
+        output.note(f"only this machine reaches {listen}; for others, add --listen :4820")
     needed = {source.variable for source in config.secrets if source.variable}
     needed |= {name for agent in config.agents for one in agent.mcp_servers for name in one.env}
     if names := ", ".join(sorted(needed - _variables(config).keys())):

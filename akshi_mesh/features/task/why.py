@@ -28,6 +28,7 @@ from sandbox.rules.remedies import allow_command, trust_command
 from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import UnknownTask
+from sync.peer_clocks import CLOCK_HINT, clocks_differ
 from sync.storage.database import Database
 from sync.tasks.lists import (
     find_offered,
@@ -272,8 +273,22 @@ class Explainer:
             reply = f"akshi-node task reply {view.id.hex()[:8]} TEXT"
             return "it waits for a reply to its question", reply if view.role == "sent" else ""
         waits, remedy = self._waits_for_agent(view)
+        if clocks := self._clocks_differ(view):
+            return self._waits_for_room(view) or clocks, CLOCK_HINT
         why = self._why_of(view) or waits or self._waits_for_room(view) or self._waits_there(view)
         return why, remedy or self._hint(view)
+
+    def _clocks_differ(self, view: TaskView) -> str:
+        """Return what a wrong clock does to a task for another node; empty if none is wrong."""
+        ahead_ms = self.mesh.clocks.ahead_ms(view.peer) if self._is_there(view) else 0
+        if not ahead_ms or (ahead_ms < 0 and view.delivery is not DeliveryStatus.QUEUED):
+            return ""
+        differ = clocks_differ(self.name_of(view.peer), ahead_ms)
+        if ahead_ms < 0:
+            return f"{differ}, so it does not take the task yet"
+        return (
+            f"{differ}, so this node refuses its answers; the task may have run, do not repeat it"
+        )
 
     def _why_of(self, view: TaskView) -> str:
         """Return the reason of a task's bad end; words of a peer are marked as such."""
@@ -339,12 +354,12 @@ class Explainer:
         return " or ".join(names) if asked.quorum == 1 else f"{asked.quorum} of: {', '.join(names)}"
 
     def _waits_there(self, view: TaskView) -> str:
-        """Return why a task for another node has not reached it; empty if it has."""
+        """Return what is wrong with the link to the node of a task; empty if it works."""
         if view.is_ended or view.role != "sent" or view.peer == self.did.public_key:
             return ""
         link = next((link for link in self.links() if link.peer == view.peer), None)
         if link is not None and link.state == "up":
-            return ""
+            return link.last_failure or ""
         if revoked := self._revoked(view.peer):
             return revoked
         if (
@@ -390,9 +405,7 @@ class Explainer:
                 return f"akshi-node task cancel {view.id.hex()[:ID_DIGITS]}"
             return f"akshi-node trust add {Did(view.peer)}"
         link = next((link for link in self.links() if link.peer == view.peer), None)
-        if link is None or link.state == "up":
-            return ""
-        return link.hint or ""
+        return (link.hint or "") if link else ""
 
     # --- why --------------------------------------------------------------------------------------
 
@@ -418,6 +431,7 @@ class Explainer:
         # Others' words are in the reason; whatever they are, a line of the story stays one line.
         story = explain({**facts, "reason": self._why_of(view)}, peer)
         story += [
+            self._clocks_differ(view),
             self._delivery_delay(view),
             self._not_posted(view),
             self._waits_for_agent(view)[0],
@@ -426,7 +440,7 @@ class Explainer:
         command = self.trust.command_for(view.peer) if view.role == "received" else ""
         hint = self.briefly(view)[1] or remedy_here(view, agents=self.agents, command=command)
         if str(facts.get("held_back", "")).startswith(CLOCK_AHEAD):
-            hint = "compare the clocks of both machines: date"
+            hint = CLOCK_HINT
         return {"id": task_id.hex(), "kind": "task", "story": lines, "hint": hint}
 
     def _delivery_delay(self, view: TaskView) -> str:
@@ -440,6 +454,8 @@ class Explainer:
         link = next(links, None)
         if link and not link.last_failure and (link.address or "").startswith(THROUGH):
             return f"the link goes {link.address}"
+        if link and link.state == "up":
+            return link.last_failure or ""
         return (
             f"the last attempt to connect: {link.last_failure}"
             if link and link.last_failure

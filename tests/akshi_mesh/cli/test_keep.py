@@ -93,13 +93,14 @@ def test_start_without_the_last_configuration_says_so(session, tmp_path, capsys)
         ("127.0.0.1:4820", None, True),
         (None, None, True),
         ("0.0.0.0:4820", None, False),
+        (":4820", None, False),
         ("127.0.0.1:4820", "192.0.2.7:4820", False),  # a laptop, which dials
     ],
 )
 def test_doctor_names_a_node_that_its_peers_cannot_dial(listen, address, is_bad):
     peer = {"did": "did:key:z", "state": "down", "why": "no link", "address": address}
     found = list(network_checks.address_findings({"listen": listen, "peers": [peer]}, None))
-    remedy = "akshi-node stop, then: akshi-node run --detach --listen 0.0.0.0:4820 --keep"
+    remedy = "akshi-node stop, then: akshi-node run --detach --listen :4820 --keep"
     assert [one["remedy"] for one in found] == [remedy] * is_bad
 
 

@@ -1,5 +1,6 @@
 """Two nodes that only share a neighbour reach each other through it, and it reads nothing."""
 
+import math
 import random
 from collections import deque
 from collections.abc import Callable
@@ -24,7 +25,9 @@ from akshi_mesh.transport.relay import (
     DATA_BYTES_MAX,
     OPENINGS_BURST,
     OPENINGS_PER_S,
+    POOL_BYTES_MAX,
     WAITING_BYTES_MAX,
+    WIDE_BYTES_MAX,
     Frame,
     Relay,
     RelayKind,
@@ -33,7 +36,8 @@ from akshi_mesh.transport.relay import (
 )
 from akshi_mesh.transport.tcp import CONNECT_S
 from akshi_mesh.transport.wire import ENVELOPE, RELAY, SYNC
-from tests.akshi_mesh.transport.world import Node, at, start_virtual, trusting
+from sandbox.pacing.rate import LoopShare
+from tests.akshi_mesh.transport.world import Line, Node, at, start_virtual, trusting
 
 SECRET = b"nobody between us reads this"
 
@@ -167,6 +171,44 @@ async def test_dead_address_does_not_delay_a_relayed_link(
         nursery.cancel_scope.cancel()
 
 
+@pytest.mark.parametrize(
+    ("is_new", "seconds_max"),
+    [("123", 3.5), ("2", 3.5), ("13", 7), ("1", 15), ("3", 15)],
+    ids=["all", "the neighbour", "both ends", "the sender", "the receiver"],
+)
+async def test_a_far_sender_keeps_its_link_to_a_slow_receiver(
+    autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch, is_new: str, seconds_max: float
+) -> None:
+    """5 MB take 2 s of the receiver's line. Nodes that are not new act as release 0.3 does."""
+    monkeypatch.setattr(
+        "akshi_mesh.transport.links.LoopShare", lambda **_: LoopShare(burst_ms=math.inf)
+    )
+    if "2" not in is_new:
+        monkeypatch.setattr("akshi_mesh.transport.relay.POOL_BYTES_MAX", 0)
+    alice, bob, carol = trusting(1, 2, 3)
+    async with trio.open_nursery() as nursery:
+        await start_virtual(nursery, [alice, bob, carol])
+        alice.transport.line, carol.transport.line = Line(0.12), Line(0.01, 2.5e6)
+        for one in (alice, carol):
+            one.dial(bob)
+        await bob.sink.wait_up(2)
+        await alice.links.reach(carol.pk)
+        await carol.sink.wait_up(2)
+        for pair in ((alice, bob), (bob, carol), (alice, carol)):
+            for one, other in (pair, pair[::-1]):
+                has_it = str(other.number) in is_new or str(one.number) not in is_new
+                one.links.widen(other.pk, has_wide_circuits=has_it)
+        began = trio.current_time()
+        for _ in range(100):
+            while not alice.links.send(carol.pk, SYNC, bytes(50_000)):
+                await alice.sink.heard.wait()
+                assert not alice.sink.downs
+        await carol.sink.wait_until(lambda: len(carol.sink.received) == 100 or carol.sink.downs)
+        assert not carol.sink.downs
+        assert trio.current_time() - began < seconds_max
+        nursery.cancel_scope.cancel()
+
+
 A, B, C = (letter * 32 for letter in (b"a", b"b", b"c"))
 
 
@@ -243,7 +285,7 @@ class AnyTraffic(RuleBasedStateMachine):
         for place, data in self.got.items():
             assert self.sent[place].startswith(data)
         for circuits in self.relay._waiting.values():
-            assert all(len(one.data) <= WAITING_BYTES_MAX for one in circuits.values())
+            assert all(len(one.data) <= WIDE_BYTES_MAX for one in circuits.values())
             assert len(circuits) <= 2 * CIRCUITS_PER_PEER_MAX
         assert len(self.relay._passages) <= 2 * CIRCUITS_PER_PEER_MAX
 
@@ -335,6 +377,41 @@ async def test_relay_queue_of_a_slow_neighbour_is_limited(kind: RelayKind, to: b
     assert len(waiting) <= 2 * CIRCUITS_PER_PEER_MAX
     assert not relay._ends
     assert not relay._passages
+
+
+def fill(relay: Relay, sender: bytes, to: bytes, number: int, size: int) -> bytes:
+    """Open a circuit, send `size` bytes, and return its name."""
+    circuit = number.to_bytes(16)
+    relay.take(sender, Frame(RelayKind.OPEN, circuit, to).dumps())
+    for _ in range(size // DATA_BYTES_MAX):
+        relay.take(sender, Frame(RelayKind.DATA, circuit, bytes(DATA_BYTES_MAX)).dumps())
+    return circuit
+
+
+def test_a_circuit_holds_one_wide_window_and_no_more() -> None:
+    relay = between(lambda *_: False, [])
+    assert (A, fill(relay, A, C, 1, WIDE_BYTES_MAX)) in relay._passages
+    broken = fill(relay, A, C, 2, WIDE_BYTES_MAX + DATA_BYTES_MAX)
+    assert (A, broken) not in relay._passages
+    assert relay._waiting[C][broken].data == b""
+    assert relay._waiting[C][broken].is_over
+    assert relay._waiting[A][broken].is_over
+
+
+@pytest.mark.parametrize("closes", [False, True])
+def test_a_peer_that_reads_nothing_takes_no_room_from_others(closes: bool) -> None:
+    relay = between(lambda *_: False, [])
+    honest = fill(relay, C, A, 99, WIDE_BYTES_MAX)
+    for number in range(20):
+        circuit = fill(relay, A, C, number, WIDE_BYTES_MAX * 3 // 4)
+        if closes:
+            relay.take(A, Frame(RelayKind.CLOSE, circuit).dumps())
+        held = [len(one.data) for waiting in relay._waiting.values() for one in waiting.values()]
+        assert sum(max(0, size - WAITING_BYTES_MAX) for size in held) <= POOL_BYTES_MAX
+    assert (C, honest) in relay._passages
+    relay.lost(A)
+    relay.lost(C)
+    assert not relay._wide
 
 
 async def test_closed_circuit_accepts_no_data() -> None:

@@ -1,6 +1,7 @@
 """Nodes for these tests: a sink that writes down what it hears, stamps in memory, a network
 of memory streams in virtual time."""
 
+import math
 import random
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -125,10 +126,41 @@ class RecordingSink:
         self.heard = trio.Event()
 
 
+@dataclass
+class Line:
+    """A cable with a delay and a speed, which may change; its buffer has no end."""
+
+    trip_s: float
+    bytes_per_s: float = math.inf
+
+    def lay(self, nursery: trio.Nursery) -> tuple[trio.abc.Stream, trio.abc.Stream]:
+        """Return the two ends."""
+        (left, near), (far, right) = memory_stream_pair(), memory_stream_pair()
+        nursery.start_soon(self._carry, near, far)
+        nursery.start_soon(self._carry, far, near)
+        return left, right
+
+    async def _carry(self, source: trio.abc.Stream, sink: trio.abc.Stream) -> None:
+        sent, on_the_way = trio.open_memory_channel[tuple[float, bytes]](math.inf)
+
+        async def arrive() -> None:
+            async for at, data in on_the_way:
+                await trio.sleep_until(at)
+                await sink.send_all(data)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(arrive)
+            free_at = 0.0
+            while data := await source.receive_some(1 << 16):
+                free_at = max(free_at, trio.current_time()) + len(data) / self.bytes_per_s
+                sent.send_nowait((free_at + self.trip_s / 2, bytes(data)))
+
+
 class MemoryTransport:
     """Streams in memory between the nodes of `network`; an address has a node's number as port."""
 
     scheme: ClassVar = "memory"
+    line: Line | None = None  # of the connections that it dials
 
     def __init__(self, network: "dict[int, MemoryTransport]", authenticator: Authenticator) -> None:
         self._network = network
@@ -152,8 +184,8 @@ class MemoryTransport:
         async def connect() -> trio.abc.Stream:
             if address.port not in self._network:
                 raise NoAddressAnswers(f"{address}: connection refused")
-            ours, theirs = memory_stream_pair()
             other = self._network[address.port]
+            ours, theirs = self.line.lay(other._callers) if self.line else memory_stream_pair()
             other._callers.start_soon(other.serve, theirs, "127.0.0.1")
             return ours
 

@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from ipaddress import ip_interface
 from pathlib import Path
 from typing import Any, cast
 
@@ -83,6 +84,12 @@ async def test_an_answer_cannot_send_the_node_to_its_own_machine(host: str) -> N
     assert await find(FixedLan((name, answer | {"hosts": [host, ADDRESS.host]}))) == ADDRESS
 
 
+async def test_the_address_in_an_own_network_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(service, "own_networks", lambda: {ip_interface("192.0.2.9/24")})
+    announced = discovery(PEER)._announcement((Address("10.8.0.2", 4820), ADDRESS))
+    assert await find(FixedLan(announced)) == ADDRESS
+
+
 def test_packets_of_strangers_are_read_outside_the_node() -> None:
     """One packet can keep the library for multicast DNS busy for a second, without a pause."""
     package = Path(akshi_mesh.__file__).parent
@@ -111,7 +118,9 @@ def test_loopback_address_is_not_announced() -> None:
     assert discovery(ME)._here() == (ADDRESS,)
 
 
-async def test_nothing_happens_unless_the_configuration_wants_it() -> None:
+async def test_nothing_happens_unless_the_configuration_wants_it(
+    autojump_clock: trio.testing.MockClock,
+) -> None:
     quiet = DiscoveryService(
         DiscoveryConfig(),
         ME.did,
@@ -120,7 +129,8 @@ async def test_nothing_happens_unless_the_configuration_wants_it() -> None:
         missing=lambda: pytest.fail("asked"),
         suggest=cast(Any, None),
     )
-    with trio.fail_after(60):
+    quiet.link_down(PEER.public_key)
+    with trio.move_on_after(60):
         await quiet.run()
 
 

@@ -98,10 +98,15 @@ def test_a_cancel_that_its_node_has_not_heard_says_so(state: TaskState, capsys) 
     assert ("it is being cancelled" in capsys.readouterr().err) != is_final
 
 
+def mesh_with(views: object) -> SimpleNamespace:
+    clocks = SimpleNamespace(ahead_ms=lambda _: 0)
+    return SimpleNamespace(tasks=SimpleNamespace(views=views), clocks=clocks)
+
+
 def test_the_question_of_a_task_that_is_being_cancelled_wants_no_reply() -> None:
     views = SimpleNamespace(held_back=lambda _: "", question=lambda _: "which?")
     explainer: Any = object.__new__(Explainer)
-    explainer.mesh, explainer.did = SimpleNamespace(tasks=SimpleNamespace(views=views)), ME
+    explainer.mesh, explainer.did = mesh_with(views), ME
     explainer._hint = explainer._waits_there = lambda _: ""
     explainer._waits_for_agent = lambda _: ("", "")
     asking = REFUSED._replace(state=TaskState.INPUT_REQUIRED, reason="", ended_ms=None)
@@ -112,7 +117,7 @@ def test_the_question_of_a_task_that_is_being_cancelled_wants_no_reply() -> None
 def test_a_task_that_waits_for_room_says_so_in_the_words_of_the_peer() -> None:
     views = SimpleNamespace(held_back=lambda _: "its queue is full", question=lambda _: None)
     explainer: Any = object.__new__(Explainer)
-    explainer.mesh, explainer.did = SimpleNamespace(tasks=SimpleNamespace(views=views)), ME
+    explainer.mesh, explainer.did = mesh_with(views), ME
     explainer.name_of, explainer._hint = lambda _: "bob", lambda _: ""
     explainer.state_there = lambda _peer, _agent: ""
     waiting = REFUSED._replace(state=TaskState.SUBMITTED, reason="", ended_ms=None)

@@ -1,0 +1,46 @@
+"""Offer discovery on the local network when an own device is invited, or joins."""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from akshi_mesh.cli.session import Session
+    from akshi_mesh.hooks import HomeHooks
+
+_QUESTION: Final = (
+    "Shall both nodes find each other on the local network if an address changes?"
+    " Everybody on each network that this machine joins then sees the DID of this node"
+)
+
+
+def fill(hooks: HomeHooks) -> None:
+    """Offer the function below."""
+    hooks.offer_lan.fill(_offer_lan)
+
+
+def _offer_lan(session: Session, is_agreed: bool) -> None:
+    """Turn on `[discovery] lan` if the owner has agreed, or does when asked on a terminal."""
+    import click
+
+    from akshi_mesh.cli import output
+    from akshi_mesh.config_change import changing, config_file, reloading
+    from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
+    from akshi_mesh.features.node import operations as node_operations
+
+    config = session.last_config()
+    is_on = config.section(DiscoveryConfig).lan
+    if not (is_on or is_agreed):
+        if not (sys.stdin.isatty() and sys.stdout.isatty()):  # a script is asked nothing
+            output.note(f"an address may change; {lan_hint(is_on=False)}")
+            return
+        if not click.confirm(_QUESTION, err=True):
+            return
+    if not is_on or is_agreed:
+        with changing(config_file(config, session.home)) as edit:
+            edit.set(("discovery", "lan"), True)
+        if session.home.is_held():
+            with reloading():
+                session.call(node_operations.reload)
+    output.note("[discovery] lan is on here; the other machine needs it, too")

@@ -1,0 +1,27 @@
+"""Discovery on the local network is offered, and never turned on without a yes."""
+
+import sys
+
+import click
+import pytest
+
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.discovery.config import DiscoveryConfig
+from akshi_mesh.hooks import home_hooks
+from akshi_mesh.process.home import Home
+from akshi_mesh.program.main import main
+
+
+@pytest.mark.parametrize(
+    ("has_flag", "typed", "is_on"),
+    [(False, None, False), (False, "", False), (False, "y", True), (True, None, True)],
+    ids=["a script", "Enter", "yes", "--lan"],
+)
+def test_only_a_yes_turns_it_on(tmp_path, monkeypatch, has_flag, typed, is_on):
+    assert main(["init", "--home", str(tmp_path / "home")]) == 0
+    session = Session(Home(tmp_path / "home"), None, False, None)
+    for stream in (sys.stdin, sys.stdout):
+        monkeypatch.setattr(stream, "isatty", lambda: typed is not None)
+    monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: typed)
+    home_hooks().offer_lan(session, has_flag)
+    assert session.config().section(DiscoveryConfig).lan == is_on
