@@ -95,6 +95,9 @@ class TrustedNodes(Protocol):
     def has_entry(self, public_key: bytes) -> bool:
         """Return True if the trust file has a valid entry for a node; a grant does not count."""
 
+    def is_own_device(self, public_key: bytes) -> bool:
+        """Return True if a valid entry of the trust file names a node as an own device."""
+
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
         """Return the `trust add` to which further rights for a node are appended."""
 

@@ -48,6 +48,7 @@ class Feature(Enum):
     READINESS = ("readiness", "hear that a member of a pool is unable or failing")
     DEPLOY_ERRORS = ("deploy-errors", "show the errors of a deployed agent")
     STEPS = ("steps", "keep the steps of a coding agent")
+    DEVICES = ("devices", "continue the conversation of another device")
     REASONS = ("reasons", "read the reason of an approval request as fields")
 
     def __init__(self, wire_name: str, ability: str) -> None:

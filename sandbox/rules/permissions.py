@@ -45,6 +45,7 @@ class Permissions:
         spend_per_day: None: no spending is allowed.
         hint: the command that gives more permissions, up to its `--cap`; or empty.
         gone: the reason why the party may allow nothing any more, or None.
+        name: the owner's name for the party, if the party may learn it; or empty.
     """
 
     who: str
@@ -52,6 +53,7 @@ class Permissions:
     spend_per_day: Money | None = None
     hint: str = ""
     gone: str | None = None
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +114,7 @@ def refusal(
             more = _all_missing(one, use, agent) if agent and one.hint else ""
             return FaultCode.NOT_ALLOWED, f"{one.who} {_may_not(one, use)}{_remedy(one, use)}{more}"
         if use.is_payment and one.spend_per_day is None:
-            why = f"no_budget_configured: {one.who} was given no amount a day"
+            why = f"no_budget_configured: {one.name or one.who} was given no amount a day"
             return FaultCode.NOT_ALLOWED, f"{why}{_spend_remedy(one)}"
     return None
 
@@ -177,7 +179,9 @@ def _all_missing(permissions: Permissions, use: Use, agent: "AgentSpec") -> str:
 
 
 def _spend_remedy(permissions: Permissions) -> str:
-    return f"; {permissions.hint} --spend AMOUNT/day" if permissions.hint else ""
+    command = permissions.hint.replace(permissions.who, permissions.name or permissions.who)
+    place = "on the agent's node, run: " if command.startswith("akshi-node ") else ""
+    return f"; {place}{command} --spend AMOUNT/day" if command else ""
 
 
 def _quoted(cap: str) -> str:

@@ -6,7 +6,8 @@
 
 Both nodes of a task keep its rows, each on its `Side`; a node that asks itself has both. A
 conversation is found only by its key, which has its caller in it: knowing a context id gives no
-right. Conversations outlive their tasks, and old ones make room for new ones.
+right, but among the owner's devices (`own_devices.py`). Conversations outlive their tasks, and old
+ones make room for new ones.
 """
 # ruff: noqa: S608 - what is put into the statements is a constant of this file
 
@@ -18,6 +19,7 @@ from typing import Final, NamedTuple
 
 from sync.clock import DAY_MS
 from sync.sql import SqlConnection
+from sync.tasks.device_context import DeviceContext
 
 SCHEMA: Final = (
     """
@@ -71,6 +73,7 @@ CONVERSATION_BYTES_MAX: Final = 512 << 10  # likewise; all of it fits the answer
 ACCOUNT_BYTES_MAX: Final = 32 << 20  # of one peer or client; beyond this, its oldest ones go
 ROW_BYTES: Final = 256  # counted for each message beside its text
 KEPT_MS: Final = 90 * DAY_MS  # after the last message
+OF_DEVICES: Final = "of devices"  # the account of what the owner has begun on other nodes
 _PURGED_AT_ONCE: Final = 16  # conversations; up to 8 MB
 
 
@@ -204,10 +207,12 @@ def account_of_peer(sponsor: bytes) -> str:
 def sent_conversation(peer: bytes, agent: str, context_id: str, client: str | None) -> Conversation:
     """Return the conversation of a program with a token, or of the owner, with an agent."""
     key = _key(Side.SENDER, peer, agent, context_id, [client or ""])
-    return Conversation(key, account_of_client(client), peer, agent, context_id)
+    is_of_device = client is None and DeviceContext.parse(context_id) is not None
+    account = OF_DEVICES if is_of_device else account_of_client(client)
+    return Conversation(key, account, peer, agent, context_id)
 
 
-def received_key(peer: bytes, agent: str, context_id: str, chain: Sequence[str]) -> bytes:
+def received_key(peer: bytes, agent: str, context_id: str, chain: Sequence[str] = ()) -> bytes:
     """Return the key of the conversation of an agent here with the caller at the end of `chain`."""
     return _key(Side.RECEIVER, peer, agent, context_id, chain)
 

@@ -134,6 +134,11 @@ def as_given(message: str) -> str:
     return compact(fields)
 
 
+def in_context(message: str, context_id: str) -> str:
+    """Return a checked Message with another context id."""
+    return compact(json.loads(message) | {"contextId": context_id})
+
+
 def given_history(message: str) -> list[str] | None:
     """Return the valid Messages that a checked Message carries as its history, or None."""
     ours = json.loads(message).get("metadata", {}).get(OURS) if f'"{OURS}"' in message else None

@@ -227,6 +227,7 @@ class StartAttempt(NamedTuple):
     expires_ms: int
     scope: Scope | None = None
     received_ms: int = 0
+    begun_by: bytes | None = None  # the node whose conversation it continues, if that is another
 
 
 @dataclass(frozen=True, slots=True)

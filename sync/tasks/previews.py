@@ -40,6 +40,11 @@ class _Texts:
         self._texts: dict[bytes, _Text] = {}  # the least recently written first
         self._characters = 0
 
+    def text(self, task_id: bytes, *, after: int) -> str:
+        """Return the text of a task behind its first `after` characters."""
+        known = self._texts.get(task_id)
+        return "" if known is None else known.text[after:]
+
     def _append(self, task_id: bytes, peer: bytes, offset: int, text: str) -> bool:
         """Take the part of `text` that follows the text of the task; return True if it has one."""
         known = self._texts.get(task_id) or _Text(peer)
@@ -73,11 +78,6 @@ class IncomingPreviews(_Texts):
     def forget(self, task_id: bytes) -> None:
         """Drop the text of a task that begins anew on another node."""
         self._drop(task_id)
-
-    def text(self, task_id: bytes, *, after: int) -> str:
-        """Return the text of a task behind its first `after` characters."""
-        known = self._texts.get(task_id)
-        return "" if known is None else known.text[after:]
 
 
 class OutgoingPreviews(_Texts):

@@ -32,6 +32,7 @@ from sync.tasks.events import Changed, Effect, TaskLimits, TaskPolicy
 from sync.tasks.label_bits import LabelBits, bits_in, without_bits
 from sync.tasks.messages import BODY_BYTES_MAX, Disposition, JsonBody
 from sync.tasks.outbox import Outbox
+from sync.tasks.own_devices import OwnDevices
 from sync.tasks.progress import ProgressUpdate
 from sync.tasks.rows import Outgoing, ReceivedTask, SentTask
 from sync.tasks.store import TaskStore
@@ -103,6 +104,34 @@ class _Half:
                 self._outbox.drop(task.peer, question.outbox)
                 self._table.unset_outbox(task.id, question.outbox)
 
+    def _prepare_reply(
+        self, task: SentTask | ReceivedTask, order: NewReply, *, is_open: bool
+    ) -> tuple[str, StoredQuestion | None]:
+        """Return the Message of a reply, and its question; None for a repeat of the reply."""
+        message = dialogue.message_within(
+            task.id,
+            task.context_id,
+            role=dialogue.USER,
+            message_id=order.message_id,
+            parts=order.parts,
+            metadata=order.metadata,
+        )
+        dialogue.check_within(message, task.id, dialogue.USER)
+        if (same := self._table.by_reply_id(task.id, order.message_id)) is not None:
+            if same.reply == message:
+                return message, None
+            why = f"message id {order.message_id!r} belongs to another reply"
+            raise SubmitRefused(why, hint="give each new message an id of its own")
+        short = task.id.hex()[:8]
+        question, hint = self._table.open(task.id), f"akshi-node task get {short}"
+        if not is_open:
+            raise SubmitRefused(f"task {short} has ended and takes no reply", hint=hint)
+        if question is None:
+            raise SubmitRefused(f"task {short} waits for no reply", hint=hint)
+        if order.question_id not in {None, question.id}:
+            raise SubmitRefused(f"task {short} asks another question by now", hint=hint)
+        return message, question
+
     def _acknowledge(self, envelope: Envelope, disposition: Disposition, now: Moment) -> None:
         self._outbox.receipts.note(envelope.author, envelope.id, disposition, now.mono_s)
 
@@ -111,9 +140,15 @@ class Asking(_Half):
     """The half of the node that runs the task. Call its methods in a transaction."""
 
     def __init__(
-        self, store: TaskStore, outbox: Outbox, limits: TaskLimits, policy: TaskPolicy
+        self,
+        store: TaskStore,
+        outbox: Outbox,
+        limits: TaskLimits,
+        policy: TaskPolicy,
+        devices: OwnDevices,
     ) -> None:
         super().__init__(store, store.asked, outbox, limits)
+        self._devices = devices
         self._policy = policy
         self._readers: set[bytes] = set()  # unfinished tasks whose agent has read their history
 
@@ -146,8 +181,9 @@ class Asking(_Half):
         dialogue.check_within(message, task_id, dialogue.AGENT)
         self._withdraw(task)
         self._table.drop_from(task_id, number)
-        question = StoredQuestion(number, id_, call, None, message, None)
-        return [*self._put(task, question, now), Changed(task_id)]
+        effects = self._put(task, StoredQuestion(number, id_, call, None, message, None), now)
+        self._devices.keep(task, "question", message, now)
+        return [*effects, Changed(task_id)]
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
         """Forget the open question, and tell the sender once. See `TaskEngine.withdraw`."""
@@ -157,10 +193,24 @@ class Asking(_Half):
         self._withdraw(task)
         self._table.drop_from(task_id, question.number)
         self._store.parked.wake(reply_key(task_id))
-        update = dialogue.withdrawal(task_id, task.context_id, question.id, now.wall_ms)
+        return [*self._tell_withdrawn(task, question, now), Changed(task_id)]
+
+    def _tell_withdrawn(
+        self, task: ReceivedTask, question: StoredQuestion, now: Moment
+    ) -> list[Effect]:
+        update = dialogue.withdrawal(task.id, task.context_id, question.id, now.wall_ms)
         body = JsonBody(update).encode()
-        told = self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task_id)
-        return [*told, Changed(task_id)]
+        return self._outbox.send_once(Kind.PROGRESS, body, peer=task.peer, now=now, about=task.id)
+
+    def reply_here(self, task: ReceivedTask, order: NewReply, now: Moment) -> list[Effect]:
+        """Store this node's reply to a task of an own device. Raises as `TaskEngine.reply`."""
+        message, question = self._prepare_reply(task, order, is_open=task.finished_ms is None)
+        if question is None:
+            return []
+        if len(ReplyBody(question.id, message).encode()) > BODY_BYTES_MAX:
+            raise SubmitRefused(f"the reply has more than {BODY_BYTES_MAX} bytes")
+        told = self._tell_withdrawn(task, question, now)
+        return [*told, *self._take_reply(task, question, message, now)]
 
     def reply_arrived(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Store the first reply to a question."""
@@ -178,10 +228,16 @@ class Asking(_Half):
         self._acknowledge(envelope, Disposition.DONE, now)
         if question.reply is not None:
             return []
+        return self._take_reply(task, question, body.message, now)
+
+    def _take_reply(
+        self, task: ReceivedTask, question: StoredQuestion, message: str, now: Moment
+    ) -> list[Effect]:
         self._withdraw(task)
-        self._table.put(task_id, question._replace(outbox=None, reply=body.message))
-        self._store.parked.wake(reply_key(task_id))
-        return [Changed(task_id)]
+        self._table.put(task.id, question._replace(outbox=None, reply=message))
+        self._devices.keep(task, "reply", message, now)
+        self._store.parked.wake(reply_key(task.id))
+        return [Changed(task.id)]
 
     def ask_again(self, task: ReceivedTask, now: Moment) -> list[Effect]:
         """Offer the open question if it was acknowledged: the sender may have lost it."""
@@ -225,11 +281,13 @@ class Asking(_Half):
             self._table.drop_from(task.id, 0)
         is_single = task.context_id is None and not questions and task.id not in self._readers
         self._readers.discard(task.id)
-        answer = dialogue.as_answer(result, task.id, task.context_id)
+        name = task.context.name
+        answer = dialogue.as_answer(result, task.id, name)
         if answer is None:
             return
+        self._devices.keep(task, "answer", answer, now)
         message, _ = messages.split_traceparent(task.message)
-        said = [("task", dialogue.as_opening(message, task.id, task.context_id))]
+        said = [("task", dialogue.as_opening(message, task.id, name))]
         for question in questions:
             if question.reply is not None:
                 said.append(("question", without_bits(question.message)))
@@ -242,10 +300,9 @@ class Asking(_Half):
         self._store.conversations.add(conversation, kept)
 
     def _conversation(self, task: ReceivedTask) -> Conversation:
-        context_id = task.context_id or task.id.hex()
-        key = task.conversation_key
-        account = account_of_peer(self._policy.sponsor_of(task.peer))
-        return Conversation(key, account, task.peer, task.agent, context_id, task.title)
+        node, name = task.context
+        account = account_of_peer(self._policy.sponsor_of(node))
+        return Conversation(task.conversation_key, account, node, task.agent, name, task.title)
 
 
 class Replying(_Half):
@@ -289,21 +346,9 @@ class Replying(_Half):
         task = self._store.sent.get(order.task_id)
         if task is None:
             raise UnknownTask(order.task_id)
-        message = dialogue.message_within(
-            task.id,
-            task.context_id,
-            role=dialogue.USER,
-            message_id=order.message_id,
-            parts=order.parts,
-            metadata=order.metadata,
-        )
-        dialogue.check_within(message, task.id, dialogue.USER)
-        if (same := self._table.by_reply_id(task.id, order.message_id)) is not None:
-            if same.reply == message:
-                return []
-            why = f"message id {order.message_id!r} belongs to another reply"
-            raise SubmitRefused(why, hint="give each new message an id of its own")
-        question = self._question_for(task, order)
+        message, question = self._prepare_reply(task, order, is_open=task.ended_ms is None)
+        if question is None:
+            return []
         effects = self._put(task, question._replace(reply=message), now)
         step = ProgressUpdate(task.progress_count + 2, task.updated_ms, "")
         self._store.recent_progress.add(task.id, step)
@@ -311,17 +356,6 @@ class Replying(_Half):
         self._store.sent.set_progress(task.id, update, task.progress_ms)
         self.keep(task, "reply", message, now)
         return [*effects, Changed(task.id)]
-
-    def _question_for(self, task: SentTask, order: NewReply) -> StoredQuestion:
-        short = task.id.hex()[:8]
-        question, hint = self._table.open(task.id), f"akshi-node task get {short}"
-        if task.ended_ms is not None:
-            raise SubmitRefused(f"task {short} has ended and takes no reply", hint=hint)
-        if question is None:
-            raise SubmitRefused(f"task {short} waits for no reply", hint=hint)
-        if order.question_id not in {None, question.id}:
-            raise SubmitRefused(f"task {short} asks another question by now", hint=hint)
-        return question
 
     def date_again(self, outgoing: Outgoing, now: Moment) -> list[Effect]:
         """Replace a reply from a time when our clock was ahead."""

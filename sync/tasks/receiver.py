@@ -16,7 +16,7 @@ from sync.clock import Moment
 from sync.errors import MalformedTask
 from sync.hook import Hook
 from sync.tasks import messages
-from sync.tasks.dialogue import as_given
+from sync.tasks.dialogue import as_given, in_context
 from sync.tasks.events import (
     SHARE_OF_AGENTS,
     CancelAttempt,
@@ -43,6 +43,7 @@ from sync.tasks.messages import (
     load_task,
 )
 from sync.tasks.outbox import Outbox, TaskClock
+from sync.tasks.own_devices import OwnDevices
 from sync.tasks.previews import OutgoingPreviews
 from sync.tasks.questions import Asking
 from sync.tasks.rows import Outgoing, Queue, ReceivedTask, write_provenance
@@ -86,7 +87,8 @@ class TaskReceiver:
         self._outbox = outbox
         self._clock = clock
         self._limits = limits
-        self.asking = Asking(store, outbox, limits, policy)
+        self.devices = OwnDevices(store.conversations, me=me)
+        self.asking = Asking(store, outbox, limits, policy, self.devices)
         self.previews = OutgoingPreviews(outbox)
         # Results up to this size always stay: all rows of a peer together fit its room.
         self._short_bytes = limits.kept_bytes_max // limits.received_rows_max
@@ -165,7 +167,8 @@ class TaskReceiver:
         same = self._store.received.by_message_id(envelope.author, agent, offer.body.message_id)
         if same is not None:
             return self._answer_same_message(same, offer, now)
-        reason = self._policy.may_task(envelope.author, agent)
+        row = offer.row(now)
+        reason = self._why_not_allowed(row)
         if reason is None and offer.body.placement is not None and offer.body.placement.may_move:
             reason = self.why_not_free(agent)
         if reason is not None:
@@ -175,7 +178,8 @@ class TaskReceiver:
         if not self._has_room(envelope.author, agent, is_of_agents=is_of_agents):
             self._acknowledge(envelope, Disposition.BUSY, "its queue is full", now)
             return []
-        self._add(offer.row(now))
+        self._add(row)
+        self.devices.keep_opening(row, now)
         self._acknowledge(envelope, Disposition.ACCEPTED, "", now)
         return self._fill_slots(agent, now)
 
@@ -217,6 +221,10 @@ class TaskReceiver:
             raise MalformedTask("a cancel from a node that did not send the task")
         self._acknowledge(envelope, Disposition.DONE, "", now)
         return self._stop(task, "cancelled by its sender", now)
+
+    def cancel_here(self, task: ReceivedTask, now: Moment) -> list[Effect]:
+        """Cancel a task of an own device at the request of this node's owner."""
+        return self._stop(task, "cancelled on its agent's node", now)
 
     def acknowledged(self, result: Outgoing) -> None:
         """Handle the peer's answer to a result."""
@@ -372,7 +380,7 @@ class TaskReceiver:
         effects: list[Effect] = []
         may_renew = self._policy.may_renew(peer)
         for task in self._listed(self._store.received.unfinished_of(peer)):
-            reason = self._policy.may_task(peer, task.agent)
+            reason = self._why_not_allowed(task)
             if reason is not None and (task.id in self._running or not may_renew):
                 effects += self._stop(task, f"not allowed any more: {reason}", now)
         for agent in sorted(self._await_renewal.pop(peer, ())):
@@ -455,6 +463,10 @@ class TaskReceiver:
             return Disposition.EXPIRED, "expired before it arrived"
         why = self._lacks_room(envelope.author, share=SHARE_OF_AGENTS if is_of_agents else 1.0)
         return (Disposition.BUSY, why) if why else None
+
+    def _why_not_allowed(self, task: ReceivedTask) -> str | None:
+        reason = self._policy.may_task(task.peer, task.agent)
+        return reason or self.devices.refusal(task.peer, task.named_context)
 
     def _lacks_room(self, peer: bytes, *, share: float) -> str:
         """Return why the peer has used up this share of its room, or an empty text."""
@@ -630,7 +642,7 @@ class TaskReceiver:
         if row.expires_ms <= self._clock.ms(now):
             self._maybe_expired.add(row.agent)
             return []
-        reason = self._policy.may_task(row.peer, row.agent)
+        reason = self._why_not_allowed(row)
         if reason is not None and self._policy.may_renew(row.peer):
             self._await_renewal.setdefault(row.peer, set()).add(row.agent)
             return []
@@ -638,16 +650,18 @@ class TaskReceiver:
         if reason is not None:
             return self._finish_idle(row, Cancelled(f"not allowed any more: {reason}"), now)
         self._running[row.id] = (row.agent, self._store.commits)
+        message, named = as_given(row.message), row.named_context
         return [
             StartAttempt(
                 row.id,
                 row.agent,
                 row.peer,
                 row.chain,
-                as_given(row.message),
+                message if named is None else in_context(message, named.name),
                 row.expires_ms,
                 row.scope,
                 row.created_ms,
+                None if named is None else named.device,
             ),
             Changed(row.id),
         ]

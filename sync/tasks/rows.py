@@ -10,6 +10,7 @@ from typing import Any, Generic, NamedTuple, Self, TypeVar, get_type_hints
 from identity.envelope import Kind
 from identity.trust import CapRight, DailySpend, Scope
 from sync.tasks.conversations import received_key
+from sync.tasks.device_context import DeviceContext
 from sync.tasks.messages import state_of
 from sync.tasks.states import DeliveryStatus, SenderPhase, TaskState
 
@@ -111,9 +112,21 @@ class ReceivedTask(NamedTuple):
         return _read_provenance(self.provenance)[0]
 
     @property
+    def named_context(self) -> DeviceContext | None:
+        """The conversation of another node that the task names; only a person's task can."""
+        named = DeviceContext.parse(self.context_id)
+        return None if named is None or self.chain else named
+
+    @property
+    def context(self) -> DeviceContext:
+        """The node that began the conversation, and its name; a task without one begins its own."""
+        return self.named_context or DeviceContext(self.peer, self.context_id or self.id.hex())
+
+    @property
     def conversation_key(self) -> bytes:
-        """The key of the task's conversation; a task without a context id begins its own."""
-        return received_key(self.peer, self.agent, self.context_id or self.id.hex(), self.chain)
+        """The key of the task's conversation."""
+        node, name = self.context
+        return received_key(node, self.agent, name, self.chain)
 
     @property
     def scope(self) -> Scope | None:

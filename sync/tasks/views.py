@@ -18,7 +18,7 @@ from sync.tasks.progress import ProgressUpdate
 from sync.tasks.receiver import TaskReceiver
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.states import DeliveryStatus, TaskState
-from sync.tasks.store import TaskStore
+from sync.tasks.store import ERASED, TaskStore
 
 Role = Literal["sent", "received"]
 Fact = str | int | bool | None
@@ -129,6 +129,29 @@ class TaskViews:
             return self._view_received(received)
         raise UnknownTask(task_id)
 
+    def of_own_device(self, task_id: bytes) -> ReceivedTask | None:
+        """Return the task with this id if the person at an own device has sent it here.
+
+        A finished task has lost its chain, so it counts if that person's conversation has it.
+        """
+        task, devices = self._store.received.get(task_id), self._receiver.devices
+        if task is None or task.finished_ms is None:
+            return task if task is not None and devices.is_owners(task) else None
+        keys = devices.copy_of(task.agent, task.context).key, task.conversation_key
+        is_kept = any(self.conversations.has_task(key, task_id) for key in keys)
+        return task if is_kept and devices.is_other(task.peer) else None
+
+    def continued_by(self, task_id: bytes) -> tuple[bytes, str, str] | None:
+        """Return the node, agent and context id with which the owner continues an own task."""
+        if (sent := self._store.sent.get(task_id)) is not None:
+            is_own = sent.client is None and sent.origin_task is None and sent.reason != ERASED
+            context_id = sent.context_id or task_id.hex()
+            return (sent.pool or sent.peer, sent.agent, context_id) if is_own else None
+        if (task := self.of_own_device(task_id)) is None:
+            return None
+        copy = self._receiver.devices.copy_of(task.agent, task.context)
+        return copy.peer, copy.agent, copy.context_id
+
     def held_back(self, view: TaskView) -> str:
         """Return why the peer does not take a queued task now, in its words; or an empty text."""
         reason = self._outbox.delivery.reason(view.peer, self._envelope_of(view))
@@ -178,9 +201,10 @@ class TaskViews:
         """Return the latest earlier task of the same conversation with `text` in a message."""
         return self._receiver.asking.earlier_task_with(task_id, text)
 
-    def preview(self, task_id: bytes, *, after: int) -> str:
-        """Return what the agent of a sent task has written, behind `after` characters."""
-        return self._previews.text(task_id, after=after)
+    def preview(self, task_id: bytes, *, after: int, role: Role = "sent") -> str:
+        """Return what the agent of a task has written, behind `after` characters."""
+        previews = self._previews if role == "sent" else self._receiver.previews
+        return previews.text(task_id, after=after)
 
     def sender_of(self, task_id: bytes) -> tuple[bytes, tuple[str, ...]]:
         """Return the peer and the chain of an unfinished task that this node has received."""

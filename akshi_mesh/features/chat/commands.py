@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import click
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.conversations import Device, node_names, require_name
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
@@ -36,6 +37,7 @@ def chat(
     conversation: Annotated[
         str | None, Option(metavar="NAME", help="Begin or continue the conversation of this name.")
     ] = None,
+    device: Device = None,
     file: Annotated[
         list[Path] | None,
         Option(metavar="PATH", help="Send this file with the first message; repeatable."),
@@ -55,6 +57,10 @@ def chat(
 
     if resume and conversation is not None:
         raise UsageError("give either --continue or --conversation")
+    if device is not None:
+        from akshi_mesh.features.task import operations as tasks
+
+        conversation = session.call(tasks.context_of, device, require_name(conversation))
     keyboard = None
     if sys.stdin.isatty() and (sys.stdout.isatty() or sys.stderr.isatty()):
         from akshi_mesh.features.chat.keyboard import Keyboard
@@ -101,7 +107,6 @@ def acp(
 
 def _latest(session: Session, target: str) -> tuple[str, str | None]:
     """Return the agent and the name of the latest conversation, or of that with `target`."""
-    from akshi_mesh.features.node import operations as node_operations
     from akshi_mesh.features.task import operations as tasks
 
     found = session.call(tasks.conversations, target or None, limit=1)
@@ -109,10 +114,8 @@ def _latest(session: Session, target: str) -> tuple[str, str | None]:
         return target, found[0]["context_id"] if found else None
     if not found:
         raise UsageError("there is no earlier conversation", hint="akshi-node chat")
-    status = session.call(node_operations.status)
-    names = {peer["did"]: peer["name"] for peer in status["peers"]} | {status["did"]: "self"}
     did, _, agent = found[0]["target"].partition("/")
-    return f"{names.get(did) or did}/{agent}", found[0]["context_id"]
+    return f"{node_names(session)(did)}/{agent}", found[0]["context_id"]
 
 
 def _complete(session: Session, target: str, keyboard: "Keyboard | None") -> str:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_file
+from akshi_mesh.cli.conversations import node_names, options_for, shown_name
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.diff import is_patch, read_diff
@@ -21,7 +22,7 @@ from akshi_mesh.errors import BadNews, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
+from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
 from identity.blobs import kind_of
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ if TYPE_CHECKING:
 
 COMMANDS: Final = {
     "/new": ("", "begin a new conversation"),
-    "/list": ("", "list your conversations with this agent"),
+    "/list": ("", "list your conversations with this agent, also those of own devices"),
     "/resume": ("NUMBER", "go on with one of them; its name works, too"),
     "/file": ("PATH", "send this file with the next message; without a path, send none"),
     "/save": ("[DIR]", "save the files of the last answer that had some"),
@@ -88,7 +89,7 @@ class TerminalChat:
         if self._turn is not None:
             output.note(f"task {self._turn.task['id'][:8]} goes on")
         if self._name:
-            named = shlex.join((self._target, "--conversation", self._name))
+            named = shlex.join((self._target, *options_for(self._session, self._name)))
             output.hint(f"to go on: akshi-node chat {named}")
 
     def _run_piped(self, name: str | None) -> None:
@@ -240,14 +241,18 @@ class TerminalChat:
 
     # --- earlier conversations --------------------------------------------------------------------
 
+    def _listed(self) -> list[ConversationInfo]:
+        listing = tasks.conversations
+        return self._session.call(listing, self._target, limit=LISTED_MAX, of_devices=True)
+
     def _list(self) -> None:
-        found = self._session.call(tasks.conversations, self._target, limit=LISTED_MAX)
+        found, names = self._listed(), node_names(self._session)
         numbers = {one["context_id"]: str(number) for number, one in enumerate(found, start=1)}
         self._session.rows(
             found,
             lambda one: (
                 numbers[one["context_id"]],
-                one["context_id"],
+                shown_name(one, names),
                 output.when(one["updated_ms"]),
                 one["title"][:60],
             ),
@@ -255,9 +260,12 @@ class TerminalChat:
         )
 
     def _resume(self, argument: str) -> None:
-        found = self._session.call(tasks.conversations, self._target, limit=LISTED_MAX)
+        found = self._listed()
         by_number = {str(number): one["context_id"] for number, one in enumerate(found, start=1)}
         name = by_number.get(argument, argument)
+        others = [one["context_id"] for one in found if one.get("name") == name]
+        if len(others) == 1 and not self._turns(name):  # this node's own name comes first
+            (name,) = others
         if not self._turns(name):
             raise UsageError("type /resume and a number or a name that /list shows")
         self._open(name)

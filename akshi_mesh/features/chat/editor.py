@@ -112,7 +112,7 @@ class EditorAgent:
         cursor = str(params.get("cursor") or "")
         before_ms = int(cursor) if cursor.isdecimal() and len(cursor) < 18 else None
         found = self._session.call(
-            tasks.conversations, self._target, before_ms=before_ms, limit=PAGE
+            tasks.conversations, self._target, before_ms=before_ms, limit=PAGE, of_devices=True
         )
         sessions = [
             {

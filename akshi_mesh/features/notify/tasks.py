@@ -85,11 +85,11 @@ class TaskEventPoller:
 
     def _path(self, view: TaskView) -> str:
         """Return the page of the task's conversation, where one can reply; else its own page."""
-        target, name = view.pool or view.peer, view.context_id
-        key = sent_conversation(target, view.agent, name, None).key
-        is_kept = view.role == "sent" and self.views.conversations.get(key) is not None
-        if not is_kept or len(name) > CONTEXT_CHARS_MAX:
+        found = self.views.continued_by(view.id)
+        kept = found and self.views.conversations.get(sent_conversation(*found, None).key)
+        if not kept or len(kept.context_id) > CONTEXT_CHARS_MAX:
             return f"/tasks/{view.id.hex()}"
+        target, name = kept.peer, kept.context_id
         node = self.name_of(target) if view.pool or target == self.me else Did(target)
         return f"/chat/{node}/{view.agent}?c={quote(name, '')}"
 

@@ -11,6 +11,7 @@ import click
 from akshi_mesh.api.errors import Denied, NotKnown
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_text, span_s
+from akshi_mesh.cli.conversations import Device, require_name, shown_name
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
@@ -111,6 +112,7 @@ def send(
     conversation: Annotated[
         str | None, Option(metavar="NAME", help="Begin or continue the conversation of this name.")
     ] = None,
+    device: Device = None,
     metadata: Annotated[
         str | None, Option(metavar="JSON", help="An object that the agent gets beside the text.")
     ] = None,
@@ -137,7 +139,7 @@ def send(
         message_id=message_id,
         expires_s=None if expires is None else expires_s,
         scope=scope or None,
-        context_id=conversation,
+        context_id=conversation if device is None else _context_id(session, conversation, device),
         **more,
         wait_s=min(wait_s, FIRST_POLL_S) if wait else 0.0,
     )
@@ -179,17 +181,19 @@ def conversations(
     session: Session,
     *,
     limit: Annotated[int, Option(min=1, max=100, help="Maximum number of conversations.")] = 20,
+    of_devices: Annotated[bool, Option("--all", help="Also those of your own devices.")] = False,
 ) -> None:
     """List your conversations with agents, the latest first.
 
     Example: akshi-node task conversations
     """
-    found, names = session.call(operations.conversations, limit=limit), _names(session)
+    found = session.call(operations.conversations, limit=limit, of_devices=of_devices)
+    names = _names(session)
 
     def row(one: operations.ConversationInfo) -> tuple[str, ...]:
         did, _, agent = one["target"].partition("/")
         when = output.when(one["updated_ms"])
-        return one["context_id"], when, f"{names(did)}/{agent}", one["title"][:60]
+        return shown_name(one, names), when, f"{names(did)}/{agent}", one["title"][:60]
 
     session.rows(found, row, empty="no conversations")
 
@@ -198,12 +202,14 @@ def turns(
     session: Session,
     target: Target,
     conversation: Annotated[str, Argument("NAME", help="Name of the conversation.")],
+    *,
+    device: Device = None,
 ) -> None:
     """Show the messages of one of your conversations.
 
     Example: akshi-node task turns self/reader trip
     """
-    found = session.call(operations.turns, target, conversation)
+    found = session.call(operations.turns, target, _context_id(session, conversation, device))
     if session.as_json:
         output.print_json_lines(found)
         return
@@ -223,6 +229,7 @@ def forget(
     target: Target,
     *,
     conversation: Annotated[str, Option(metavar="NAME", help="Name of the conversation.")],
+    device: Device = None,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
     """Delete one of your conversations, on both nodes.
@@ -232,18 +239,27 @@ def forget(
 
     Example: akshi-node task forget self/reader --conversation trip --yes
     """
+    context_id = _context_id(session, conversation, device)
     if not yes:
-        session.call(operations.conversation, target, conversation)  # raises if there is none
+        session.call(operations.conversation, target, context_id)  # raises if there is none
         question = f"delete the conversation {conversation!r} with {target} for good?"
         if not (sys.stdin.isatty() and click.confirm(question, err=True)):
             agent, name = shlex.quote(target), shlex.quote(conversation)
+            name += "" if device is None else f" --device {shlex.quote(device)}"
             hint = f"akshi-node task forget {agent} --conversation {name} --yes"
             raise Refused("nothing was deleted", hint=hint)
-    done = session.call(operations.forget, target, conversation)
+    done = session.call(operations.forget, target, context_id)
     where = "on both nodes" if done.is_done and not target.startswith("self/") else "on this node"
     session.answer(done, text=f"{conversation}: deleted {where}, with its texts and files")
     for line in filter(None, () if session.as_json else (done.why, done.kept)):
         output.note(line)
+
+
+def _context_id(session: Session, name: str | None, device: str | None) -> str:
+    """Return the context id of the conversation `name`, which `device` or this node has begun."""
+    if device is None:
+        return name or ""
+    return session.call(operations.context_of, device, require_name(name))
 
 
 def _incomplete(session: Session, target: str) -> UsageError:

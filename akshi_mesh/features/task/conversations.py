@@ -1,28 +1,37 @@
-"""Search, rename and delete the owner's conversations."""
+"""Name, list, search, rename and delete the owner's conversations, also those of own devices."""
 
 import json
+import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.features.task.forgetting import ForgetService
 from akshi_mesh.features.task.listing import PAGE_MAX
 from akshi_mesh.features.task.operations import ConversationInfo, Forgotten
+from identity.keys import Did
+from sync.errors import StorageUnavailable
 from sync.support import RELEASE, Feature
 from sync.tasks.conversations import (
     MESSAGES_MAX,
+    OF_DEVICES,
     Conversation,
     account_of_client,
+    account_of_peer,
     sent_conversation,
 )
+from sync.tasks.device_context import DeviceContext
 from sync.tasks.lists import MS_MAX
-from sync.tasks.pools import key_of, node_of
+from sync.tasks.messages import NAME_CHARACTERS_MAX
+from sync.tasks.pools import key_of, node_of, tag_of
 
 TITLE_CHARS_MAX: Final = 120
 ANSWER_S: Final = 3.0  # for the other node to delete its copy, while somebody waits
+_TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # names the conversation of a task without a name
 AUDIT_KEEPS: Final = (
     "the audit log keeps who asked when, each address, path and tool that the agent used,"
     " the answers to its requests, and hashes of the messages"
@@ -30,12 +39,15 @@ AUDIT_KEEPS: Final = (
 
 
 def info_of(one: Conversation) -> ConversationInfo:
-    return {
+    info: ConversationInfo = {
         "context_id": one.context_id,
         "target": f"{node_of(one.peer)}/{one.agent}",
         "title": one.title,
         "updated_ms": one.updated_ms,
     }
+    if one.account == OF_DEVICES and (context := DeviceContext.parse(one.context_id)):
+        info["device"], info["name"] = str(Did(context.device)), context.name
+    return info
 
 
 @dataclass(eq=False, repr=False)
@@ -53,11 +65,80 @@ class OwnConversations:
 
     def __post_init__(self) -> None:
         self._table = self.forgetting.eraser.store.conversations
+        self._me = self.forgetting.eraser.me
+        self._devices = self.forgetting.mesh.tasks.receiver.devices
+        self._copied: set[bytes] = set()  # the devices that `copy_earlier` has seen in this run
 
-    async def search(self, text: str, *, limit: int) -> list[ConversationInfo]:
-        words, found, before_ms = text.casefold().split(), list[ConversationInfo](), MS_MAX
-        account, limit = account_of_client(None), max(1, min(limit, PAGE_MAX))
+    async def copy_earlier(self) -> None:
+        """Give the owner a copy of what nodes have said here before they were own devices.
+
+        That also covers releases without such copies. The agent's history has no failed tasks.
+        """
+        devices = self.forgetting.eraser.devices()
+        self._copied.intersection_update(devices)
+        with suppress(StorageUnavailable):  # then the next list tries again
+            for device in set(devices) - self._copied:
+                await self._copy_all_of(device)
+                self._copied.add(device)
+
+    async def _copy_all_of(self, device: bytes) -> None:
+        account, before_ms = account_of_peer(device), MS_MAX
         while page := self._table.of_account(account, None, before_ms=before_ms, limit=PAGE_MAX):
+            before_ms = page[-1].updated_ms
+            for one in page:
+                context = DeviceContext(device, one.context_id)
+                is_deleted = self.forgetting.waits_for(
+                    self._devices.copy_of(one.agent, context).key
+                )
+                if not is_deleted and not _TASK_ID.fullmatch(one.context_id):
+                    with self.forgetting.eraser.database.transaction():
+                        self._devices.copy_history(one.agent, context)
+                await trio.lowlevel.checkpoint()
+
+    def page(
+        self, to: tuple[bytes, str] | None, *, of_devices: bool, before_ms: int, limit: int
+    ) -> list[Conversation]:
+        """Return the owner's latest conversations, or those `to` an agent."""
+        found = self._table.of_account(
+            account_of_client(None), to, before_ms=before_ms, limit=limit
+        )
+        others: list[Conversation] = []
+        while of_devices and len(others) < limit:
+            more = self._table.of_account(OF_DEVICES, to, before_ms=before_ms, limit=limit)
+            others += filter(self.is_shown, more)
+            if len(more) < limit:
+                break
+            before_ms = more[-1].updated_ms
+        return sorted(found + others, key=lambda one: -one.updated_ms)[:limit]
+
+    def is_shown(self, one: Conversation) -> bool:
+        """Return False for a conversation with an agent here of a node that is no own device."""
+        context = DeviceContext.parse(one.context_id) if one.account == OF_DEVICES else None
+        return context is None or one.peer != self._me or self._devices.share(context.device)
+
+    def context_of(self, device: str, name: str) -> str:
+        """Return the context id of the conversation `name` that the node `device` has begun."""
+        did = (self.find(f"{device}/agent") or "").partition("/")[0]
+        if not did.startswith("did:") or not name:
+            why = f"no node is named {device[:80]!r}" if name else "a conversation needs a name"
+            raise BadRequest(why, hint="akshi-node task conversations --all")
+        return DeviceContext(key_of(did), name).at(self._me)
+
+    def of_task(self, task_id: bytes) -> ConversationInfo | None:
+        """Return the conversation in which the owner can go on after a task, or None."""
+        if (found := self.forgetting.mesh.tasks.views.continued_by(task_id)) is None:
+            return None
+        named = sent_conversation(*found, None)
+        return info_of(self._table.get(named.key) or named) if self.is_shown(named) else None
+
+    async def search(
+        self, text: str, *, limit: int, of_devices: bool = False
+    ) -> list[ConversationInfo]:
+        words, found, before_ms = text.casefold().split(), list[ConversationInfo](), MS_MAX
+        limit = max(1, min(limit, PAGE_MAX))
+        if of_devices:
+            await self.copy_earlier()
+        while page := self.page(None, of_devices=of_devices, before_ms=before_ms, limit=PAGE_MAX):
             before_ms = page[-1].updated_ms
             for one in page:
                 said = self._text_of(one).casefold()
@@ -70,7 +151,7 @@ class OwnConversations:
 
     def one(self, target: str, context_id: str) -> ConversationInfo:
         found = self._table.get(self._named(target, context_id).key)
-        if found is None:
+        if found is None or not self.is_shown(found):
             raise _unknown(target, context_id)
         return info_of(found)
 
@@ -88,15 +169,40 @@ class OwnConversations:
         if tasks is None and not self.forgetting.waits_for(named.key):
             raise _unknown(target, context_id)
         waiting = await self.forgetting.wait(named.key, ANSWER_S)
-        why = "; ".join(map(self._why_kept, waiting))
-        return Forgotten(context_id, tasks or 0, not waiting, why, AUDIT_KEEPS)
+        reasons = [self._why_kept(peer) for peer in waiting]
+        if (context := DeviceContext.parse(context_id)) and context.device != named.peer:
+            device = self.name_of(context.device)
+            reasons.append(f"{device} keeps its own copy until you delete it there")
+        return Forgotten(context_id, tasks or 0, not waiting, "; ".join(reasons), AUDIT_KEEPS)
 
     async def require_usable(self, peer: bytes, agent: str, context_id: str) -> None:
-        """Raise BadRequest while a node has a deleted conversation with this name."""
+        """Raise if the owner cannot send a task with this context id; else prepare for that.
+
+        Raises:
+            BadRequest: a node still has a deleted conversation with this name.
+            BadRequest, Denied, PeerTooOld: it is of another device, and cannot go on from here.
+        """
         key = sent_conversation(peer, agent, context_id, None).key
         if self.forgetting.waits_for(key) and (left := await self.forgetting.wait(key, ANSWER_S)):
             why = f"the conversation {context_id[:40]!r} is deleted, but {self._why_kept(left[0])}"
             raise BadRequest(why, hint="begin a conversation with another name")
+        if (context := DeviceContext.parse(context_id)) is not None:
+            self._require_shared(peer, context)
+            if peer == self._me:
+                with self.forgetting.eraser.database.transaction():
+                    self._devices.copy_history(agent, context)
+
+    def _require_shared(self, peer: bytes, context: DeviceContext) -> None:
+        device, name = self.name_of(context.device), context.name[:40]
+        if context.device == self._me:
+            raise BadRequest(f"this node has begun that conversation; its name here is {name!r}")
+        if tag_of(peer) or len(str(context)) > NAME_CHARACTERS_MAX:
+            why = "with a pool" if tag_of(peer) else "with so long a name"
+            raise BadRequest(f"a conversation {why} goes on only from {device}, which began it")
+        if peer == self._me and not self._devices.share(context.device):
+            hint = f"if it is yours: akshi-node trust add {Did(context.device)} --approves"
+            raise Denied(f"{device} is no own device, so its conversations are its own", hint=hint)
+        self.forgetting.mesh.support.require(peer, Feature.DEVICES, name=self.name_of(peer))
 
     def _why_kept(self, peer: bytes) -> str:
         name, support = self.name_of(peer), self.forgetting.mesh.support

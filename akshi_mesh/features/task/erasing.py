@@ -3,14 +3,16 @@
 Spec: docs/spec/tasks.md, "Forgetting a conversation".
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from itertools import chain
 
 import trio
 
 from sync.storage.database import Database
-from sync.tasks.conversations import received_key
+from sync.tasks.conversations import received_key, sent_conversation
+from sync.tasks.device_context import DeviceContext
 from sync.tasks.store import TaskStore
 
 # Deletes what a feature keeps of a task; it gets the other node and the id of the task.
@@ -24,6 +26,7 @@ class TaskEraser:
     Attributes:
         has_served: returns whether a peer has sent a task, whose row may be purged.
         erase_workspace: deletes the files of a conversation; returns False if they are in use.
+        devices: returns the keys of the own devices.
     """
 
     database: Database
@@ -32,6 +35,7 @@ class TaskEraser:
     others: Sequence[EraseTask]
     has_served: Callable[[bytes, bytes], bool]
     erase_workspace: Callable[[bytes], Awaitable[bool]]
+    devices: Callable[[], Collection[bytes]] = tuple
 
     async def erase_sent(self, peer: bytes, task_ids: Sequence[bytes]) -> None:
         """Erase tasks that this node has sent to `peer`. One that is open loses only its title."""
@@ -51,18 +55,27 @@ class TaskEraser:
         self, peer: bytes, agent: str, context_id: str, named: Sequence[bytes]
     ) -> bool:
         """Erase a conversation of `peer`; return False instead if one of its tasks is under way."""
-        key = received_key(peer, agent, context_id, ())
-        own = [one for one in named if self._is_of(one, peer, agent, context_id)]
-        task_ids = list(dict.fromkeys((*own, *self.store.conversations.task_ids(key))))
+        owners, other = (self.me, *self.devices()), DeviceContext.parse(context_id)
+        context, senders = DeviceContext(peer, context_id), [peer]
+        if other is not None and peer in owners and other.device in owners:
+            context, senders = other, [peer, *owners]
+        key = received_key(context.device, agent, context.name)
+        copy = sent_conversation(self.me, agent, context.at(self.me), None).key
+        own = [one for one in named if self._is_of(one, senders, agent, context)]
+        kept = map(self.store.conversations.task_ids, (key, copy))
+        task_ids = list(dict.fromkeys(chain(own, *kept)))
         if not all(map(self._is_delivered, task_ids)) or not await self.erase_workspace(key):
             return False
         inner: list[bytes] = []  # the subtasks that agents of this node have done
         for task_id in task_ids:
-            inner += await self._erase_with_subtasks(peer, task_id)
+            sender = self._sender_of(task_id, (peer, *owners))
+            if sender == self.me != peer:
+                await self.erase_sent(sender, [task_id])
+            inner += await self._erase_with_subtasks(sender, task_id)
         keys = self.store.conversations.of_single_tasks(self.me, inner) if inner else []
         for one in keys:
             await self.erase_workspace(one)
-        for one in (*keys, key):
+        for one in (*keys, copy, key):
             with self.overwriting(), self.database.transaction():
                 self.store.conversations.delete(one)
             await trio.lowlevel.checkpoint()
@@ -77,12 +90,23 @@ class TaskEraser:
         finally:
             self.database.execute("PRAGMA secure_delete = FAST").fetchall()
 
-    def _is_of(self, task_id: bytes, peer: bytes, agent: str, context_id: str) -> bool:
+    def _is_of(
+        self, task_id: bytes, senders: Sequence[bytes], agent: str, context: DeviceContext
+    ) -> bool:
+        """Return whether one of `senders` has sent a task of `context`; the first one asks."""
         task = self.store.received.get(task_id)
         if task is None:
-            return peer == self.me or self.has_served(peer, task_id)
-        found = task.peer, task.agent, task.context_id or task.id.hex()
-        return found == (peer, agent, context_id)
+            return senders[0] == self.me or any(self.has_served(one, task_id) for one in senders)
+        name = task.context_id or task.id.hex()
+        return task.peer in senders and (task.agent, name) == (agent, context.at(task.peer))
+
+    def _sender_of(self, task_id: bytes, candidates: Sequence[bytes]) -> bytes:
+        """Return the node that has sent a task; the first candidate if nothing tells."""
+        if (task := self.store.received.get(task_id)) is not None:
+            return task.peer
+        if self.store.sent.get(task_id) is not None:
+            return self.me
+        return next((one for one in candidates if self.has_served(one, task_id)), candidates[0])
 
     def _is_delivered(self, task_id: bytes) -> bool:
         task = self.store.received.get(task_id)

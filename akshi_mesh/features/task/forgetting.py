@@ -107,6 +107,9 @@ class ForgetService:
                 self._store_requests(conversation, peer, task_ids)
                 for task_id in filter(store.sent.get, task_ids):
                     self.mesh.after_commit(self.mesh.tasks.cancel(task_id, self.clock()))
+                for open_task in filter(None, map(self.mesh.tasks.views.of_own_device, task_ids)):
+                    cancel = self.mesh.tasks.receiver.cancel_here
+                    self.mesh.after_commit(cancel(open_task, self.clock()))
             store.conversations.delete(key)
         self._hurry()
         for peer, task_ids in by_peer.items():

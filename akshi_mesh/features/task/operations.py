@@ -184,12 +184,17 @@ class TaskPage:
 
 
 class ConversationInfo(TypedDict):
-    """A conversation with an agent; `target` is its address, `title` how its text begins."""
+    """A conversation with an agent; `target` is its address, `title` how its text begins.
+
+    If another node of the owner has begun it, `device` is its DID, and `name` the context id there.
+    """
 
     context_id: str
     target: str
     title: str
     updated_ms: int
+    device: NotRequired[str]
+    name: NotRequired[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -331,12 +336,34 @@ async def conversations(
     *,
     before_ms: int | None = None,
     limit: int = 50,
+    of_devices: bool = False,
 ) -> list[ConversationInfo]:
     """List the caller's own conversations, or those with the agent `target`; the latest first.
 
-    The next page begins `before_ms`, when the last conversation of this one was updated.
+    The next page begins `before_ms`, when the last conversation of this one was updated. With
+    `of_devices`, the owner also gets those that were begun on own devices.
     """
-    return tasks.conversations(caller, target, before_ms=before_ms, limit=limit)
+    return await tasks.conversations(
+        caller, target, before_ms=before_ms, limit=limit, of_devices=of_devices
+    )
+
+
+@operations.reads()
+async def context_of(tasks: "TaskService", device: str, name: str) -> str:
+    """Return the context id of the conversation `name` that the owner has begun on `device`.
+
+    With it, the agent's node and its own devices read and continue each other's conversations.
+    """
+    return tasks.kept.context_of(device, name)
+
+
+@operations.reads()
+async def conversation_of(tasks: "TaskService", task_id: TaskId) -> ConversationInfo | None:
+    """Return the conversation of a task that the owner has sent, here or from an own device.
+
+    `updated_ms` is 0 if this node keeps none of its messages. Other tasks have None.
+    """
+    return tasks.kept.of_task(tasks.task_id(task_id))
 
 
 @operations.reads(for_clients=True)
@@ -363,9 +390,14 @@ async def conversation(tasks: "TaskService", target: str, context_id: str) -> Co
 
 
 @operations.reads()
-async def search(tasks: "TaskService", text: str, *, limit: int = 50) -> list[ConversationInfo]:
-    """List the owner's conversations that have all words of `text`, the latest first."""
-    return await tasks.kept.search(text, limit=limit)
+async def search(
+    tasks: "TaskService", text: str, *, limit: int = 50, of_devices: bool = False
+) -> list[ConversationInfo]:
+    """List the owner's conversations that have all words of `text`, the latest first.
+
+    With `of_devices`, those that were begun on own devices count, too.
+    """
+    return await tasks.kept.search(text, limit=limit, of_devices=of_devices)
 
 
 @operations.changes()

@@ -64,7 +64,7 @@ from sync.clock import Moment
 from sync.engine import SyncEngine
 from sync.errors import MalformedTask, SubmitRefused, UnknownTask
 from sync.storage.database import Database
-from sync.tasks.conversations import MESSAGES_MAX, account_of_client, sent_conversation
+from sync.tasks.conversations import MESSAGES_MAX, OF_DEVICES, account_of_client, sent_conversation
 from sync.tasks.events import TaskResumed
 from sync.tasks.lists import (
     MS_MAX,
@@ -227,14 +227,15 @@ class TaskService:
         wait_s: float,
     ) -> TaskInfo:
         view = self.view(caller, task_id)
-        if view.role != "sent":
+        if view.role == "sent":  # the right may have ended
+            self._target(caller, f"{node_of(view.pool or view.peer)}/{view.agent}")
+        elif self.mesh.tasks.views.of_own_device(view.id) is None:
             raise BadRequest(f"only its sender, {self.name_of(view.peer)}, can reply to this task")
-        self._target(caller, f"{node_of(view.pool or view.peer)}/{view.agent}")  # it may have ended
         message_id = message_id or os.urandom(16).hex()
         order = NewReply(view.id, _COMPACT.encode(parts), message_id, question_id, metadata)
         if refusal := await self.commit(partial(self._reply, order, uploader(caller.client))):
             raise refusal
-        return await self._wait_ended(self.mesh.tasks.views.get(view.id, "sent"), wait_s)
+        return await self._wait_ended(self.mesh.tasks.views.get(view.id, view.role), wait_s)
 
     def _reply(self, order: NewReply, holder: bytes) -> Exception | None:
         """Store the reply, or return why it is refused: then nothing was changed."""
@@ -242,7 +243,10 @@ class TaskService:
         try:
             if blobs is not None:
                 blobs.check(holder, order.parts)
-            effects = self.mesh.tasks.reply(order, self.clock())
+            if (task := self.mesh.tasks.views.of_own_device(order.task_id)) is not None:
+                effects = self.mesh.tasks.receiver.asking.reply_here(task, order, self.clock())
+            else:
+                effects = self.mesh.tasks.reply(order, self.clock())
         except (SubmitRefused, MalformedTask, PortRefused, UnknownTask) as refusal:
             return refusal
         if blobs is not None:
@@ -250,15 +254,23 @@ class TaskService:
         self.mesh.after_commit(effects)
         return None
 
-    def conversations(
-        self, caller: Caller, target: str | None, *, before_ms: int | None, limit: int
+    async def conversations(
+        self,
+        caller: Caller,
+        target: str | None,
+        *,
+        before_ms: int | None,
+        limit: int,
+        of_devices: bool = False,
     ) -> list[ConversationInfo]:
-        found = self.mesh.tasks.views.conversations.of_account(
-            account_of_client(caller.client),
-            None if target is None else self._target(caller, target),
-            before_ms=MS_MAX if before_ms is None else before_ms,
-            limit=max(1, min(limit, PAGE_MAX)),
-        )
+        to = None if target is None else self._target(caller, target)
+        before_ms, limit = MS_MAX if before_ms is None else before_ms, max(1, min(limit, PAGE_MAX))
+        if of_devices and caller.client is None:
+            await self.kept.copy_earlier()
+            found = self.kept.page(to, of_devices=True, before_ms=before_ms, limit=limit)
+        else:
+            table, account = self.mesh.tasks.views.conversations, account_of_client(caller.client)
+            found = table.of_account(account, to, before_ms=before_ms, limit=limit)
         return list(map(info_of, found))
 
     async def turns(
@@ -273,8 +285,12 @@ class TaskService:
         """Return the messages of a conversation; none if the caller has no such conversation."""
         await self._look_up(target)
         views = self.mesh.tasks.views
-        key = sent_conversation(*self._target(caller, target), context_id, caller.client).key
-        if views.conversations.get(key) is None:
+        named = sent_conversation(*self._target(caller, target), context_id, caller.client)
+        if named.account == OF_DEVICES:
+            await self.kept.copy_earlier()
+        key = named.key
+        found = views.conversations.get(key)
+        if found is None or (found.account == OF_DEVICES and not self.kept.is_shown(found)):
             return []
         turns: list[Turn] = []
         for kept in views.conversations.messages(key, max(1, min(limit, MESSAGES_MAX))):
@@ -282,7 +298,7 @@ class TaskService:
                 continue
             message, state, why = json.loads(kept.message), "", ""
             with suppress(UnknownTask):
-                view = views.get(kept.task_id, "sent")
+                view = views.get(kept.task_id, None if caller.client is None else "sent")
                 state, why = view.state.value, self.explainer.briefly(view)[0]
             turns.append(
                 {
@@ -335,7 +351,7 @@ class TaskService:
         self, caller: Caller, task_id: str, *, wait_s: float, shown: int
     ) -> TaskInfo:
         view = self.view(caller, task_id)
-        piece = partial(self.mesh.tasks.views.preview, view.id, after=shown)
+        piece = partial(self.mesh.tasks.views.preview, view.id, after=shown, role=view.role)
         return {**await self._wait_until(view, wait_s, is_over=piece), "piece": piece()}
 
     async def _wait_ended(self, view: TaskView, wait_s: float) -> TaskInfo:
@@ -412,8 +428,13 @@ class TaskService:
 
     def cancel(self, caller: Caller, task_id: str) -> TaskInfo:
         view = self.view(caller, task_id)
+        of_device = self.mesh.tasks.views.of_own_device(view.id)
         with self.mesh.transaction():
-            self.mesh.after_commit(self.mesh.tasks.cancel(view.id, self.clock()))
+            if of_device is not None:
+                effects = self.mesh.tasks.receiver.cancel_here(of_device, self.clock())
+            else:
+                effects = self.mesh.tasks.cancel(view.id, self.clock())
+            self.mesh.after_commit(effects)
         return self._info(self.mesh.tasks.views.get(view.id))
 
     def resume(self, task_id: str) -> TaskInfo:
@@ -659,6 +680,7 @@ def build(
         tracer=node.ports.tracer,
         flushed=node.flusher.wait,
     )
+    node.mesh.tasks.receiver.devices.is_own.fill(node.trust.is_own_device)
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
     node.ports.conversations = ConversationAdapter(
         node.mesh, node.secrets.redactor, now, node.hooks.label_bits
@@ -679,6 +701,7 @@ def _forgetting(node: NodeContext) -> ForgetService:
         node.task_erased,
         node.hooks.has_served,
         node.hooks.erase_workspace,
+        lambda: list(filter(node.trust.is_own_device, node.trust.store.own_devices())),
     )
     service = ForgetService(
         eraser, node.mesh, send=lambda peer, body: node.links.send(peer, FORGET, body), clock=now

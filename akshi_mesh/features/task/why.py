@@ -271,7 +271,8 @@ class Explainer:
             return self.why_unplaced(view)
         if self.mesh.tasks.views.question(view) is not None and not view.is_cancel_asked:
             reply = f"akshi-node task reply {view.id.hex()[:8]} TEXT"
-            return "it waits for a reply to its question", reply if view.role == "sent" else ""
+            may_reply = view.role == "sent" or self.mesh.tasks.views.of_own_device(view.id)
+            return "it waits for a reply to its question", reply if may_reply else ""
         waits, remedy = self._waits_for_agent(view)
         if clocks := self._clocks_differ(view):
             return self._waits_for_room(view) or clocks, CLOCK_HINT

@@ -109,7 +109,8 @@ class TrustEffects:
             if were.get(key) != trusted:
                 self._expired.discard(key)
                 self.keep(key, trusted.address)
-            if key in were and were[key].rights - trusted.rights:
+            old = were.get(key)
+            if old is not None and (old.rights - trusted.rights or old.approves > trusted.approves):
                 self._do(partial(self.mesh.handle_task_event, RightsChanged(key)))
         if before.fleets and (before.fleets, before.revoked) != (after.fleets, after.revoked):
             self._recheck([key for key in self.active() if self.trust.members.last_of(key)])

@@ -287,6 +287,11 @@ class TrustManager:
         """Return whether the trust file lets a node in now, whatever grants it has shown."""
         return self._entry(public_key, self.now_ms()) is not None
 
+    def is_own_device(self, public_key: bytes) -> bool:
+        """Return whether the trust file names a node as an own device, and lets it in now."""
+        entry = self._entry(public_key, self.now_ms())
+        return entry is not None and entry.approves
+
     def covers(self, public_key: bytes, act: str, target: str) -> bool:
         trusted = self.lookup(public_key)
         return trusted is not None and trusted.covers(act, target)
@@ -464,7 +469,8 @@ class WorkPermissions:
 
         task from DID X:   X's entry, grant or tags  ∩  each hop that is on file  ∩  its own scope
 
-    Work that began on this node has no limits but a scope that it was sent with. What a chain
+    A task that continues the conversation of an own device has that device's limits, too. Other
+    work that began on this node has no limits but a scope that it was sent with. What a chain
     says before its proven end is a claim, so it is only ever used to narrow.
 
     `client_of` returns the program with a token for which a task runs, or an empty text,
@@ -485,6 +491,8 @@ class WorkPermissions:
         """
         proven, agent = _node(run.originator), self._first_agent(run.chain, run.agent)
         parties = {} if proven == self._me else {proven: self._of(proven, agent)}
+        if not run.chain and run.sender not in {proven, self._me}:  # its conversation goes on
+            parties[run.sender] = self._of(run.sender, agent)
         for hop in run.chain:
             claimed = _node(hop)
             if claimed != self._me and claimed not in parties and self._is_on_file(claimed):
@@ -533,6 +541,8 @@ class WorkPermissions:
         if scope is None:
             return Permissions(did, hint=hint, gone=f"may not send tasks to {agent} any more")
         permissions = permissions_of(did, scope.resolve_self(self._me), hint=hint)
+        if self._trust.is_own_device(key):
+            permissions = replace(permissions, name=self._trust.store.name_of(key))
         if len(self._made) >= MADE_MAX:
             self._made.clear()
         self._made[did, agent] = scope, self._trust.store, permissions

@@ -177,9 +177,9 @@ class WorkspaceService:
         row = self._row(task)
         return WorkspaceFacts(
             repository=spec.workspace,
-            peer=str(Did(row.peer)),
+            peer=str(Did(row.context.device)),
             caller=task.sender.partition("/")[2],
-            conversation=row.context_id or row.id.hex(),
+            conversation=row.context.name,
             is_named=bool(row.context_id),
             used_ms=self.now_ms(),
             label=[[], []],

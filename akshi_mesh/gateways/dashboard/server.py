@@ -82,7 +82,7 @@ COOKIE: Final = "akshi"
 PUBLIC_COOKIE: Final = "__Host-akshi"  # which no other host of the same domain can set
 PAIRED_S: Final = 400 * 86_400  # the longest that browsers keep a cookie; each page renews it
 # The routes of a limited pairing. Chats, requests and notifications link to the page of a task.
-LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/tasks/\{id\}(/cancel)?|/logout")
+LIMITED: Final = re.compile(r"/(chat|approvals)(/.*)?|/tasks/\{id\}(/cancel|/file)?|/logout")
 # The links of notifications. Each has an id, so that another site cannot open a page unasked.
 OPENED: Final = re.compile(
     r"/open(/approvals/\w[\w:]*/apr-[0-9a-f]{16}|/tasks/[0-9a-f]{32,64}"

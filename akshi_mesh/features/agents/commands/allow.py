@@ -37,6 +37,8 @@ def allow_more(session: Session, name: str, texts: Sequence[str], budget: str | 
             output.note(f"{folder} does not exist, so {name} finds nothing there")
     if Capability.INFERENCE in texts:
         note_missing_model(ConfigEdit(Path(given.file)), name)
+    if given.daily:
+        offer_to_devices(session, name)
 
 
 def deny(session: Session, name: str, texts: Sequence[str], *, budget: bool) -> None:
@@ -88,3 +90,24 @@ def _currency(edit: ConfigEdit) -> str | None:
             if key in route and (price := Money.parse_written(route[key])).micro:
                 return price.currency
     return None
+
+
+def offer_to_devices(session: Session, name: str) -> None:
+    """Offer the budget of an agent to the own devices that have no amount, and so cannot ask it."""
+    from akshi_mesh.cli.needs import needs_of
+    from identity.files import load_trust
+    from identity.keys import Did
+
+    poor = [one for one in load_trust(session.home.path) if one.approves and not one.scope.spend]
+    if not poor or (daily := needs_of(session, [f"a2a:{name}"]).daily) is None:
+        return
+    from akshi_mesh.features.trust import operations as trust
+
+    for one in poor:
+        device, amount = one.petname or str(Did(one.public_key)), f"{daily}/day"
+        output.note(f"your device {device} may spend nothing, so {name} cannot pay for its tasks")
+        is_person = sys.stdin.isatty() and not session.as_json
+        if is_person and click.confirm(f"Let {device} spend {amount}?", default=True, err=True):
+            session.call(trust.add, device, spend=amount)
+        else:
+            output.hint(f"akshi-node trust add {shlex.quote(device)} --spend {amount}")

@@ -229,6 +229,9 @@ def _print_added(
     session: Session, done: operations.InstalledAgent, *, notes_labels: bool, missing: str = ""
 ) -> None:
     """Print the state of a new agent; `missing` names packages of the system that it lacks."""
+    from akshi_mesh.features.agents.commands.allow import offer_to_devices
+
+    offer_to_devices(session, done.name)
     if notes_labels:
         output.note("it has labels: you are asked before others steer it, or private data leaves")
         output.note(f"to do without them: akshi-node agents labels {done.name} --off")

@@ -491,16 +491,18 @@ def task_run(
     """Return the task of `attempt` as the sandbox gets it; `me` is the key of this node."""
     peer, chain = str(Did(attempt.peer)), attempt.chain
     sender, client = chain[-1] if chain else peer, client_in(chain)
+    # A conversation keeps what agents remember of the node that began it, and that node's limits.
+    first = sender if attempt.begun_by is None else str(Did(attempt.begun_by))
     return ports.TaskRun(
         id=attempt.task_id,
         agent=attempt.agent,
-        sender=sender,
+        sender=sender if attempt.begun_by == me else first,
         originator=originator_of(peer, str(Did(me)), chain),
         chain=chain,
         message_json=attempt.message,
         expires_ms=attempt.expires_ms,
         scope=attempt.scope,
-        principal=principal_of(sender, chain, token_of(client) if client else b""),
+        principal=principal_of(first, chain, token_of(client) if client else b""),
     )
 
 
@@ -703,7 +705,9 @@ class TaskAdapter:
         assert task is not None, "only a task that runs here sends"
         sender, me = str(Did(task.peer)), str(Did(self.mesh.me))
         originator = originator_of(sender, me, task.chain)
-        return self.scope_of(task.agent, originator, task.chain, task.scope)
+        named = task.named_context
+        chain = task.chain if named is None else (str(Did(named.device)),)
+        return self.scope_of(task.agent, originator, chain, task.scope)
 
     async def wait(
         self, *, task_id: bytes, ids: Sequence[str], timeout_s: float

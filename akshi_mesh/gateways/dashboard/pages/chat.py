@@ -4,28 +4,27 @@ The page of a conversation shows all that the node knows of it. While an agent w
 reads `live`, which sends the text so far and ends as soon as anything else has changed.
 """
 
-import base64
 import hashlib
 import json
-import re
 import secrets
-from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import aclosing
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import trio
 from starlette.responses import JSONResponse, Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
-from akshi_mesh.diff import BYTES_MAX, Diff, is_patch, read_diff
+from akshi_mesh.diff import Diff, is_patch
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
+from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, number_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.pages.approvals import in_full
 from akshi_mesh.gateways.dashboard.pages.tasks import records_of
 from akshi_mesh.gateways.dashboard.refusals import Offer, offers_of_task
@@ -46,28 +45,15 @@ LIVE_S: Final = 20.0  # of one stream; the server ends each request after 30 s
 POLL_S: Final = 0.5  # without new text, until the next poll for other changes
 PAUSE_S: Final = 0.05  # between two texts of a stream
 REST_FACTOR: Final = 4  # a stream rests so many times as long as its HTML took
-DIFF_LINES_MAX: Final = 2_000
-_NUMBER: Final = re.compile(r"[0-9]{1,16}")
-_NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # of a file that an agent has named
-
-
-def path_of(target: str, context_id: str = "") -> str:
-    """Return the path of a conversation with the agent at `target`, or of a new one."""
-    return f"/chat/{quote(target, safe='/:')}" + (f"?c={quote(context_id, '')}" * bool(context_id))
 
 
 def _target(view: View) -> str:
     return f"{view.path['node']}/{view.path['agent']}"
 
 
-def _number(view: View, name: str) -> int:
-    if not _NUMBER.fullmatch(text := view.query.get(name, "")):
-        raise BadRequest(f"{name}: expected a number")
-    return int(text)
-
-
-async def _conversations(view: View, target: str | None, **page: int) -> list[dict[str, Any]]:
-    return _rows(view, await view.call(operations.conversations, target, limit=PAGE, **page))
+async def _conversations(view: View, target: str | None, **page: Any) -> list[dict[str, Any]]:
+    found = await view.call(operations.conversations, target, limit=PAGE, of_devices=True, **page)
+    return _rows(view, found)
 
 
 def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]:
@@ -76,14 +62,15 @@ def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]
         did, _, agent = one["target"].partition("/")
         node = names.get(did, did)
         path = path_of(f"{node}/{agent}", one["context_id"])
-        rows.append({**one, "node": node, "agent": agent, "path": path})
+        device = names.get(one.get("device", ""), one.get("device", ""))
+        rows.append({**one, "node": node, "agent": agent, "path": path, "device": device})
     return rows
 
 
 async def chats(view: View) -> Response:
-    page = {"before_ms": _number(view, "before")} if "before" in view.query else {}
+    page = {"before_ms": number_in(view, "before")} if "before" in view.query else {}
     if text := view.query.get("q", "").strip():
-        found = _rows(view, await view.call(operations.search, text, limit=PAGE))
+        found = _rows(view, await view.call(operations.search, text, limit=PAGE, of_devices=True))
     else:
         found = await _conversations(view, None, **page)
     return view.page(
@@ -140,6 +127,7 @@ async def conversation(view: View) -> Response:
     turns = await view.call(operations.turns, target, name) if name else []
     unended = [one["task_id"] for one in turns if one["state"] and not _state(one).is_final]
     task = await OpenTask.of(view, unended[-1]) if unended else None
+    kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
     diff_key, diff = await _last_diff(view, turns)
     page = partial(
         view.page,
@@ -150,7 +138,7 @@ async def conversation(view: View) -> Response:
         back=path_of(target, name),
         name=name,
         conversations=earlier,
-        title=(await view.call(operations.conversation, target, name))["title"] if turns else "",
+        kept=kept[0] if kept else None,
         tools=await tools_of(view, turns),
         task=task,
         diff_key=diff_key,
@@ -175,20 +163,10 @@ async def _offers(view: View, last: Turn) -> list[Offer]:
 async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | None]:
     """Return the last answer with a patch, and that patch: it has the changes of earlier ones."""
     answers = (turn for turn in reversed(turns) if turn["kind"] == "answer")
-    patches = ((turn, one) for turn in answers for one in turn["message"]["parts"] if is_patch(one))
-    if (found := next(patches, None)) is None:
+    last = next((one for one in answers if any(map(is_patch, one["message"]["parts"]))), None)
+    if last is None:
         return "", None
-    (turn, part), data = found, b""
-    try:
-        if (blob := blob_at(part.get("url"))) is None:
-            data = base64.b64decode(part["raw"])
-        elif has("blob", "operations"):
-            task_id = bytes.fromhex(turn["task_id"])
-            for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
-                data += await view.call(blob_operations.get, task_id, blob.cid, offset=at)
-    except (ControlError, ValueError):  # its button says why
-        return "", None
-    return _key(turn), read_diff(data, lines_max=DIFF_LINES_MAX) if data else None
+    return _key(last), await diff_in(view, last["task_id"], last["message"]["parts"])
 
 
 def _state(turn: Turn) -> TaskState:
@@ -212,13 +190,7 @@ def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, A
                 "key": key,
                 "is_last": turn is last[turn["task_id"]],
                 "is_own": turn["kind"] in {"task", "reply"},
-                "data": [_as_json(part["data"]) for part in parts if "data" in part],
-                "files": [
-                    (_name_of(part), f"{address}&part={number}")
-                    for number, part in enumerate(parts)
-                    if "raw" in part or blob_at(part.get("url"))
-                ],
-                "urls": [part["url"] for part in parts if kind_of(part) == "url"],
+                **shown_parts(parts, f"{address}&"),
                 "end": end,
                 "why": reason(turn["why"]) if end else "",
             }
@@ -230,15 +202,6 @@ def _key(turn: Turn) -> str:
     """Return a name for a message that stays the same, and that an agent cannot choose."""
     named = json.dumps([turn["task_id"], turn["kind"], turn["at_ms"], turn["message"]["messageId"]])
     return hashlib.blake2b(named.encode(), digest_size=8).hexdigest()
-
-
-def _as_json(data: object) -> str:
-    return json.dumps(data, ensure_ascii=False)
-
-
-def _name_of(part: Mapping[str, Any]) -> str:
-    unnamed = {"text": "long text.txt", "data": "data.json"}.get(kind_of(part), "file")
-    return _NOT_IN_NAMES.sub("_", str(part.get("filename") or unnamed))[-100:]
 
 
 async def live(view: View) -> Response:
@@ -335,7 +298,7 @@ async def rename(view: View) -> Response:
 
 async def forget(view: View) -> Response:
     done = await view.call(operations.forget, _target(view), view.query.get("c", ""))
-    flash = "The conversation is deleted." if done.is_done else f"It is deleted here; {done.why}."
+    flash = "The conversation is deleted." if not done.why else f"It is deleted here; {done.why}."
     return view.go("/chat", flash=flash)
 
 
@@ -349,7 +312,7 @@ async def cancel(view: View) -> Response:
 
 async def upload(view: View) -> Response:
     """Store a slice of a file. After the last one, the answer is the `url` of its part."""
-    key, size, offset = (_number(view, name) for name in ("upload", "size", "offset"))
+    key, size, offset = (number_in(view, name) for name in ("upload", "size", "offset"))
     url = ""
     async with aclosing(view.body()) as chunks:
         async for chunk in chunks:
@@ -378,31 +341,10 @@ def _uploaded(field: str) -> dict[str, Any]:
 async def download(view: View) -> Response:
     """Return a file of a message, in such a way that browsers save it and never show it."""
     turns = await view.call(operations.turns, _target(view), view.query.get("c", ""))
-    number, key = _number(view, "part"), view.query.get("message")
-    turn = next((one for one in turns if _key(one) == key), None)
-    if turn is None or number >= len(turn["message"]["parts"]):
+    turn = next((one for one in turns if _key(one) == view.query.get("message")), None)
+    if turn is None:
         raise NotKnown("this conversation has no such file")
-    part, media = turn["message"]["parts"][number], "application/octet-stream"
-    if (blob := blob_at(part.get("url"))) is None:
-        response = Response(base64.b64decode(part.get("raw", "")), media_type=media)
-    else:
-        task_id, cid = bytes.fromhex(turn["task_id"]), blob.cid
-        first = await view.call(
-            blob_operations.get, task_id, cid, offset=0
-        )  # or a page says why not
-
-        async def pieces() -> AsyncGenerator[bytes, None]:
-            yield first
-            with suppress(ControlError):  # the browser sees that bytes are missing
-                for at in range(PIECE_BYTES, blob.size, PIECE_BYTES):
-                    yield await view.call(blob_operations.get, task_id, cid, offset=at)
-
-        response = Stream(pieces(), media)
-        response.headers["content-length"] = str(blob.size)
-    response.headers["content-disposition"] = (
-        f"attachment; filename*=UTF-8''{quote(_name_of(part))}"
-    )
-    return response
+    return await file_in(view, turn["task_id"], turn["message"]["parts"])
 
 
 ROUTES = (

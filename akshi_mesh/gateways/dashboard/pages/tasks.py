@@ -3,9 +3,11 @@
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 from urllib.parse import urlencode
 
+import trio
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest
@@ -16,6 +18,7 @@ from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskSpan, TaskState
 from akshi_mesh.gateways.dashboard.host_calls import DOES, ShownCall, host_calls
+from akshi_mesh.gateways.dashboard.messages import diff_in, file_in, path_of, shown_parts
 from akshi_mesh.gateways.dashboard.refusals import offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import fold_downloads
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
@@ -151,11 +154,15 @@ async def task(view: View) -> Response:
     lines = await records_of(view, spans)
     asking = await asking_tasks(view)
     steps = await view.call(operations.steps, info["id"]) if info.get("step_count") else []
-    return view.page(
+    (parts, text), files = _said(info), f"/tasks/{info['id']}/file?"
+    page = partial(
+        view.page,
         "task.j2",
         steps=steps,
         task=row(info, view.names, set(asking)),
-        answer=info["text"],
+        answer=(parts or text) and {"text": text, "is_own": False, **shown_parts(parts, files)},
+        diff=await diff_in(view, info["id"], parts),
+        chat=await _chat_of(view, info["id"]),
         why=info["why"],
         reason=reason(info["why"]),
         question=asking.get(info["id"], ""),
@@ -164,6 +171,30 @@ async def task(view: View) -> Response:
         labelled=await view.call(agents_operations.task_label, bytes.fromhex(info["id"])),
         line=Timeline.of(spans, host_calls(lines), has_steps=bool(steps)),
     )
+    return await trio.to_thread.run_sync(page)  # Markdown takes its time
+
+
+def _said(info: TaskInfo) -> tuple[list[dict[str, Any]], str]:
+    """Return the parts and the text of a task's open question, or else of its answer."""
+    if question := info.get("question"):
+        return question["message"]["parts"], question["text"]
+    artifacts = (info.get("result") or {}).get("artifacts", ())
+    return [part for artifact in artifacts for part in artifact["parts"]], info["text"]
+
+
+async def _chat_of(view: View, task_id: str) -> dict[str, Any] | None:
+    """Return the conversation in which the owner can reply to a task, with its paths."""
+    found = await view.call(operations.conversation_of, task_id) if "/chat" in view.pages else None
+    if found is None:
+        return None
+    did, _, agent = found["target"].partition("/")
+    target = f"{(view.names | {view.node['did']: 'self'}).get(did, did)}/{agent}"
+    return {**found, "path": path_of(target), "page": path_of(target, found["context_id"])}
+
+
+async def download(view: View) -> Response:
+    info = await view.call(operations.get, view.path["id"])
+    return await file_in(view, info["id"], _said(info)[0])
 
 
 async def records_of(view: View, spans: Sequence[TaskSpan]) -> list[AuditLine]:
@@ -301,6 +332,7 @@ ROUTES = (
     Get("/tasks", tasks),
     Post("/tasks", send, again=tasks),
     Get("/tasks/{id}", task),
+    Get("/tasks/{id}/file", download, needs="blob"),
     Post("/tasks/{id}/cancel", cancel),
     Post("/tasks/{id}/resume", resume),
 )

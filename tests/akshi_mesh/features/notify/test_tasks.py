@@ -19,7 +19,7 @@ def told(role, peer, *, is_private, details):
         open_of_owner=lambda *_, **__: [view.id],
         get=lambda _: view,
         question=lambda _: question,
-        conversations={},
+        continued_by=lambda _: None,
     )
     tasks = TaskEventPoller(
         views, me=ME, devices=list, name_of=lambda _: "bob", has_private_data=lambda _: is_private

@@ -61,6 +61,7 @@ QUIET = {
     audit_operations.of_tasks: [],
     task_operations.get: {"created_ms": 0, "title": "a task"},
     task_operations.list_: [],
+    task_operations.conversation_of: None,
     peers_operations.pending: [],
     spend_operations.show: NOTHING_SPENT,
     agents_operations.changed: [],

@@ -231,7 +231,7 @@ async def test_a_limited_browser_gets_no_other_route(pairings):
         csrf, refused = await phone.csrf("/approvals"), 0
         api.calls.clear()
         for _, route in ROUTES:
-            is_of_a_task = route.path in {"/tasks/{id}", "/tasks/{id}/cancel"}
+            is_of_a_task = route.path in {"/tasks/{id}", "/tasks/{id}/cancel", "/tasks/{id}/file"}
             if not is_of_a_task and route.path.split("/")[1] not in {
                 "",
                 "chat",

@@ -1,0 +1,100 @@
+"""Prepare the parts of a message for a page: its data, its files, and the diff of its patch."""
+
+import base64
+import json
+import re
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import suppress
+from typing import Any, Final
+from urllib.parse import quote
+
+from starlette.responses import Response
+
+from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
+from akshi_mesh.diff import BYTES_MAX, Diff, is_patch, read_diff
+from akshi_mesh.feature import has
+from akshi_mesh.gateways.dashboard.view import View
+from akshi_mesh.http.server import Stream
+from identity.blobs import PIECE_BYTES, blob_at, kind_of
+
+if has("blob", "operations"):
+    from akshi_mesh.features.blob import operations as blob_operations
+
+DIFF_LINES_MAX: Final = 2_000
+_NUMBER: Final = re.compile(r"[0-9]{1,16}")
+_NOT_IN_NAMES: Final = re.compile(r"[^\w .()+-]|^[ .-]+")  # of a file that an agent has named
+
+Parts = Sequence[Mapping[str, Any]]
+
+
+def path_of(target: str, context_id: str = "") -> str:
+    """Return the path of a conversation with the agent at `target`, or of a new one."""
+    return f"/chat/{quote(target, safe='/:')}" + (f"?c={quote(context_id, '')}" * bool(context_id))
+
+
+def number_in(view: View, name: str) -> int:
+    """Return the number that the query has under `name`. Raises BadRequest."""
+    if not _NUMBER.fullmatch(text := view.query.get(name, "")):
+        raise BadRequest(f"{name}: expected a number")
+    return int(text)
+
+
+def shown_parts(parts: Parts, address: str) -> dict[str, Any]:
+    """Return what message.j2 needs beside the text; `address` and a number lead to a file."""
+    files = (
+        (_name_of(part), f"{address}part={number}")
+        for number, part in enumerate(parts)
+        if "raw" in part or blob_at(part.get("url"))
+    )
+    return {
+        "data": [json.dumps(part["data"], ensure_ascii=False) for part in parts if "data" in part],
+        "files": list(files) if has("blob", "operations") else [],
+        "urls": [part["url"] for part in parts if kind_of(part) == "url"],
+    }
+
+
+async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
+    """Return the diff of the patch among the parts of an answer, if it has one that can be read."""
+    if (part := next(filter(is_patch, parts), None)) is None:
+        return None
+    data = b""
+    try:
+        if (blob := blob_at(part.get("url"))) is None:
+            data = base64.b64decode(part["raw"])
+        elif has("blob", "operations"):
+            task = bytes.fromhex(task_id)
+            for at in range(0, min(blob.size, BYTES_MAX + 1), PIECE_BYTES):
+                data += await view.call(blob_operations.get, task, blob.cid, offset=at)
+    except (ControlError, ValueError):  # its button says why
+        return None
+    return read_diff(data, lines_max=DIFF_LINES_MAX) if data else None
+
+
+async def file_in(view: View, task_id: str, parts: Parts) -> Response:
+    """Return the part that the query names, in such a way that browsers save it, never show it."""
+    if (number := number_in(view, "part")) >= len(parts):
+        raise NotKnown("this message has no such file")
+    part, media = parts[number], "application/octet-stream"
+    if (blob := blob_at(part.get("url"))) is None:
+        response = Response(base64.b64decode(part.get("raw", "")), media_type=media)
+    else:
+        task, cid = bytes.fromhex(task_id), blob.cid
+        first = await view.call(blob_operations.get, task, cid, offset=0)  # or a page says why not
+
+        async def pieces() -> AsyncGenerator[bytes, None]:
+            yield first
+            with suppress(ControlError):  # the browser sees that bytes are missing
+                for at in range(PIECE_BYTES, blob.size, PIECE_BYTES):
+                    yield await view.call(blob_operations.get, task, cid, offset=at)
+
+        response = Stream(pieces(), media)
+        response.headers["content-length"] = str(blob.size)
+    response.headers["content-disposition"] = (
+        f"attachment; filename*=UTF-8''{quote(_name_of(part))}"
+    )
+    return response
+
+
+def _name_of(part: Mapping[str, Any]) -> str:
+    unnamed = {"text": "long text.txt", "data": "data.json"}.get(kind_of(part), "file")
+    return _NOT_IN_NAMES.sub("_", str(part.get("filename") or unnamed))[-100:]

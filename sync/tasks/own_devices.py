@@ -1,0 +1,83 @@
+"""The conversations that the owner has with this node's agents from other devices.
+
+    laptop   "fix"            ─┐                    ┌▶ one history, label and workspace
+    server   "device:KEY/fix" ─┴─▶ the agent's node ┴▶ the owner's copy
+
+The agent's history has only completed tasks. The owner's copy has what a sender keeps, so that the
+operations on the owner's conversations serve it, too. Call the methods in a transaction.
+"""
+
+from typing import Final
+
+from sync.clock import Moment
+from sync.hook import Hook
+from sync.tasks import dialogue, messages
+from sync.tasks.conversations import (
+    MESSAGES_MAX,
+    Conversation,
+    ConversationTable,
+    StoredMessage,
+    received_key,
+    sent_conversation,
+)
+from sync.tasks.device_context import DeviceContext
+from sync.tasks.label_bits import without_bits
+from sync.tasks.rows import ReceivedTask
+
+# One sentence for both nodes, so that it tells nobody which devices the owner has.
+NOT_SHARED: Final = "only own devices of the agent's node may continue each other's conversations"
+
+
+class OwnDevices:
+    """Decides who may continue whose conversation, and keeps the owner's copy of each."""
+
+    def __init__(self, table: ConversationTable, *, me: bytes) -> None:
+        self.is_own: Hook[[bytes], bool] = Hook(lambda _peer: False)
+        self._table = table
+        self._me = me
+
+    def is_other(self, peer: bytes) -> bool:
+        """Return whether `peer` is an own device, and not this node."""
+        return peer != self._me and self.is_own(peer)
+
+    def share(self, *nodes: bytes) -> bool:
+        """Return whether each of `nodes` is this node or an own device."""
+        return all(node == self._me or self.is_own(node) for node in nodes)
+
+    def refusal(self, peer: bytes, named: DeviceContext | None) -> str | None:
+        """Return why `peer` may not use the conversation that it has `named`, or None."""
+        return None if named is None or self.share(peer, named.device) else NOT_SHARED
+
+    def is_owners(self, task: ReceivedTask) -> bool:
+        """Return whether the person at an own device has sent a task that has not finished."""
+        return task.finished_ms is None and not task.chain and self.is_other(task.peer)
+
+    def copy_of(self, agent: str, context: DeviceContext) -> Conversation:
+        """Return the owner's copy of a conversation with an agent of this node."""
+        return sent_conversation(self._me, agent, context.at(self._me), None)
+
+    def keep_opening(self, task: ReceivedTask, now: Moment) -> None:
+        """Add a new task to the owner's copy, if it is in a conversation of an own device."""
+        if task.context_id is None or not self.is_owners(task):
+            return
+        self.copy_history(task.agent, task.context)
+        message, _ = messages.split_traceparent(task.message)
+        self._add(task, "task", dialogue.as_opening(message, task.id, task.context_id), now)
+
+    def copy_history(self, agent: str, context: DeviceContext) -> None:
+        """Begin the owner's copy with the agent's history, if there is only that."""
+        copy, key = self.copy_of(agent, context), received_key(context.device, agent, context.name)
+        kept = None if self._table.get(copy.key) else self._table.get(key)
+        if kept is not None and (history := self._table.messages(key, MESSAGES_MAX)):
+            self._table.add(copy._replace(title=kept.title), history)
+
+    def keep(self, task: ReceivedTask, kind: str, message: str, now: Moment) -> None:
+        """Add a further message of a task to the owner's copy, if that has the task."""
+        if task.context_id is None or not self.is_owners(task):
+            return
+        if self._table.has_task(self.copy_of(task.agent, task.context).key, task.id):
+            self._add(task, kind, message, now)
+
+    def _add(self, task: ReceivedTask, kind: str, message: str, now: Moment) -> None:
+        copy = self.copy_of(task.agent, task.context)._replace(title=task.title)
+        self._table.add(copy, [StoredMessage(task.id, kind, now.wall_ms, without_bits(message))])

@@ -1,0 +1,214 @@
+"""The owner goes on with a conversation from each own device, and nobody else can."""
+
+import html
+import re
+
+import pytest
+
+from akshi_mesh.api.errors import ControlError
+from akshi_mesh.client import connect
+from akshi_mesh.features.agents import operations as agents
+from akshi_mesh.features.dashboard import operations as dashboard
+from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.features.trust import operations as trust
+from tests import coding
+from tests.akshi_mesh.features.chat.world import CONFIG, Terminal
+from tests.promises import world
+from tests.promises.world import WAIT_S, wait_until
+from tests.stories.test_own_laptop import browser, joined
+
+pytestmark = pytest.mark.slow
+
+MEMO = """import akshi
+def answer(task):
+    if task.text == "read":
+        akshi.filesystem.read_file("/notes/a.md")
+    if task.text == "pay":
+        akshi.inference.prompt("Sky?")
+    return f"{task.context_id} of {task.principal}: {[one.text for one in task.history][::2]}"
+"""
+SETTINGS = """
+[[agents]]
+name = "memo"
+source = "{at}/memo.py"
+capabilities = {{ filesystem = true, inference = true }}
+filesystem.allowed = ["{at}/notes"]
+labels = {{}}
+[clients]
+port = 0
+"""
+
+
+@pytest.fixture(scope="module")
+def home():
+    with world.directory() as at, coding.model() as (route, _):
+        (at / "notes").mkdir()
+        (at / "notes/a.md").write_text("940")
+        (at / "memo.py").write_text(MEMO)
+        config = route + CONFIG + SETTINGS.format(at=at)
+        with joined(at, config, guest=["--allow", "a2a:*", "--cap", "journal"]) as nodes:
+            nodes.server.wait_agents_ready()
+            yield nodes
+
+
+def call(node, operation, *given, **named):
+    return node.process.client.call(operation, *given, **named)
+
+
+def ask(home, node, text, name, *, of=None, agent="memo"):
+    target = f"{'self' if node is home.server else 'server'}/{agent}"
+    context_id = name if of is None else call(node, tasks.context_of, of.did, name)
+    return call(node, tasks.send, target, text, context_id=context_id, wait_s=WAIT_S)
+
+
+def listed(node):
+    found = call(node, tasks.conversations, of_devices=True)
+    return {one["name"]: one for one in found if "device" in one}
+
+
+def said(node, conversation):
+    turns = call(node, tasks.turns, conversation["target"], conversation["context_id"])
+    return [one["text"] for one in turns if one["kind"] in {"task", "reply"}]
+
+
+def test_a_conversation_goes_on_from_the_server_with_its_history_and_label(home):
+    server, laptop = home.server, home.laptop
+    ask(home, laptop, "read", "fix")
+    send = ("task", "send", "self/memo", "more", "--conversation")
+    assert server.must(*send, "fix", "--device", "laptop").out == f"fix of {laptop.did}: ['read']\n"
+    assert ask(home, laptop, "end", "fix")["text"].endswith("['read', 'more']")
+    assert said(server, listed(server)["fix"]) == ["read", "more", "end"]
+    label = call(server, tasks.turns, "self/memo", listed(server)["fix"]["context_id"])[2]
+    assert call(server, agents.task_label, bytes.fromhex(label["task_id"])).label.private
+
+    for name in ("fix", "laptop/fix"):  # each is the server's own
+        own = ask(home, server, "mine", name)
+        assert own["text"] == f"{name} of {server.did}: []"
+        assert not call(server, agents.task_label, bytes.fromhex(own["id"])).label.private
+    assert not any("device" in one for one in call(server, tasks.conversations))
+    assert "fix (of laptop)" in server.must("task", "conversations", "--all").out
+
+    assert ask(home, laptop, "yours", "fix", of=server)["text"] == f"fix of {server.did}: ['mine']"
+    assert said(server, {"target": "self/memo", "context_id": "fix"}) == ["mine", "yours"]
+
+
+def test_the_amount_of_the_device_that_began_it_counts(home):
+    server, laptop = home.server, home.laptop
+    ask(home, laptop, "begin", "paid")
+    allow = ("agents", "allow", "memo", "--budget")
+    assert "trust add laptop --spend 6.00USD/day" in server.must(*allow, "6.00USD").err
+    why = ask(home, laptop, "pay", "paid")["why"]
+    assert "laptop was given no amount a day; on the agent's node, run: " in why
+    assert "akshi-node trust add laptop --spend" in why
+
+    with Terminal(*allow, "0.000001USD", "--home", str(server.home)) as terminal:
+        terminal.say("y", at="Let laptop spend 0.000001USD/day?")
+        wait_until(lambda: any(one.spend for one in call(server, trust.list_)), "the amount")
+    assert "laptop" not in server.must(*allow, "6.00USD").err
+    assert f"{laptop.did} was granted" in ask(home, server, "pay", "paid", of=laptop)["why"]
+    assert ask(home, server, "pay", "paid")["state"] == "TASK_STATE_COMPLETED"
+
+
+def test_the_chat_of_the_server_lists_it_and_replies_to_its_question(home):
+    task = ask(home, home.laptop, "weather", "trip", agent="clerk")
+    with Terminal("chat", "self/clerk", "--home", str(home.server.home)) as terminal:
+        terminal.say("/list")
+        terminal.see("trip (of laptop)")
+        terminal.say("/resume trip")
+        terminal.see("Which city?")
+        terminal.say("Bergen", at="reply>")
+        terminal.see("sunny in Bergen")
+        terminal.say("/quit")
+        terminal.see("to go on")
+        assert "--conversationtrip--devicelaptop" in "".join(terminal.rows).replace(" ", "")
+    wait_until(lambda: call(home.laptop, tasks.get, task["id"])["final"], "the answer")
+    assert said(home.server, listed(home.server)["trip"]) == ["weather", "Bergen"]
+
+
+def test_the_page_of_a_task_without_a_name_has_the_answer_and_a_reply_box(home):
+    task = home.laptop.ask("server/clerk", "**milk**")
+    with browser(call(home.server, dashboard.open_)) as web:
+        page = web.get(f"/tasks/{task['id']}").text
+        assert "got <strong>milk</strong>" in page
+        action, form = re.findall(r'(?s)action="([^"]*)" aria-label="Reply">(.*?)</form>', page)[0]
+        fields = {k: html.unescape(v) for k, v in re.findall(r'name="(\w+)" value="(.*?)"', form)}
+        chat = web.post(action, data=fields | {"text": "count"}).headers["location"]
+        wait_until(lambda: "2 before" in web.get(chat).text, "the answer")
+        assert "got <strong>milk</strong>" in web.get(chat).text
+        assert "from laptop" in web.get("/chat?q=milk").text
+
+        other = home.guest.ask("server/clerk", "mine")
+        assert 'aria-label="Reply"' not in web.get(f"/tasks/{other['id']}").text
+
+
+def test_an_ordinary_peer_neither_enters_a_conversation_nor_shares_its_own(home):
+    server, laptop, guest = home.server, home.laptop, home.guest
+    for node in (server, laptop, guest):
+        ask(home, node, "secret", "ours")
+    for node, other in ((guest, laptop), (guest, server), (laptop, guest)):
+        refused = ask(home, node, "let me in", "ours", of=other)
+        assert (refused["delivery"], "only own devices" in refused["why"]) == ("refused", True)
+    with pytest.raises(ControlError, match="guest is no own device"):
+        ask(home, server, "let me in", "ours", of=guest)
+    assert {one["device"] for one in listed(server).values()} == {laptop.did}
+
+    name = call(guest, tasks.context_of, laptop.did, "ours")
+    assert call(guest, tasks.forget, "server/memo", name).is_done
+    assert ask(home, laptop, "still", "ours")["text"].endswith("['secret']")
+    asking = ask(home, guest, "weather", "ours", agent="clerk")
+    with pytest.raises(ControlError, match="only its sender"):
+        call(server, tasks.reply, asking["id"], "Oslo")
+
+
+@pytest.mark.parametrize("where", ["server", "laptop"])
+def test_a_program_with_a_token_has_only_its_own_conversations(home, where):
+    node, server = getattr(home, where), home.server
+    target = f"{'self' if node is server else 'server'}/memo"
+    other = home.laptop if node is server else server
+    ask(home, other, "secret", "keys")
+    name = call(node, tasks.context_of, other.did, "keys")
+    (client,) = node.must("client", "add", "bot", "--allow", f"a2a:{target}", "--json").objects
+    with connect(client["mcp_url"].removesuffix("/mcp"), token=client["token"]) as bot:
+        assert bot.call(tasks.turns, target, name) == []
+        assert bot.call(tasks.conversations, of_devices=True) == []
+        for context_id in (name, f"of the {where}"):
+            assert bot.ask(target, "bot", context_id=context_id).endswith(": []")
+    assert f"of the {where}" not in listed(server)
+    assert ask(home, other, "still", "keys")["text"].endswith("['secret']")
+
+
+@pytest.mark.parametrize("where", ["server", "laptop"])
+def test_forgetting_deletes_the_turns_of_both_devices_at_the_agent(home, where):
+    server, name = home.server, f"gone-{where}"
+    first = ask(home, home.laptop, "first", name)
+    second = ask(home, server, "second", name, of=home.laptop)
+    forget = ("task", "forget", "--yes", "--conversation", name)
+    if where == "server":
+        assert "laptop keeps its own" in server.must(*forget, "self/memo", "--device", "laptop").err
+    else:
+        home.laptop.must(*forget, "server/memo")
+
+    def texts():
+        found = [call(server, tasks.get, one["id"]) for one in (first, second)]
+        return [one["title"] + one["text"] for one in found]
+
+    wait_until(lambda: texts() == ["", ""] and name not in listed(server), "the deletion")
+
+
+def test_a_device_that_has_lost_its_right_is_an_ordinary_peer(home):
+    server, laptop = home.server, home.laptop
+    mine = ask(home, laptop, "weather", "before", agent="clerk")
+    call(server, tasks.cancel, mine["id"])
+    wait_until(lambda: call(laptop, tasks.get, mine["id"])["final"], "the cancel")
+    open_task = ask(home, laptop, "weather", "late", of=server, agent="clerk")
+    before = listed(server)["before"]
+    server.must("trust", "remove", "laptop", "--approves")
+    try:
+        wait_until(lambda: call(laptop, tasks.get, open_task["id"])["final"], "the end")
+        assert "only own devices" in call(laptop, tasks.get, open_task["id"])["why"]
+        assert "only own devices" in ask(home, laptop, "again", "late", of=server)["why"]
+        ask(home, laptop, "alone", "after")
+        assert (listed(server), said(server, before)) == ({}, [])
+    finally:
+        call(server, trust.add, "laptop", approves=True)
+    assert said(server, listed(server)["after"]) == ["alone"], "the agent's history has it"
