@@ -71,7 +71,8 @@ docs: $(DEV) ## build the manual as a site in build/site; a broken link fails
 	mkdir build/manual/sandbox/sdk && cp sandbox/sdk/akshi.* build/manual/sandbox/sdk
 	$(BIN)/mkdocs build --strict
 
-sim: $(RUNTIME) ## simulate whole meshes with faults
+sim: $(DEV) ## simulate whole meshes with faults, and require that planted bugs are found
+	$(BIN)/python -m pytest --slow sim
 	$(BIN)/python -m testnet sim --seed 1 --seeds 50 --nodes 5
 	$(BIN)/python -m testnet sim --seed 20 --seeds 6 --nodes 5 --forked
 	$(BIN)/python -m testnet sim --seed 30 --seeds 12 --nodes 5 --shared
@@ -109,8 +110,9 @@ fixtures: $(DEV) ## record a release: COMMIT=…
 
 # The TLA+ models, their walks through the code, and the second implementation: docs/explanation/proofs.md.
 # make verify ONLY=Delivery: the tests with this word. TLC_CACHE=off checks unchanged models again.
+# SHORT=1 leaves out the planted faults and the four longest walks.
 verify: $(DEV) java $(TLC) $(VERIFY_JS) ## check the TLA+ models, and walk the code along them
-	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" --slow verify
+	$(BIN)/python -m pytest -rfEP -k "$(ONLY)" --slow verify $(if $(SHORT),,--slow exhaustive)
 
 coverage: $(DEV) ## require each branch of the code that decides about calls
 	$(BIN)/python -m tests.deciding

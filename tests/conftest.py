@@ -75,7 +75,7 @@ def pytest_make_collect_report(collector: pytest.Collector) -> Generator[None, o
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    about = "run the files that are marked as slow with this job, in place of all others"
+    about = "run the files and tests that are marked with this job, in place of all others"
     parser.addoption("--slow", metavar="JOB", action="append", help=about)
 
 
@@ -86,12 +86,25 @@ def job_of(path: Path) -> str | None:
     return found and (found[1] or "stories")
 
 
+def jobs_in(path: Path) -> set[str | None]:
+    """Return the job of a file, and those to which it gives single tests."""
+    text = path.read_text(encoding="utf-8")
+    return {job_of(path), *re.findall(r'pytest\.mark\.job\("(\w+)"', text)}
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Leave out the files of other jobs. A file that the command line names always runs."""
+    """Leave out the files of other jobs."""
     jobs = config.option.slow or [None]
-    if collection_path.match("test_*.py") and job_of(collection_path) not in jobs:
+    if collection_path.match("test_*.py") and jobs_in(collection_path).isdisjoint(jobs):
         return True
     return None
+
+
+def is_asked_for(item: pytest.Item) -> bool:
+    """Return whether a test belongs to a job of this run. A file that is named runs whole."""
+    mark = item.get_closest_marker("job")
+    job = mark.args[0] if mark else job_of(item.path)
+    return job in (item.config.option.slow or [None]) or item.session.isinitpath(item.path)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -104,7 +117,8 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the longest tests, so that in the end no process waits for another."""
+    """Keep the tests of this run. Begin with the longest, so that no process waits at the end."""
+    items[:] = filter(is_asked_for, items)
     items.sort(key=lambda item: not any(mark.kwargs for mark in item.iter_markers("slow")))
 
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.conftest import job_of, pytest_terminal_summary
+from tests.conftest import is_asked_for, job_of, jobs_in, pytest_terminal_summary
 from tests.forks import Fork
 
 
@@ -28,9 +28,29 @@ def test_make_runs_the_job_of_each_slow_file_and_all_stories_are_slow():
     tests = Path(__file__).parent
     jobs = {path: job_of(path) for path in tests.rglob("test_*.py")}
     run = re.findall(r"--slow (\w+)", (tests.parent / "Makefile").read_text())
-    assert set(jobs.values()) == {None, *run}
+    assert set().union(*map(jobs_in, jobs)) == {None, *run}
     stories = {path: job for path, job in jobs.items() if path.parent.name in {"stories", "howto"}}
     assert [path.name for path, job in stories.items() if job is None] == []
+
+
+@pytest.mark.parametrize(
+    ("job", "slow", "is_named", "runs"),
+    [
+        (None, None, False, True),
+        (None, ["long"], False, False),
+        ("long", None, False, False),
+        ("long", ["processes", "long"], False, True),
+        ("night", None, True, True),
+    ],
+)
+def test_a_single_test_runs_with_its_own_job_or_its_named_file(job, slow, is_named, runs):
+    item = SimpleNamespace(
+        path=Path(__file__),
+        get_closest_marker=lambda _name: job and SimpleNamespace(args=(job,)),
+        config=SimpleNamespace(option=SimpleNamespace(slow=slow)),
+        session=SimpleNamespace(isinitpath=lambda _path: is_named),
+    )
+    assert is_asked_for(item) is runs
 
 
 def test_the_slowest_files_are_named_first():

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = pytest.mark.slow("machines")
 
 ROOT = Path(__file__).parents[1]
 

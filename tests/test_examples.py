@@ -53,6 +53,7 @@ def test_the_lock_was_made_with_the_pinned_tools() -> None:
         assert f"{tool}=={version} " in pins
 
 
+@pytest.mark.job("long")
 def test_no_path_of_a_builder_is_in_a_component() -> None:
     for path in LOCK["components"]:
         data = build.read(ROOT / path)

@@ -49,7 +49,9 @@ class Home:
         return done.stdout
 
 
-@pytest.mark.parametrize("tool", ["pipx", "uv tool install", "uvx"])
+@pytest.mark.parametrize(
+    "tool", [pytest.param("pipx", marks=pytest.mark.job("machines")), "uv tool install", "uvx"]
+)
 def test_an_installed_node_runs_and_answers(wheel: Path, tool: str) -> None:
     with tempfile.TemporaryDirectory(prefix="akshi") as name:
         home = Home(Path(name), cache=wheel.parent / "cache")

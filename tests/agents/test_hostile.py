@@ -58,6 +58,7 @@ def test_an_attack_ends_in_a_trap(hostile: Agent, attack: str, end: str) -> None
         host().run_task(hostile, task_json(attack))
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize(("attack", "call"), FLOODS.items())
 def test_a_flood_is_one_call_over_and_over(hostile: Agent, attack: str, call: str) -> None:
     flooded = host()

@@ -42,6 +42,7 @@ def ask(
     return found
 
 
+@pytest.mark.job("long")
 @settings(deadline=None, max_examples=40)
 @given(files=CORPORA, question=PARAGRAPHS, directories=st.integers(2, 5), k=st.integers(1, 10))
 def test_the_answer_does_not_depend_on_how_files_were_dealt(
@@ -54,6 +55,7 @@ def test_the_answer_does_not_depend_on_how_files_were_dealt(
     assert (many["asked"], many["answered"]) == (directories, directories)
 
 
+@pytest.mark.job("long")
 @settings(deadline=None, max_examples=60)
 @given(files=CORPORA, question=PARAGRAPHS)
 def test_the_ranking_is_that_of_bm25(

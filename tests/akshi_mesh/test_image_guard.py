@@ -73,6 +73,7 @@ def test_text_that_is_no_image_stays(text):
     assert without_images(text) == streamed(text) == text
 
 
+@pytest.mark.job("long")
 def test_no_text_gets_an_image_through_however_it_is_cut():
     chance, images = random.Random(9), 0
     for _ in range(1_500):

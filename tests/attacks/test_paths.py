@@ -114,6 +114,7 @@ async def test_symlink_is_not_followed(ask: Ask, directory: Path, target: str) -
     assert code(await ask("/shelf/folder", "filesystem.list-files")) is FaultCode.NOT_ALLOWED
 
 
+@pytest.mark.job("long")
 async def test_symlink_swapped_in_a_race_is_never_followed(ask: Ask, directory: Path) -> None:
     """A file and a folder trade places with links to the secret as fast as they can."""
     stop = threading.Event()

@@ -132,6 +132,7 @@ def expected(data: bytes, at: int) -> set[type[IdentityError]]:
     return {BadSignature} if at >= len(data) - 64 else {Malformed}
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("kind", Kind)
 def test_open_refuses_every_changed_byte_with_the_right_error(kind: Kind) -> None:
     data = signed(header_of(kind), fields_of(kind))

@@ -38,6 +38,7 @@ def test_plain_is_read_back(seed: bytes) -> None:
     assert read(keys.plain_pem(seed)) == seed
 
 
+@pytest.mark.job("long")
 def test_sealed_is_read_back_with_its_passphrase_only(sealed: bytes) -> None:
     assert read(sealed, "correct horse") == SEED
     with pytest.raises(PassphraseNeeded) as needed:

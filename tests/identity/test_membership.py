@@ -188,6 +188,7 @@ def test_no_changed_bytes_open(read, good):
                 read(changed)
 
 
+@pytest.mark.job("long")
 def test_any_signed_body_opens_or_is_refused():
     chance, read = random.Random(1), 0
     values = ["a", "", "A b", [], ["ci"], [1], [["ci"]], b"", bytes(32), 1, -1, 1 << 60, None, {}]

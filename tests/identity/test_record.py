@@ -90,6 +90,7 @@ def test_decode_notices_one_changed_bit(order: Order, data: st.DataObject) -> No
         return
 
 
+@pytest.mark.job("long")
 @given(
     st.binary(max_size=60)
     | cbor_values.map(cbor.dumps)

@@ -137,6 +137,7 @@ def test_an_end_before_the_beginning_is_refused() -> None:
 # --- on disk --------------------------------------------------------------------------------------
 
 
+@pytest.mark.job("long")
 @given(trust_stores())
 def test_to_json_and_from_json_are_inverse(store: TrustStore) -> None:
     text = store.to_json()
@@ -293,7 +294,7 @@ class AnyOperator(RuleBasedStateMachine):
         assert len(named) == len(set(named))
 
 
-TestAnyOperator = AnyOperator.TestCase
+TestAnyOperator = pytest.mark.job("long")(AnyOperator.TestCase)
 
 
 def test_caps_add_up_and_an_amount_is_replaced() -> None:

@@ -163,6 +163,7 @@ def test_only_equal_events_are_combined(change: str) -> None:
     assert list(folding.drain()) == []
 
 
+@pytest.mark.job("long")
 @given(st.lists(st.tuples(st.integers(0, 600), st.integers(0, 3_000)), max_size=600))
 def test_repeated_events_are_counted_in_bounded_memory(knocks: list[tuple[int, int]]) -> None:
     folding, written = Folding(), []

@@ -27,6 +27,7 @@ def test_json_over_the_limit_of_its_function_is_not_parsed():
     assert call == Unreadable(f"JSON over {PARTS_BYTES_MAX} bytes")
 
 
+@pytest.mark.job("long")
 def test_only_images_may_use_the_room_for_images():
     def read(content, raw):
         images = [{"raw": raw, "mediaType": "image/png"}]
@@ -38,6 +39,7 @@ def test_only_images_may_use_the_room_for_images():
     assert read("a" * PROMPT_BYTES_MAX, "AAAA") == too_long
 
 
+@pytest.mark.job("long")
 def test_a_prompt_may_have_thousands_of_messages_and_8_mib_of_text():
     messages = [{"role": "user", "content": "ä" * 512}] * 8_192
     call = asked(0, "inference.prompt", (json.dumps({"messages": messages}),)).call

@@ -40,6 +40,7 @@ DAMAGES = [
 ]
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damage_is_found_repaired_and_fetched_back(damage: str) -> None:
     mesh, _, two = pair()

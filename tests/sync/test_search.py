@@ -95,6 +95,7 @@ def test_search_finds_no_hidden_entries() -> None:
     assert len(find(node, index, "cat", early.wall_ms)) == 20
 
 
+@pytest.mark.job("long")
 @given(st.text(max_size=60))
 def test_search_takes_any_query(query: str) -> None:
     node, index = filled()

@@ -177,6 +177,7 @@ def test_nothing_that_was_said_is_lost(victim: str, tmp_path: Path) -> None:
         assert len(bursts[-1].ended) == TOGETHER
 
 
+@pytest.mark.job("sim")
 @pytest.mark.parametrize("victim", ["a", "b"])
 def test_a_node_that_answers_before_its_commit_is_found_out(victim: str, tmp_path: Path) -> None:
     pair, site, order = _pair(tmp_path, victim, "--speaks-early")

@@ -38,7 +38,9 @@ def test_world_keeps_every_promise(seed: int) -> None:
     assert report.crashes > 0
 
 
-@pytest.mark.parametrize("seed", [24, 25, 26, 35])
+@pytest.mark.parametrize(
+    "seed", [24, *(pytest.param(seed, marks=pytest.mark.job("sim")) for seed in (25, 26, 35))]
+)
 def test_each_question_gets_one_reply_through_all_faults(seed: int) -> None:
     world = World(seed, nodes=NODES)
     world.run()

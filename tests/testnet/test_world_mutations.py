@@ -27,7 +27,7 @@ from testnet.world.faults import Plan
 from testnet.world.process import Process
 from testnet.world.world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.slow("sim")
 
 Break = Callable[[pytest.MonkeyPatch], None]
 

@@ -1,5 +1,6 @@
 """Each model holds, can fail, and is what the code does."""
 
+import inspect
 from functools import cache
 
 import pytest
@@ -16,13 +17,18 @@ ALL = {
     for one in (allowlist, approvals, delivery, ends, envelopes, journals, placing)
 }
 
+# Each of these takes as long as all other walks of its model, or longer.
+LONG_WALKS = {"Delivery-2", "Delivery-3", "Journals-2", "Placing-1"}
+
 
 def each(field: str) -> pytest.MarkDecorator:
-    cases = [
-        pytest.param(model, one, id=f"{name}-{getattr(one, 'name', number)}")
-        for name, model in ALL.items()
-        for number, one in enumerate(getattr(model, field))
-    ]
+    cases = []
+    for name, model in ALL.items():
+        for number, one in enumerate(getattr(model, field)):
+            case = f"{name}-{getattr(one, 'name', number)}"
+            is_long = field == "walked" and case in LONG_WALKS
+            marks = [pytest.mark.job("exhaustive")] if is_long else []
+            cases.append(pytest.param(model, one, id=case, marks=marks))
     return pytest.mark.parametrize(("model", "case"), cases)
 
 
@@ -58,6 +64,19 @@ async def test_each_model_is_here_and_each_claim_has_a_fault_that_breaks_it():
         assert len(model.code_faults) >= 3
 
 
+@each("model_faults")
+async def test_a_fault_has_its_place_in_the_model(model, case):
+    sound = Instance.read(model.name)
+    assert sound.with_fault(case.right, case.wrong, claim=case.claim).module != sound.module
+
+
+@each("code_faults")
+async def test_a_fault_has_its_place_in_the_code(model, case):
+    sound = inspect.unwrap(case.function).__code__
+    with planted(case.function, case.right, case.wrong):
+        assert inspect.unwrap(case.function).__code__ is not sound
+
+
 @each("checked")
 async def test_the_claims_hold(model, case):
     code, said = Instance.read(model.name, case).check()
@@ -65,6 +84,7 @@ async def test_the_claims_hold(model, case):
     print(f"{model.name} {case or ''}: holds in {states_found(said)} states")
 
 
+@pytest.mark.job("exhaustive")
 @each("model_faults")
 async def test_a_fault_in_the_model_breaks_its_claim(model, case):
     faulty = Instance.read(model.name).with_fault(case.right, case.wrong, claim=case.claim)
@@ -77,6 +97,7 @@ async def test_the_code_takes_every_edge(model, case):
     print(f"{model.name} {case or ''}: walked {await walk_through(model, case)}")
 
 
+@pytest.mark.job("exhaustive")
 @each("code_faults")
 async def test_a_fault_in_the_code_leaves_the_graph(model, case):
     async def walk_all():

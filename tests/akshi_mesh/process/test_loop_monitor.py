@@ -124,6 +124,7 @@ def test_the_place_is_the_innermost_frame_of_our_own_code() -> None:
     assert turn.place.startswith("akshi_mesh/escape.py:")
 
 
+@pytest.mark.job("long")
 def test_long_turns_are_limited_in_the_log_and_counted_in_the_status(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -166,6 +167,7 @@ def test_endless_turn_is_logged_while_it_runs(
     trio.run(main)
 
 
+@pytest.mark.job("long")
 def test_an_idle_loop_wakes_no_thread() -> None:
     """The thread that looks where the loop is sleeps while there is no turn to look at."""
     monitor = LoopMonitor(lambda _: None, held_s=HELD_S)

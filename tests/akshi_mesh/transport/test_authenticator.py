@@ -126,6 +126,7 @@ async def test_log_lines_about_strangers_are_limited(
     assert len([name for name, _ in bob.sink.notes if name == "link.stranger"]) == 4
 
 
+@pytest.mark.job("long")
 async def test_a_flood_of_noise_and_made_up_keys_hides_no_stranger(
     autojump_clock: MockClock,
 ) -> None:

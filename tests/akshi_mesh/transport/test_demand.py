@@ -128,6 +128,7 @@ def failed_dials(policy, until_s):
     return dials
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("has_addresses", [True, False])
 def test_thousands_of_absent_peers_share_one_dial_a_second(has_addresses):
     policy = crowd(has_addresses=has_addresses)

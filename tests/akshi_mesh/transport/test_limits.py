@@ -164,5 +164,5 @@ class AnyArrivals(RuleBasedStateMachine):
         assert all(sources.count(s) <= limits.HALF_OPEN_PER_SOURCE_MAX for s in "abc")
 
 
-TestAnyArrivals = AnyArrivals.TestCase
+TestAnyArrivals = pytest.mark.job("long")(AnyArrivals.TestCase)
 TestAnyArrivals.settings = settings(stateful_step_count=30, deadline=None)

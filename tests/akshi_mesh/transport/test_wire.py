@@ -40,6 +40,7 @@ def seal(messages: list[tuple[int, bytes]], writer: RecordWriter, now: float = 0
     return writer.seal(b"".join(wire.pack(*message) for message in messages), now)
 
 
+@pytest.mark.job("long")
 @given(st.lists(MESSAGES, min_size=1, max_size=4), st.data())
 def test_records_are_read_from_a_stream_split_anywhere(
     batches: list[list[tuple[int, bytes]]], data: st.DataObject
@@ -314,7 +315,7 @@ class TwoEnds(RuleBasedStateMachine):
         assert not any(self.queued)
 
 
-TestTwoEnds = TwoEnds.TestCase
+TestTwoEnds = pytest.mark.job("long")(TwoEnds.TestCase)
 TestTwoEnds.settings = settings(stateful_step_count=40, deadline=None)
 
 

@@ -222,6 +222,7 @@ def test_a_listing_comes_in_pages_in_order_of_name(root: Path) -> None:
     }
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("system", ["linux"], indirect=True)
 def test_a_folder_of_many_files_is_listed_in_pages(root: Path) -> None:
     """Ordinary folders have 20,000 files: photographs, mails, a cache."""

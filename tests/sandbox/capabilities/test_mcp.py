@@ -110,6 +110,7 @@ def test_call_takes_any_arguments(text: str) -> None:
     assert read_call_tool("s", "t", arrived(call.arguments_json)) == call
 
 
+@pytest.mark.job("long")
 @given(st.dictionaries(st.text(max_size=5), json_values, max_size=4))
 def test_every_value_has_a_path_or_the_call_is_refused(arguments: dict[str, object]) -> None:
     try:

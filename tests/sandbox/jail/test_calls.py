@@ -83,6 +83,7 @@ def test_no_call_is_listed_twice() -> None:
         assert len(numbers) == len(set(numbers))
 
 
+@pytest.mark.job("long")
 @tables
 @networks
 @given(arguments=st.lists(u64, min_size=6, max_size=6))

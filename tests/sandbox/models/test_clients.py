@@ -133,6 +133,7 @@ def test_two_turns_of_responses(is_streamed: bool, text: str) -> None:
     node.check_second_turn()
 
 
+@pytest.mark.job("long")
 @streamed
 @pytest.mark.parametrize("text", ["", "Let me see."])
 def test_two_turns_of_messages(is_streamed: bool, text: str) -> None:
@@ -159,6 +160,7 @@ def test_two_turns_of_messages(is_streamed: bool, text: str) -> None:
     assert node.prompts[-1].messages[3].content == "The tool reports an error: dark"
 
 
+@pytest.mark.job("long")
 @streamed
 def test_a_custom_tool_gets_its_text(is_streamed: bool) -> None:
     node = Node(

@@ -80,6 +80,7 @@ def test_a_conversation_with_a_tool() -> None:
     ]
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("text", ["Let me see.", ""])
 def test_a_stream_has_the_same_answer(text: str) -> None:
     node = client(ANSWER | {"text": text}, [])

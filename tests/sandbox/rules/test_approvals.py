@@ -496,7 +496,7 @@ class AnyPeopleAndClocks(RuleBasedStateMachine):
             assert not closed or states[-1] is closed[0]
 
 
-TestAnyPeopleAndClocks = AnyPeopleAndClocks.TestCase
+TestAnyPeopleAndClocks = pytest.mark.job("long")(AnyPeopleAndClocks.TestCase)
 
 
 def test_the_hash_of_a_row_is_that_of_its_subject() -> None:

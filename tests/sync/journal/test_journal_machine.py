@@ -1,5 +1,6 @@
 """Whatever is written, lost, doubled, cut, crashed or restored: the nodes end up alike."""
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -108,5 +109,5 @@ class AnyHistory(RuleBasedStateMachine):
             self.mesh.cut(self.mesh.nodes[number], other)
 
 
-TestAnyHistory = AnyHistory.TestCase
+TestAnyHistory = pytest.mark.job("long")(AnyHistory.TestCase)
 TestAnyHistory.settings = settings(max_examples=30, stateful_step_count=30, deadline=None)

@@ -1,5 +1,6 @@
 """One request for a log at a time, and only to those who said they have it."""
 
+import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
@@ -70,7 +71,7 @@ class AnySchedule(RuleBasedStateMachine):
         return any(since + RETRY_S <= self.now for _, since in self.under_way.values())
 
 
-TestAnySchedule = AnySchedule.TestCase
+TestAnySchedule = pytest.mark.job("long")(AnySchedule.TestCase)
 
 
 def test_one_peer_cannot_fill_the_table() -> None:

@@ -67,6 +67,7 @@ def restart(node, *others):
     pass_time(5, node, *others)
 
 
+@pytest.mark.job("long")
 def test_a_question_and_its_reply_survive_lost_envelopes_and_restarts():
     ann, bob, task_id = begun()
     bob.ask(task_id, "Which city?")

@@ -95,6 +95,7 @@ def answers(store: TaskStore) -> list[object]:
     ]
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("most", [1, 9])
 def test_a_store_answers_as_a_new_one_does(most: int, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("NEW_ROWS_MAX", "ACCOUNTS_MAX", "AGENTS_MAX"):

@@ -6,6 +6,7 @@ the senders were told.
 
 import random as randoms
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, RuleBasedStateMachine, invariant, rule
@@ -226,5 +227,5 @@ class AnySchedule(RuleBasedStateMachine):
             assert node.store.outbox.last_number() == 0, "something is still being offered"
 
 
-TestAnySchedule = AnySchedule.TestCase
+TestAnySchedule = pytest.mark.job("long")(AnySchedule.TestCase)
 TestAnySchedule.settings = settings(max_examples=40, stateful_step_count=40, deadline=None)

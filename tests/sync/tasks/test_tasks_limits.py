@@ -124,6 +124,7 @@ def has_answer(node: Node, task_id: bytes) -> bool:
     return "xxx" in (node.tasks.views.get(task_id).result or "")
 
 
+@pytest.mark.job("long")
 def test_the_oldest_acknowledged_answers_make_room_and_block_nobody() -> None:
     ann, bob = pair(TaskLimits(kept_bytes_max=50_000, received_rows_max=50))
     linked(ann, bob)

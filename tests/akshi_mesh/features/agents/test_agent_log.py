@@ -60,6 +60,7 @@ async def test_a_reader_waits_for_the_next_line_of_its_task(
     assert await kept.read("clerk", after=3, task_prefix="", wait_s=5) == []
 
 
+@pytest.mark.job("long")
 async def test_an_agent_that_talks_without_end_fills_no_memory() -> None:
     kept = AgentLog(wall_ms=lambda: 7)
     for number in range(2_000):

@@ -98,6 +98,7 @@ def test_a_package_that_is_too_large_is_refused_by_its_manifest():
         read_package(signed(replace(MANIFEST, main="", files=files).encode()))
 
 
+@pytest.mark.job("long")
 def test_whatever_a_signer_writes_is_refused_or_stays_in_its_folder(tmp_path):
     dice, taken = random.Random(26), 0
     store = PackageStore(Home.find(tmp_path / "home", {}), "echo")

@@ -162,6 +162,7 @@ def all_of(text: str, **changes: object) -> dict[str, object]:
     return {**dict.fromkeys(words, text), "fields": [text], "chain": [text], **changes}
 
 
+@pytest.mark.job("long")
 @given(WORDS, WIDTHS)
 @example("\u3000" * 40 + FALSE, 80)
 @example("\uff21" * 36 + FALSE, 80)

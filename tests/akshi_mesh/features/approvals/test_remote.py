@@ -65,6 +65,7 @@ def asked(number: int = 0, **changes: object) -> Approval:
     return Approval.asked(f"apr-{number:016x}", start, now_ms=World().wall_ms)
 
 
+@pytest.mark.job("long")
 def test_questions_of_a_peer_are_limited(net: Net, alice: Site) -> None:
     for number in range(PER_PEER_MAX):
         assert send_notice(net, asked(number)) is None
@@ -74,6 +75,7 @@ def test_questions_of_a_peer_are_limited(net: Net, alice: Site) -> None:
     assert send_notice(net, asked(PER_PEER_MAX)) is None  # what is over makes room
 
 
+@pytest.mark.job("long")
 def test_questions_of_all_peers_are_limited_and_leave_room_for_another_peer(
     net: Net, alice: Site
 ) -> None:

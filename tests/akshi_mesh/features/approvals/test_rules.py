@@ -104,6 +104,7 @@ def test_the_file_keeps_its_mode_and_its_link(file: RuleFile, tmp_path: Path) ->
     assert not list(tmp_path.glob(".runtime.toml.*"))
 
 
+@pytest.mark.job("long")
 @given(
     blocks=st.lists(
         st.sampled_from([APPROVAL, "\n# end\n", "\n[agents.limits]\nfuel = 5\n", AFTER]), max_size=4

@@ -42,6 +42,7 @@ ROOTS = partial(range_root, STORED)
 sizes = st.integers(1, 1_200) | st.sampled_from([65_535, 65_536, 65_537, 70_000])
 
 
+@pytest.mark.job("long")
 @given(sizes)
 def test_the_root_is_the_one_over_the_leaves(size: int) -> None:
     assert tree_root(STORED, size) == merkle.root(LEAVES[:size])

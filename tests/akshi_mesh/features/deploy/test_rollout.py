@@ -110,6 +110,7 @@ def test_only_a_command_overtakes_the_serial_that_a_node_names():
     assert mesh.open()[b"\0"].serial > 10**15
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("seed", range(4))
 def test_any_schedule_ends_with_the_last_working_version_everywhere(seed):
     dice = random.Random(seed)

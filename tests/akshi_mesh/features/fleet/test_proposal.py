@@ -103,6 +103,7 @@ def test_a_line_with_a_wrong_proposal_is_refused_before_the_node_joins(hq):
     assert "in no fleet" in hq("fleet", "status", home="m", code=2)
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize(
     ("written", "has_run", "listen"),
     [("", False, "off"), ('listen = "0.0.0.0:5"\n', False, None), ("", True, None)],

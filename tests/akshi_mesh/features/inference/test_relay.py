@@ -107,6 +107,7 @@ async def test_a_second_answer_or_a_tool_of_the_provider_is_cut_off(protocol, ev
         await relayed(protocol, [event, *MOCKS[protocol]()])
 
 
+@pytest.mark.job("long")
 @EACH
 async def test_any_stream_gives_an_answer_or_a_failure(protocol):
     dice = random.Random(30)

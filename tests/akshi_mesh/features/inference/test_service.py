@@ -241,6 +241,7 @@ async def test_prompt_that_may_have_been_charged_is_unknown_and_never_repeated(
         assert len(server.requests) == 1
 
 
+@pytest.mark.job("long")
 async def test_a_local_model_that_is_being_loaded_is_asked_until_it_answers(
     no_pauses: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from itertools import pairwise
 
+import pytest
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
@@ -42,6 +43,7 @@ def test_streamed_text_is_the_beginning_of_the_clean_text(
     assert text.replace(KEY, MARK.decode()).startswith(str(whole))
 
 
+@pytest.mark.job("long")
 @given(st.integers(1, len(KEY) - 1), st.lists(st.integers(0, 9_999)))
 def test_the_length_of_streamed_text_does_not_depend_on_the_text(known: int, at: list[int]) -> None:
     """Else a program could have a model write guesses, and find a key letter by letter."""

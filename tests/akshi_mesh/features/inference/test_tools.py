@@ -385,6 +385,7 @@ blocks = st.fixed_dictionaries(
 )
 
 
+@pytest.mark.job("long")
 @given(
     st.lists(
         parts.map(lambda call: part(**call))

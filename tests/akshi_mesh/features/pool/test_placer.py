@@ -25,6 +25,7 @@ def why(sender):
     return words.why_unplaced(QUEUE, sender.placer.standings(QUEUE))
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("frozen", [0, 1])
 async def test_eight_members_do_eight_times_the_work_also_beside_a_frozen_one(
     autojump_clock, frozen

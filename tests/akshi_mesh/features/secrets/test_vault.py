@@ -153,6 +153,7 @@ def test_a_credential_of_systemd_goes_before_a_key_file(tmp_path: Path) -> None:
     assert not (home.security / "secrets.key").exists()
 
 
+@pytest.mark.job("long")
 def test_vault_needs_a_passphrase_if_the_node_key_is_sealed(tmp_path: Path) -> None:
     home = new_home(tmp_path)
     typed = ["open sesame"]

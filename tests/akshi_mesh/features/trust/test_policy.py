@@ -347,6 +347,7 @@ agent_rights = st.sampled_from(["a2a:reader", "a2a:writer", "a2a:*", "journal:no
 file_scopes = st.sampled_from([NOTHING, FILES])
 
 
+@pytest.mark.job("long")
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=60)
 @given(st.sets(agent_rights), file_scopes, agent_rights, file_scopes, st.data())
 def test_taking_something_away_never_lets_a_task_use_more(

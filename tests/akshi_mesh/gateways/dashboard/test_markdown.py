@@ -72,6 +72,7 @@ def test_a_secret_is_removed():
     assert "hunter" not in html_of("`hunter&2`")
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize(
     "text",
     [

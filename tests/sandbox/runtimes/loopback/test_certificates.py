@@ -38,6 +38,7 @@ def test_another_host_and_another_agent_do_not_accept_it() -> None:
         handshake(node, "a.example.org", wanted="a.example.org", trusted=other.pem)
 
 
+@pytest.mark.job("long")
 def test_the_number_of_kept_settings_is_limited() -> None:
     node = Authority("clerk")
     first = node.context("0.example.org")

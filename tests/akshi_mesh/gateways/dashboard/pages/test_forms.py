@@ -48,6 +48,7 @@ def calls(api, operation):
     return [asked for name, asked in api.calls if name == operation.name]
 
 
+@pytest.mark.job("long")
 async def test_no_form_works_without_its_token_or_from_another_site():
     api = hostile_node()
     paths = [re.sub(r"\{\w+\}", "x", one.path) for one, _ in ROUTES if "POST" in one.methods]

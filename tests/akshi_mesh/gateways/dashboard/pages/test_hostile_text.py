@@ -25,6 +25,7 @@ class Tags(HTMLParser):
         self.handlers += [name for name, _ in attrs if name.startswith("on") or name == "style"]
 
 
+@pytest.mark.job("long")
 @pytest.mark.parametrize("path", [*PAGES, f"/tasks/{TASK}", f"/tasks?text={EVIL}".replace("&", "")])
 async def test_hostile_text_stays_text(path: str) -> None:
     async with serving(hostile_node()) as browser:
