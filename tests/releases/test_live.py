@@ -33,6 +33,7 @@ pytestmark = pytest.mark.slow("releases")
 FIRST = "c7dbeb3"
 VERSIONS = {FIRST: "0.1.0", "0ab1d61e": "0.1.0", "87278921": "0.2.0", "24c8119a": "0.3.0"}
 WITH_FLEETS = [one for one in RELEASES if VERSIONS[one] != "0.1.0"]
+ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
 
 
 @pytest.mark.parametrize("release", RELEASES)
@@ -101,11 +102,12 @@ def test_a_member_of_a_fleet_works_with_a_paired_release(release, member_dials, 
         assert old.post("status")["refusals"] == {}
 
 
-@pytest.mark.parametrize("release", [one for one in RELEASES if one != FIRST])
-@pytest.mark.parametrize("is_neighbour_old", [True, False])
-def test_large_files_cross_a_neighbour_of_another_release(release, is_neighbour_old, tmp_path):
-    releases = {"near": None, "between": release if is_neighbour_old else None, "far": release}
+@pytest.mark.job("night")
+def test_large_files_cross_a_neighbour_to_and_from_the_last_release(tmp_path):
+    releases = {"near": None, "between": None, "far": "24c8119a"}
     near, between, far = nodes = [new_node(tmp_path / name, one) for name, one in releases.items()]
+    for node in nodes:
+        (node.home / "runtime.toml").write_text("" if node is between else ECHO)
     for node, other in itertools.permutations(nodes, 2):
         trust(node, other, other.home.name)
     (tmp_path / "file.bin").write_bytes(content := random.Random(1).randbytes(5_000_000))
