@@ -9,7 +9,7 @@ SEED ?= 1
 PYTEST_ALL := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder --randomly-seed=$(SEED)
 GUEST_PACKAGES := busybox cpio e2fsprogs mmdebstrap openssh-client qemu-system-arm qemu-system-x86 qemu-user
 
-.PHONY: help lint docs advisories security-release install setup dev demo quick test test-all check types suite processes stories fix picture sim night bench frameworks test-libraries test-recipes conformance releases fixtures verify coverage mutation lock microvm test-microvm machines clean
+.PHONY: help lint docs advisories security-release install setup dev demo quick test test-all check types suite processes stories fix picture sim night bench frameworks test-libraries test-recipes conformance releases fixtures verify coverage mutation lock microvm test-microvm machines homes clean
 
 setup install: $(RUNTIME) ## install what a node needs into .venv
 
@@ -123,7 +123,7 @@ mutation: $(DEV) ## break that code, or the files in ONLY, and require that a te
 
 lock: $(DEV) ## write the lock files from pyproject.toml
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build pyproject.toml -o requirements.lock
-	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra keyring pyproject.toml -o tests/locks/dev.lock
+	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group build --group dev --extra anywhere --extra keyring pyproject.toml -o tests/locks/dev.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group agents -o tests/locks/agents.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group frameworks -o tests/locks/frameworks.lock
 	$(BIN)/uv pip compile -q --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-emit-find-links --no-header --group strands -o tests/locks/strands.lock
@@ -174,6 +174,10 @@ test-microvm: $(DEV) $(IMAGE) ## the tests that boot a guest
 machines: $(DEV) ## boot a small server and an ARM64 machine in QEMU, and cut the power
 	@dpkg -s $(GUEST_PACKAGES) >/dev/null 2>&1 || $(call from_debian,$(GUEST_PACKAGES),the guests)
 	$(BIN)/python -m pytest --slow machines
+
+# As root, in network namespaces without a way out.
+homes: $(DEV) nftables ## link two nodes over iroh, behind nine pairs of routers
+	$(BIN)/python -m pytest -rP --slow homes
 
 $(IMAGE): sandbox/microvm/image.py
 	$(MAKE) --no-print-directory microvm

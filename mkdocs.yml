@@ -61,6 +61,7 @@ nav:
       - docs/howto/openai.md
   - Other nodes:
       - docs/howto/trust-and-grants.md
+      - docs/howto/two-homes.md
       - docs/howto/anywhere.md
       - docs/howto/fleet.md
       - docs/howto/pools.md
@@ -106,6 +107,7 @@ nav:
       - docs/spec/directory.md
       - docs/spec/relay.md
       - docs/spec/broker.md
+      - docs/spec/iroh.md
       - docs/spec/mail.md
       - docs/spec/fleet.md
       - docs/spec/registrar.md

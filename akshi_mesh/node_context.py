@@ -125,6 +125,8 @@ class NodeContext(ABC):
         # Called with the other node and the id of a task whose texts are deleted.
         self.task_erased: list[Callable[[bytes, bytes], Awaitable[None]]] = []
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
+        # Each returns True if this untrusted key may have an invitation or a grant to show.
+        self.expects: list[Callable[[bytes], bool]] = []
         self.followers: list[UseConfig] = []
         self.late_followers: list[UseConfig] = []
 

@@ -17,7 +17,18 @@ from functools import partial
 
 from akshi_mesh.config.model import TelemetryConfig
 from akshi_mesh.process.logs import configure_logs
-from bench import distance, documents, fleet, mailboxes, pools, real_work, scale, steady, table
+from bench import (
+    anywhere,
+    distance,
+    documents,
+    fleet,
+    mailboxes,
+    pools,
+    real_work,
+    scale,
+    steady,
+    table,
+)
 from bench.figure import NO_GOAL, Promise, Sample, as_json
 from bench.peers import contest
 from bench.promises import PROMISES
@@ -48,6 +59,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         elif options.long:
             promises = (
                 *distance.promises(options.long),
+                *anywhere.promises(options.long),
                 *steady.promises(options.long),
                 *fleet.promises(options.long),
                 *pools.promises(options.long),

@@ -72,6 +72,7 @@ WAYS = {
     "links, relays and brokers": (
         "akshi_mesh/http/broker.py akshi_mesh/transport/nats_* akshi_mesh/transport/tcp.py"
         " akshi_mesh/transport/interfaces.py"
+        " akshi_mesh/transport/iroh_side/main.py"
     ),
     "trust and discovery": "~discovery/* ~fleet/registrar_client.py ~trust/effects.py",
     "checks and logins": (

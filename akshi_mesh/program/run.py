@@ -184,14 +184,19 @@ def _notify_systemd() -> None:
 
 def _print_missing_setup(config: "Config", status: "NodeStatus") -> None:
     """Print what a person must do before an agent can run or a peer can be reached."""
+    from akshi_mesh.transport.errors import ELSEWHERE
+
     for hint in dict.fromkeys(agent["hint"] for agent in status["agents"] if agent["hint"]):
         output.hint(hint)
     peers = {peer["did"]: peer for peer in status["peers"]}
     for wanted in map(str, (one.peer for one in config.mesh.peers)):
         peer = peers.get(wanted)
         if peer is not None and peer["state"] != "linked" and not peer["address"]:
+            if any(url.is_iroh for url in config.mesh.brokers):
+                continue  # the relay finds it by its key
             output.note(f"no address of {peer['name'] or wanted} is known yet")
             output.hint(f"akshi-node trust add {wanted} --address HOST:PORT")
+            output.hint(ELSEWHERE)
 
 
 def _print_missing_addresses(config: "Config") -> None:

@@ -11,6 +11,7 @@
         nats_bridge.py   one connection: nats-py on a thread, over nats_wire.py
         broker_session.py   other uses of a connection: publish, subscribe, request
         jetstream.py     the stream of letters, and a node's mailbox in it
+        iroh_relay.py    links over iroh, through the process of iroh_side/ and iroh_gate.py
     letter.py      envelopes for an absent peer, encrypted; `features/mail` posts and reads them
     base.py        the interface of a transport, which opens authenticated connections
       tcp.py       the transport for addresses such as 192.0.2.7:4820

@@ -412,6 +412,10 @@ class Authenticator:
             raise MalformedRecord("the first message is not ready")
         return initiation, Connection(initiation.key, source, stream, writer, reader, arrived[1:])
 
+    def note_turned_away(self, key: bytes, source: str) -> None:
+        """Report an untrusted caller that was refused before its handshake, at a limited rate."""
+        self._note_stranger(key, source, "", is_named=False)
+
     def _note_stranger(
         self, claimed: bytes | None, source: str, why_not: str, *, is_named: bool
     ) -> None:

@@ -224,6 +224,7 @@ class LinkInfo:
         via: the peer that relays the link.
         round_trip_s: how long the last ping took, if one was answered on this link.
         next_try_s: the time until the next dial, if one is planned.
+        is_direct_over_iroh: `address` names an iroh relay, but the packets do not pass it now.
     """
 
     peer: bytes
@@ -238,3 +239,4 @@ class LinkInfo:
     via: bytes | None = None
     round_trip_s: float | None = None
     next_try_s: float | None = None
+    is_direct_over_iroh: bool = False

@@ -1,6 +1,7 @@
 """Parse the URLs of brokers, as `[mesh] brokers` and invitations have them."""
 
 import re
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Self
 
@@ -8,14 +9,15 @@ from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import MalformedAddress
 
 BROKERS_MAX: Final = 8  # each has a connection and a thread
-_PORTS: Final = {"nats": 4222, "tls": 4222, "ws": 80, "wss": 443}
-_URL: Final = re.compile(r"([a-z]+)://(\[[^]/]*\]|[^:/]*)(:[^/]*)?(/[A-Za-z0-9._~/-]{0,64})?")
-_WANTED: Final = "expected nats://HOST:PORT, tls://HOST:PORT or wss://HOST:PORT"
+_IROH_PORTS: Final = {"iroh": 443, "iroh+http": 80}
+_PORTS: Final = {"nats": 4222, "tls": 4222, "ws": 80, "wss": 443, **_IROH_PORTS}
+_URL: Final = re.compile(r"([a-z+]+)://(\[[^]/]*\]|[^:/]*)(:[^/]*)?(/[A-Za-z0-9._~/-]{0,64})?")
+_WANTED: Final = "expected nats://HOST:PORT, tls://HOST:PORT, wss://HOST:PORT or iroh://HOST"
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class BrokerUrl:
-    """The place of a NATS server. It never has a login: that is in the vault.
+    """The place of a NATS server, or of an iroh relay. It never has a login: that is in the vault.
 
     >>> str(BrokerUrl.parse("tls://Broker.example"))
     'tls://broker.example:4222'
@@ -42,7 +44,14 @@ class BrokerUrl:
         return url
 
     def __str__(self) -> str:
+        if self.address.port == _IROH_PORTS.get(self.scheme):
+            return f"{self.scheme}://{str(self.address).rpartition(':')[0]}"
         return f"{self.scheme}://{self.address}{self.path}"
+
+    @property
+    def is_iroh(self) -> bool:
+        """True for an iroh relay: it carries links, and has no mail, pools or fleets."""
+        return self.scheme in _IROH_PORTS
 
     @property
     def is_websocket(self) -> bool:
@@ -50,9 +59,14 @@ class BrokerUrl:
 
     @property
     def has_tls(self) -> bool:
-        return self.scheme in ("tls", "wss")
+        return self.scheme in ("tls", "wss", "iroh")
 
     @property
     def origin(self) -> str:
         """The same place as a web address, which is how the vault and `[proxy]` name places."""
         return f"{'https' if self.has_tls else 'http'}://{self.address}"
+
+
+def nats_only(urls: Iterable[BrokerUrl]) -> tuple[BrokerUrl, ...]:
+    """Return the NATS servers among `urls`."""
+    return tuple(url for url in urls if not url.is_iroh)

@@ -6,6 +6,7 @@ A circuit carries the same handshake and the same records as TCP, so a broker le
 when and how much. All circuits of a connection end with it. If two brokers are servers of one
 cluster, each delivers each frame; a circuit listens only to the one on which it began.
 Of two nodes with one key, the later one stands by: it only watches the other (`copies.py`).
+An iroh relay counts as a broker, but has no session: `iroh_relay.py` does its work.
 
 Spec: docs/spec/broker.md.
 """
@@ -25,7 +26,7 @@ from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_session import BrokerSession
-from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
 from akshi_mesh.transport.circuit import (
     DIALLER,
     LINKS,
@@ -40,6 +41,7 @@ from akshi_mesh.transport.circuit import (
 )
 from akshi_mesh.transport.copies import CopyWatch, NodeRun
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached, key_shared
+from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import TokenBucket
@@ -91,6 +93,8 @@ class Brokers:
 
     Attributes:
         access: returns the way to a broker and the login, before each attempt. Raises BrokerLost.
+        iroh_access: must be set before an iroh relay is used.
+        relays: the iroh relays among the brokers.
     """
 
     def __init__(
@@ -103,6 +107,8 @@ class Brokers:
         start: Callable[[Callable[[], Awaitable[None]]], None],
     ) -> None:
         self.access: Callable[[BrokerUrl], BrokerAccess] = BrokerAccess
+        self.iroh_access: IrohAccess | None = None
+        self.relays: dict[BrokerUrl, IrohRelay] = {}
         self._me = subject_name(me)
         self._run = run
         self._authenticator = authenticator
@@ -116,7 +122,7 @@ class Brokers:
 
     @property
     def urls(self) -> tuple[BrokerUrl, ...]:
-        return tuple(self._brokers)
+        return (*self._brokers, *self.relays)
 
     @property
     def sessions(self) -> list[BrokerSession]:
@@ -129,14 +135,27 @@ class Brokers:
 
     def use(self, urls: Iterable[BrokerUrl]) -> None:
         """Keep connections to exactly these brokers."""
+        wanted = dict.fromkeys(urls)
+        self._use_relays([url for url in wanted if url.is_iroh])
         before, self._brokers = self._brokers, {}
-        for url in dict.fromkeys(urls):
+        for url in nats_only(wanted):
             self._brokers[url] = broker = before.get(url) or self._new(url)
             if before.pop(url, None) is None:
                 self._start(partial(self._keep, broker))
         for broker in before.values():
             broker.scope.cancel()
             broker.tried.set()
+
+    def _use_relays(self, urls: list[BrokerUrl]) -> None:
+        for url in self.relays.keys() - urls:
+            self.relays.pop(url).stop()
+        for url in urls:
+            if url not in self.relays:
+                assert self.iroh_access is not None, "whoever names relays has set it"
+                relay = self.relays[url] = IrohRelay(
+                    url, self.iroh_access, self._authenticator, self._accept, self._start
+                )
+                self._start(relay.run)
 
     def _new(self, url: BrokerUrl) -> _Broker:
         def found() -> None:
@@ -161,10 +180,13 @@ class Brokers:
 
     def errors(self) -> dict[BrokerUrl, BrokerLost | None]:
         """Return what is wrong with each broker, except those whose first attempt goes on."""
-        return {url: _error(one) for url, one in self._brokers.items() if one.tried.is_set()}
+        found = {url: _error(one) for url, one in self._brokers.items() if one.tried.is_set()}
+        return found | {url: one.error for url, one in self.relays.items() if one.tried.is_set()}
 
     async def dial(self, peer: bytes) -> Connection:
         """Return a connection to `peer` through the first broker at which it answers.
+
+        NATS servers come first, since they say at once that a peer is absent.
 
         Raises:
             NotReached: `peer` is at none of the brokers, or does not answer.
@@ -175,6 +197,11 @@ class Brokers:
             await broker.tried.wait()
             try:
                 return await self._dial(broker, peer)
+            except NotReached as failure:
+                why = failure if isinstance(why, NoAddressAnswers) else why
+        for relay in sorted(self.relays.values(), key=lambda one: one.error is not None):
+            try:
+                return await relay.dial(peer)
             except NotReached as failure:
                 why = failure if isinstance(why, NoAddressAnswers) else why
         raise why

@@ -20,7 +20,7 @@ from identity.errors import AkshiError
 
 # The reason of a dial or a link that an unexpected exception has ended. The peer reads it, too.
 BUG: Final = "internal error; see `link.bug` in the log"
-ELSEWHERE: Final = "from another network: docs/howto/anywhere.md"
+ELSEWHERE: Final = "from another network: akshi-node invite --anywhere"
 
 
 class AddressMissing(AkshiError):
@@ -168,7 +168,7 @@ def no_address(me: str) -> NoAddressAnswers:
     """Return the failure to reach a peer without a known address; `me` is the DID of this node."""
     command = f"akshi-node trust add {me} --address HOST:PORT"
     why = "no address of it is known, so it must connect to this node"
-    return NoAddressAnswers(why, hint=f"on the other machine: {command}")
+    return NoAddressAnswers(why, hint=f"{ELSEWHERE}; or on the other machine: {command}")
 
 
 def key_shared(whose: str, *, is_claim: bool = False) -> DialFailed:

@@ -51,6 +51,7 @@ from akshi_mesh.transport.errors import (
 )
 from akshi_mesh.transport.handshake import Initiation, Refusal
 from akshi_mesh.transport.interfaces import is_gone
+from akshi_mesh.transport.iroh_relay import IrohStream
 from akshi_mesh.transport.late_listener import listen_when_there
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.link import CLOSED_THERE, SHARE, Link
@@ -109,6 +110,7 @@ class _LiveLink:
     upgrade_at: float  # the next attempt to replace this link, if it is not direct
     used_at: float  # of the last message that is more than upkeep
     is_wide_at_broker: bool = False
+    over_iroh: IrohStream | None = None
     has_wide_circuits: bool = False  # as its hello says
 
     @property
@@ -429,7 +431,7 @@ class Links:
                 if not has_wide_circuits:
                     return
             live.circuit.unread_bytes_max = WIDE_BYTES_MAX
-        elif not live.is_direct:  # a broker holds what is in flight
+        elif not (live.is_direct or live.over_iroh):  # a broker holds what is in flight
             if sum(one.is_wide_at_broker for one in self._live.values()) >= WIDE_AT_BROKERS_MAX:
                 return
             live.is_wide_at_broker = True
@@ -490,6 +492,7 @@ class Links:
             bytes_sent=live.link.bytes_sent if live else 0,
             bytes_received=live.link.bytes_received if live else 0,
             via=live.via if live else None,
+            is_direct_over_iroh=bool(live and live.over_iroh and live.over_iroh.is_direct),
             round_trip_s=live.link.round_trip_s if live else None,
             next_try_s=None if next_dial is None else max(0.0, next_dial - now),
         )
@@ -568,6 +571,7 @@ class Links:
         live = _LiveLink(
             peer, link, address, dialled_by_us, circuit, own_host, now + SETTLED_S, now
         )
+        live.over_iroh = stream if isinstance(stream, IrohStream) else None
         self._live[number] = live
         with share:
             self._inform_policy(LinkOpened(peer, number, dialled_by_us))

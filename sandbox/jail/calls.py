@@ -199,6 +199,7 @@ _ABOUT_SOMEONE: Final = {
 
 _NEW_NAMESPACES: Final = 0x7E02_0000  # all CLONE_NEW* flags of clone
 _AF_UNIX, _AF_INET, _AF_INET6 = 1, 2, 10
+_AF_NETLINK, _NETLINK_ROUTE = 16, 0
 _SOCK_STREAM, _SOCK_SEQPACKET, _SOCK_DCCP, _TYPE_MASK = 1, 5, 6, 0xF
 _PROTOCOLS: Final = (0, 6, 17)  # the default of the type, TCP, UDP
 _SOL_SOCKET, _SO_SNDBUF, _SO_RCVBUF, _F_SETPIPE_SZ = 1, 7, 8, 1031
@@ -223,12 +224,13 @@ def denylist(
     is_agent: bool = False,
     has_own_mounts: bool = False,
     has_workspace: bool = False,
+    sees_routes: bool = False,
 ) -> Program:
     """Return the filter of a native program on the architecture of `of`.
 
-    `network` and `is_agent` are as in `JailPolicy`. With `has_own_mounts`, all that the program
-    may not write is mounted read-only. Only then may it change modes and times, as an agent may.
-    `has_workspace` gives an agent the wider jail.
+    `network`, `is_agent` and `sees_routes` are as in `JailPolicy`. With `has_own_mounts`, all that
+    the program may not write is mounted read-only. Only then may it change modes and times, as an
+    agent may. `has_workspace` gives an agent the wider jail.
     """
     which = 0 if of is X86_64 else 1
     program = preamble(of)
@@ -263,6 +265,8 @@ def denylist(
     # Event loops need a socketpair. A stream pair stays connected for ever, but a datagram socket
     # could be connected to any address.
     program += _stream_pairs(_SOCKETPAIR[which])
+    if sees_routes:
+        program += _when(_SOCKET[which], ALLOW, (0, _ALL, _AF_NETLINK), (2, _ALL, _NETLINK_ROUTE))
     if network:
         program += _unless_any(_SOCKET[which], 0, (_AF_INET, _AF_INET6))
     else:

@@ -305,6 +305,7 @@ def _be_program(
                 is_agent=policy.is_agent,
                 has_own_mounts=level == "full",
                 has_workspace=is_wider,
+                sees_routes=policy.network and policy.sees_routes,
             ),
         )
         os.execve(policy.argv[0], policy.argv, dict(policy.env))  # noqa: S606 - no shell is wanted

@@ -30,6 +30,8 @@ class JailPolicy(NamedTuple):
         trusted: paths from which the node takes rights or code; a policy that lets the program
             replace one is refused.
         network: whether TCP and UDP over IP are allowed. Other protocols never are.
+        sees_routes: with `network`, whether it may ask the kernel for addresses and routes, and
+            hear of their changes. Without capabilities, it can change none.
         memory_bytes: private writable memory of each process.
         file_bytes: of one written file.
         processes: at the same time, including threads.
@@ -80,6 +82,7 @@ class JailPolicy(NamedTuple):
     disk_bytes: int = 0
     files_max: int = 0
     reserve_bytes: int = 1 << 30
+    sees_routes: bool = False
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()

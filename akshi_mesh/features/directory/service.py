@@ -151,7 +151,7 @@ class DirectoryService:
         machine = replace(machine, state="linked")
         if link.via:
             return replace(machine, way="neighbour", via=self.trust.name_of(link.via))
-        if link.address and link.address.startswith(THROUGH):
+        if link.address and link.address.startswith(THROUGH) and not link.is_direct_over_iroh:
             return replace(machine, way="broker", via=link.address.removeprefix(THROUGH))
         return replace(machine, way="direct")
 

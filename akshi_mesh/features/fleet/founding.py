@@ -10,7 +10,7 @@ from akshi_mesh.api.errors import BadRequest, Denied
 from akshi_mesh.features.fleet import member_list, sites
 from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
-from akshi_mesh.features.fleet.line import RegistrarContact
+from akshi_mesh.features.fleet.line import RegistrarContact, parse_brokers
 from akshi_mesh.features.fleet.member import check_name, name_of_machine
 from akshi_mesh.features.fleet.operations import REGISTRAR_TAG, NewFleet
 from akshi_mesh.features.fleet.registrar import Registrar
@@ -23,7 +23,7 @@ from akshi_mesh.features.fleet.server_config import (
     server_config,
 )
 from akshi_mesh.transport.address import Address
-from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
+from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl, nats_only
 from akshi_mesh.transport.interfaces import reached_at
 from identity import keys
 from identity.errors import MalformedKey
@@ -121,7 +121,7 @@ def _urls(host: FleetHost, plan: FleetPlan) -> tuple[BrokerUrl, ...]:
     """Return the brokers that were named, else those of the node, else one on this machine."""
     if plan.broker_kind == "none":
         return ()
-    urls = tuple(dict.fromkeys(map(BrokerUrl.parse, plan.brokers))) or host.config().mesh.brokers
+    urls = parse_brokers(plan.brokers) or nats_only(host.config().mesh.brokers)
     if len(urls) > BROKERS_MAX:
         raise BadRequest(f"a node has at most {BROKERS_MAX} brokers")
     if not urls and plan.broker_kind == "stock":

@@ -3,6 +3,7 @@
 Spec: docs/spec/registrar.md.
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Annotated, ClassVar, Final, Self
 
@@ -34,6 +35,11 @@ class RegistrarContact(Record):
     network: Annotated[str, 3, Length(1, 64)]
     addresses: Annotated[Addresses, 4]
     brokers: Annotated[tuple[BrokerUrl, ...], 5, Length(0, BROKERS_MAX)]
+
+    def __post_init__(self) -> None:
+        # A member adds these brokers unasked, and iroh needs the consent of its owner.
+        if any(url.is_iroh for url in self.brokers):
+            raise Malformed("fleet", "its brokers must be NATS servers, not iroh relays")
 
     @property
     def is_local(self) -> bool:
@@ -132,3 +138,12 @@ def _not_whole(why: str) -> BadRequest:
     if why == "a field that does not exist":
         hint = "a later release has made the line: upgrade this node"
     return BadRequest(f"not a whole line of a fleet: {why}", hint=hint)
+
+
+def parse_brokers(texts: Iterable[str]) -> tuple[BrokerUrl, ...]:
+    """Return the brokers that an owner names for a fleet, each once. Raises BadRequest."""
+    urls = tuple(dict.fromkeys(map(BrokerUrl.parse, texts)))
+    if any(url.is_iroh for url in urls):
+        why = "a fleet needs a NATS server: an iroh relay has no accounts, mail or pools"
+        raise BadRequest(why, hint="--broker nats://HOST:4222")
+    return urls

@@ -16,6 +16,7 @@ from akshi_mesh.api.errors import BadRequest, NotKnown
 from akshi_mesh.features.fleet import server_config
 from akshi_mesh.features.fleet.accounts import SITE_END_S
 from akshi_mesh.features.fleet.host import FleetHost
+from akshi_mesh.features.fleet.line import parse_brokers
 from akshi_mesh.features.fleet.operations import SiteInfo
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.server_config import FOLDER, Certificates, config_name
@@ -57,7 +58,7 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
         raise BadRequest(why, hint="akshi-node fleet init --broker URL")
     if not is_tag(plan.name):
         raise BadRequest(f"{plan.name[:80]!r} is no name for a site: write it like a tag")
-    urls = tuple(dict.fromkeys(map(BrokerUrl.parse, plan.brokers)))
+    urls = parse_brokers(plan.brokers)
     if shared := {url.address for url in urls} & {url.address for url in hub_urls}:
         raise BadRequest(f"{shared.pop()} is the fleet's broker; name the site's own server")
     server = server_config.plan_leaf(urls, plan.certificates)

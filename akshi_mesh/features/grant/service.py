@@ -397,6 +397,10 @@ class GrantService(StoredGrants):
         grant = self.store.held_of(peer, self.trust.now_ms())
         return grant.raw if grant else b""
 
+    def expects(self, _peer: bytes) -> bool:
+        """Return True while a grant of this node is valid: its holder may pass it on to any key."""
+        return any(self.store.honoured(self.trust.store, self.trust.now_ms()))
+
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
         try:
             self._look(peer, chain)
@@ -547,7 +551,7 @@ def build(
     node: "NodeContext", store: GrantStore, *, effects: Callable[[], Effects]
 ) -> GrantService:
     """Construct the service of a running node."""
-    return GrantService(
+    service = GrantService(
         store,
         node.trust,
         lambda: node.audit,
@@ -557,6 +561,8 @@ def build(
         nonce=node.nonce,
         wall_ms=wall_ms,
     )
+    node.expects.append(service.expects)
+    return service
 
 
 def build_offline(node: "StoppedNode") -> StoredGrants:

@@ -9,23 +9,19 @@ empty environment: its code is a dependency of the node, and it is given no key 
 
 import itertools
 import math
-import sys
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
-from importlib.util import find_spec
-from pathlib import Path
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Any, Final, NoReturn
 
 import structlog
 import trio
 
-import akshi_mesh
 from akshi_mesh.features.inference.side.frames import BYTES_MAX, HEADER, SideFrame, frame
-from sandbox.errors import JailMissing, ProgramNotStarted, RequestFailed
+from sandbox.errors import RequestFailed
 from sandbox.jail.policy import JailPolicy
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.signal import Signal
-from sandbox.runtimes.native.program import files_of, probe, require, running, without_jail
+from sandbox.runtimes.native.side_program import running_side, side_policy
 
 log = structlog.get_logger()
 
@@ -34,28 +30,13 @@ START_S: Final = 120.0  # to import the libraries: 3 s, but much more on a small
 STALL_S: Final = 30.0  # without a sign of life; the costliest known event takes one second
 PING_S: Final = 2.0  # between two signs of life, while prompts are open
 LINE_BYTES_MAX: Final = 4 * BYTES_MAX  # of all frames for one prompt
-# Python would list the folder above a package to find it, and that may be the owner's project.
-_START: Final = """
-import importlib.util, sys
-spec = importlib.util.spec_from_file_location("akshi_mesh", sys.argv[1])
-sys.modules["akshi_mesh"] = importlib.util.module_from_spec(spec)
-from akshi_mesh.features.inference.side.main import main
-main()
-"""
 
 
 def policy(hidden: Sequence[str]) -> JailPolicy:
-    """Return the jail of the side process: it sees Python, its libraries, and this package."""
-    library = find_spec("pydantic_ai")
-    directories = [str(Path(library.origin).parents[1])] if library and library.origin else []
-    return JailPolicy(
-        argv=(sys.executable, "-P", "-s", "-c", _START, akshi_mesh.__file__),
-        env=(("PYTHONPATH", "".join(directories)), ("PYDANTIC_AI_NO_VERSION_CHECK", "1")),
-        run=(*files_of(sys.executable), *directories),
-        read=(str(Path(akshi_mesh.__file__).parent),),
-        hidden=tuple(hidden),
-        memory_bytes=MEMORY_BYTES,
-    )
+    """Return the jail of the side process."""
+    jail = side_policy(f"{__package__}.side.main", library="pydantic_ai", hidden=hidden)
+    env = (*jail.env, ("PYDANTIC_AI_NO_VERSION_CHECK", "1"))
+    return jail._replace(env=env, memory_bytes=MEMORY_BYTES)
 
 
 class Line:
@@ -181,15 +162,9 @@ class SideProcess:
     @asynccontextmanager
     async def _started(self) -> AsyncIterator[Any]:
         jail = await trio.to_thread.run_sync(policy, self._hidden)
-        async with AsyncExitStack() as stack:
-            try:
-                level = require(await trio.to_thread.run_sync(probe))
-                program = await stack.enter_async_context(running(jail, level))
-                self.no_jail = ""
-            except (JailMissing, ProgramNotStarted) as failure:
-                self.no_jail = failure.why
-                log.warning("inference.side_process_unjailed", why=failure.why)
-                program = await stack.enter_async_context(without_jail(jail))
+        async with running_side(jail) as (program, self.no_jail):
+            if self.no_jail:
+                log.warning("inference.side_process_unjailed", why=self.no_jail)
             yield program
 
     async def _watch(self) -> str:

@@ -16,7 +16,7 @@ from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.paste import read_paste
 from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.invite import operations
+from akshi_mesh.features.invite import consent, operations
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.transport.address import Address
@@ -28,6 +28,23 @@ LINE_CHARS_MAX = 4_096  # a longer one is not an invitation
 Lan = Annotated[
     bool, Option("--lan", help="Turn on [discovery] lan: find peers whose address has changed.")
 ]
+OwnDevice = Annotated[
+    bool, Option("--own-device", help="All agents with all that they may use; it approves for you.")
+]
+Addresses = Annotated[
+    list[str] | None,
+    Option(
+        metavar="HOST:PORT",
+        help="Address for the other node to dial, if it differs from --listen; repeatable.",
+    ),
+]
+Anywhere = Annotated[
+    bool, Option("--anywhere", help="Be found from any network, at an iroh relay; asks first.")
+]
+OwnRelay = Annotated[
+    str | None, Option(metavar="URL", help="As --anywhere, with your own relay: iroh://HOST.")
+]
+Yes = Annotated[bool, Option("--yes", help="Agree to the relay without a question.")]
 
 
 def register(app: click.Group) -> None:
@@ -43,23 +60,17 @@ def invite(
     name: Annotated[str | None, Option(help="Name for the node that joins.")] = None,
     allow: AllowOption = None,
     cap: CapOption = None,
-    own_device: Annotated[
-        bool,
-        Option("--own-device", help="All agents with all that they may use; it approves for you."),
-    ] = False,
+    own_device: OwnDevice = False,
     spend: Annotated[
         str | None, Option(metavar="AMOUNT", help="Money for its tasks, such as 2.00EUR/day.")
     ] = None,
-    address: Annotated[
-        list[str] | None,
-        Option(
-            metavar="HOST:PORT",
-            help="Address for the other node to dial, if it differs from --listen; repeatable.",
-        ),
-    ] = None,
+    address: Addresses = None,
     expires: Annotated[
         str, Option(metavar="TIME", help="End of the invitation; at most 7 days from now.")
     ] = "1h",
+    anywhere: Anywhere = False,
+    relay: OwnRelay = None,
+    yes: Yes = False,
     direct: Annotated[
         bool, Option(help="Leave out the brokers, as a node of an earlier release needs it.")
     ] = False,
@@ -69,11 +80,15 @@ def invite(
 
     Example: akshi-node invite --name bob --allow a2a:reader
     """
+    anywhere = anywhere or relay is not None
+    consent.check_flags(anywhere=anywhere, direct=direct, yes=yes)
     if own_device:
         allow, cap, spend = rights_of_own_device(session, allow or (), cap or (), spend)
     needs = Needs() if session.as_json else needs_of(session, allow or ())
     if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # a script is asked nothing
         cap, spend = needs.asked(spend)
+    if anywhere:
+        consent.use_relay(session, relay, yes=yes)
     made = session.call(
         operations.make,
         name=name,
@@ -140,6 +155,9 @@ def join(
         str | None, Option(help="Name for the other node; in a fleet, for this one.")
     ] = None,
     direct: Annotated[bool, Option(help="Do not use the brokers that the line names.")] = False,
+    anywhere: Annotated[
+        bool, Option("--anywhere", help="Agree to the iroh relay of the line without a question.")
+    ] = False,
     accept: Annotated[bool, Option(help="Give the rights that a fleet's line proposes.")] = False,
     start: Annotated[bool, Option(help="In a fleet: then start the node, unless it runs.")] = False,
     lan: Lan = False,
@@ -162,13 +180,18 @@ def join(
         return
     if accept or start:
         raise UsageError("--accept and --start are for the line of a fleet; leave them out")
-    joined = session.call(operations.join, line, name=name, direct=direct)
+    consent.check_flags(anywhere=anywhere, direct=direct)
+    if not direct and consent.agrees_to_line(session, line, yes=anywhere):
+        joined = session.call(operations.join, line, name=name, anywhere=True)
+    else:  # a node that has not been restarted since an upgrade knows no `anywhere`
+        joined = session.call(operations.join, line, name=name, direct=direct)
     who = f"{joined.did} ({joined.name})" if joined.name else joined.did
     text = [
         f"joined: {who}",
         f"there, this node may: {_rights(joined.may)}",
         f"here, it may: {_rights(joined.allow)}",
         *(f"this node uses the broker {url}; see [mesh] brokers" for url in joined.brokers),
+        *(f"this node does not use the relay {url}" for url in joined.relays_left_out),
     ]
     session.answer(joined, text=text)
     is_own = "a2a:*" in joined.may  # the line of an own device has no other mark

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.invite.service import InviteService
 
 JOIN_S = 60.0  # some addresses of the other node may not answer
+RELAY_S = 90.0  # a busy machine starts the process for iroh slowly
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +55,7 @@ class Joined:
         allow: the rights of the other node here.
         unshared: journals that the invitation names and this node does not share.
         brokers: those of the invitation, which this node uses from now on.
+        relays_left_out: the iroh relays of the invitation to which the owner has not agreed.
     """
 
     did: str
@@ -63,6 +65,7 @@ class Joined:
     allow: tuple[str, ...]
     unshared: tuple[str, ...]
     brokers: tuple[str, ...] = ()
+    relays_left_out: tuple[str, ...] = ()
 
 
 operations = Operations("invite")
@@ -98,12 +101,27 @@ async def make(
     )
 
 
+@operations.changes(timeout_s=RELAY_S)
+async def use_relay(invite: "InviteService", url: str) -> Done:
+    """Add an iroh relay to `[mesh] brokers`, once it answers. Ask the owner first."""
+    await invite.use_relay(url)
+    return {"note": f"this node uses the relay {url}"}
+
+
 @operations.changes(timeout_s=JOIN_S)
 async def join(
-    invite: "InviteService", line: str, *, name: str | None = None, direct: bool = False
+    invite: "InviteService",
+    line: str,
+    *,
+    name: str | None = None,
+    direct: bool = False,
+    anywhere: bool = False,
 ) -> Joined:
-    """Join the node that made an invitation: both trust each other."""
-    return await invite.join(line, name=name, direct=direct)
+    """Join the node that made an invitation: both trust each other.
+
+    With `anywhere`, the owner agrees to the iroh relays that the line names.
+    """
+    return await invite.join(line, name=name, direct=direct, anywhere=anywhere)
 
 
 @operations.reads()

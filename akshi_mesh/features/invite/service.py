@@ -10,8 +10,9 @@ same line completes what is missing.
 
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import structlog
@@ -23,8 +24,8 @@ from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInv
 from akshi_mesh.features.invite.ways import Ways
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.transport.address import Address
-from akshi_mesh.transport.broker_url import BrokerUrl
-from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, NoAddressAnswers, Unanswered
+from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
+from akshi_mesh.transport.errors import DialFailed, NoAddressAnswers, Unanswered
 from akshi_mesh.transport.handshake import INVITATION_SECRET_BYTES, invitation_key
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.trusted_nodes import TrustedNodes
@@ -58,6 +59,7 @@ LIFE_MS_MAX: Final = 7 * 24 * 3_600_000
 KEPT_MS: Final = 30 * 24 * 3_600_000  # after their end, invitations that nobody used
 OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
+FROM_AFAR: Final = "from another network, on the other machine: akshi-node invite --anywhere"
 APPROVES: Final = "approves"  # a line among the capabilities of an invitation for an own device
 
 
@@ -160,6 +162,13 @@ class InviteService:
     def secret_for(self, peer: bytes) -> bytes:
         return self._secrets.get(peer, b"")
 
+    def expects(self, peer: bytes) -> bool:
+        """Return True if an invitation is open, or `peer` may use one again."""
+        found = self._rows(
+            "WHERE until_ms > ? AND IFNULL(peer, ?2) = ?2", self._trust.now_ms(), peer
+        )
+        return not all(map(self._is_over, found))
+
     def why_not(self, peer: bytes, invitation: bytes) -> str | None:
         store = self._trust.store
         known = store.get(peer)
@@ -233,6 +242,13 @@ class InviteService:
         if self._ways is not None:
             await self._ways.node.links.brokers.wait_tried()
 
+    async def use_relay(self, text: str) -> None:
+        """Use an iroh relay from now on. Raises BadRequest, or Denied if it does not answer."""
+        url = BrokerUrl.parse(text)
+        if not url.is_iroh or self._ways is None:
+            raise BadRequest(f"{url} is no iroh relay: expected iroh://HOST")
+        await self._ways.add_relay(url)
+
     def make(
         self,
         *,
@@ -291,7 +307,10 @@ class InviteService:
     ) -> tuple[tuple[BrokerUrl, ...], tuple[Did, ...]]:
         """Return the brokers and neighbours for a line. Without any, earlier releases read it."""
         ways = None if direct else self._ways
-        brokers = ways.brokers()[:WAYS_MAX] if ways else ()
+        brokers = ways.brokers() if ways else ()
+        if relays := [url for url in brokers if url.is_iroh]:  # the newest always has room
+            brokers = (*nats_only(brokers)[: WAYS_MAX - 1], *reversed(relays))
+        brokers = brokers[:WAYS_MAX]
         if not all(one.is_local for one in (*addresses, *(url.address for url in brokers))):
             # The line is for another machine, which would look for such a broker on itself.
             brokers = tuple(url for url in brokers if not url.address.is_local)
@@ -304,7 +323,9 @@ class InviteService:
             hint="akshi-node run --listen :4820 --keep",
         )
 
-    async def join(self, line: str, *, name: str | None, direct: bool = False) -> Joined:
+    async def join(
+        self, line: str, *, name: str | None, direct: bool = False, anywhere: bool = False
+    ) -> Joined:
         """Prove the secret of an invitation to the node that made it; then trust that node.
 
         The other node gets a right only to journals that the invitation names without `*`, and that
@@ -331,9 +352,11 @@ class InviteService:
         if known and known.petname and name not in (None, known.petname):
             why = f"the line names {did}, which is trusted here already as {known.petname}"
             raise Denied(why, hint=f"akshi-node trust show {did}")
-        brokers = () if direct else invitation.brokers
+        offered = () if direct else invitation.brokers
+        left_out = () if anywhere else self._without_consent(offered)
+        brokers = tuple(url for url in offered if url not in left_out)
         with self._ways.adding(brokers) if self._ways else nullcontext():
-            answered_at = await self._show(invitation)
+            answered_at = await self._show(invitation, left_out)
         # Whoever has an invitation of a trusted node can change its address, and relay to it.
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
         key = invitation_key(invitation.secret).public_key
@@ -351,7 +374,13 @@ class InviteService:
             allow=allow,
             unshared=tuple(unshared),
             brokers=tuple(map(str, brokers)),
+            relays_left_out=tuple(map(str, left_out)),
         )
+
+    def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
+        """Return the iroh relays among `urls` that the configuration does not name."""
+        agreed = self._ways.brokers() if self._ways else ()
+        return tuple(url for url in urls if url.is_iroh and url not in agreed)
 
     def _read(self, line: str) -> Invitation:
         invitation = Invitation.parse(line)
@@ -365,15 +394,19 @@ class InviteService:
             raise BadRequest("this node made the invitation itself; use it on another one")
         return invitation
 
-    async def _show(self, invitation: Invitation) -> str:
+    async def _show(self, invitation: Invitation, left_out: Sequence[BrokerUrl]) -> str:
         """Connect to the node that made `invitation`; return the address at which it answers."""
         did = Did(invitation.inviter)
         self._secrets[invitation.inviter] = invitation.secret
         try:
-            likely = [neighbour.public_key for neighbour in invitation.neighbours]
-            return await self._dial_once(invitation.inviter, invitation.addresses, likely)
+            return await self._dial_inviter(invitation)
         except NoAddressAnswers as failure:
-            raise _unreached(invitation, failure) from failure
+            if left_out:
+                why = f"{did} cannot be reached without the relay {left_out[0]}: {failure}"
+                hint = "to read what the relay learns, and to agree: akshi-node join"
+                raise PeerSilent(why, hint=hint) from failure
+            is_at_relay = bool(self._ways and self._ways.is_at_relay(invitation.brokers))
+            raise _unreached(invitation, failure, is_at_relay=is_at_relay) from failure
         except Unanswered as failure:
             raise Denied(
                 f"{did} does not accept the invitation: it has expired, was withdrawn, or somebody"
@@ -384,6 +417,16 @@ class InviteService:
             raise Denied(f"{did} did not let this node in: {failure}") from failure
         finally:
             self._secrets.pop(invitation.inviter, None)
+
+    async def _dial_inviter(self, invitation: Invitation) -> str:
+        likely = [neighbour.public_key for neighbour in invitation.neighbours]
+        dial = partial(self._dial_once, invitation.inviter, invitation.addresses, likely)
+        if self._trust.is_trusted(invitation.inviter):
+            # This node may be dialling it anyway. That dial shows the secret, too, and the other
+            # node closes the older of two connections without a word.
+            with suppress(Unanswered):
+                return await dial()
+        return await dial()
 
     def listed(self) -> list[InvitationInfo]:
         """Return all invitations, those that are open first, then the last used one."""
@@ -484,6 +527,7 @@ def build(node: "NodeContext") -> InviteService:
         ways=Ways(node),
     )
     node.links.authenticator.invitations.fill(lambda: service)
+    node.expects.append(service.expects)
     return service
 
 
@@ -494,17 +538,22 @@ def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:
     return next((str(address) for address in invitation.addresses if not address.is_local), None)
 
 
-def _unreached(invitation: Invitation, failure: NoAddressAnswers) -> PeerSilent:
+def _unreached(
+    invitation: Invitation, failure: NoAddressAnswers, *, is_at_relay: bool
+) -> PeerSilent:
     did = Did(invitation.inviter)
+    if is_at_relay:  # there, a node without an open invitation is silent
+        why = f"{did} does not answer: it does not run, or the invitation is not open any more"
+        return PeerSilent(why, hint="on the other machine: akshi-node invite list")
     if invitation.brokers:
-        return PeerSilent(f"{did} cannot be reached: {failure}", hint=failure.hint or ELSEWHERE)
+        return PeerSilent(f"{did} cannot be reached: {failure}", hint=failure.hint or FROM_AFAR)
     if invitation.neighbours:
         names = ", ".join(map(str, invitation.neighbours))
         why = f"{did} can be reached only through {names}"
-        return PeerSilent(why, hint=f"join that node first; {ELSEWHERE}")
+        return PeerSilent(why, hint=f"join that node first; {FROM_AFAR}")
     return PeerSilent(
         f"{did} cannot be reached at {', '.join(map(str, invitation.addresses))}: {failure}",
-        hint=f"see that it runs, and that this machine can reach that address; {ELSEWHERE}",
+        hint=f"see that it runs, and that this machine can reach that address; {FROM_AFAR}",
     )
 
 

@@ -26,6 +26,19 @@ class Ways:
     def neighbours(self) -> list[bytes]:
         return self.node.links.neighbours()
 
+    def is_at_relay(self, urls: Sequence[BrokerUrl]) -> bool:
+        """Return True if this node is connected to an iroh relay among `urls`."""
+        relays = self.node.links.brokers.relays
+        return any(url in relays and relays[url].error is None for url in urls)
+
+    async def add_relay(self, url: BrokerUrl) -> None:
+        """Use an iroh relay, and store it once it answers. Raises Denied."""
+        with self.adding([url]):
+            relay = self.node.links.brokers.relays[url]
+            await relay.tried.wait()
+            if relay.error is not None:
+                raise Denied(str(relay.error), hint=relay.error.hint)
+
     @contextmanager
     def adding(self, brokers: Sequence[BrokerUrl]) -> Iterator[None]:
         """Use `brokers` in the block, and write them into runtime.toml if it ends well.

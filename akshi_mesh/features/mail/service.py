@@ -20,7 +20,7 @@ from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now, slept_s
 from akshi_mesh.router import TURN_S
 from akshi_mesh.transport.broker_session import BrokerSession
-from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
 from akshi_mesh.transport.circuit import BrokerMessage, key_of_name, subject_name
 from akshi_mesh.transport.jetstream import LETTERS
 from akshi_mesh.transport.letter import Letter, LetterCipher
@@ -219,7 +219,7 @@ def build(node: NodeContext) -> MailService:
         node.mesh,
         LetterCipher(node.key, network=node.network),
         node.trust,
-        urls=lambda: node.config.mesh.brokers,
+        urls=lambda: nats_only(node.config.mesh.brokers),
         waiting=node.tasks.outbox.peers,
         find_member=lambda who: node.hooks.members().find_member(who),
         catch_up=node.hooks.catch_up_revocations,
@@ -228,7 +228,7 @@ def build(node: NodeContext) -> MailService:
     )
 
     def use(config: Config) -> None:
-        node.mesh.tasks.mail.is_used = bool(config.mesh.brokers)
+        node.mesh.tasks.mail.is_used = bool(nats_only(config.mesh.brokers))
 
     use(node.config)
     node.follow(use)

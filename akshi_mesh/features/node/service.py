@@ -124,7 +124,7 @@ class Peers:
             self._links.need(key)
             raise BadRequest(
                 f"no address of {wanted.peer} is known",
-                hint=f"akshi-node --peer {wanted.peer}@HOST:PORT",
+                hint=f"akshi-node --peer {wanted.peer}@HOST:PORT; {ELSEWHERE}",
             )
         why, hint = f"no answer within {REACH_S:g} s", "akshi-node peers"
         with trio.move_on_after(REACH_S):
@@ -171,12 +171,14 @@ class Peers:
 
     def _via(self, link: LinkInfo | None) -> str | None:
         """Return the neighbour or the broker that carries a link."""
-        if link is None or not (link.address or "").startswith(THROUGH):
+        if link is None or link.is_direct_over_iroh or not (link.address or "").startswith(THROUGH):
             return None
         return self._name_of(link.via) if link.via else (link.address or "").removeprefix(THROUGH)
 
     def _address(self, key: bytes, link: LinkInfo | None, trusted: Trusted | None) -> str | None:
         """Return ``through NAME`` for a link that is not direct, else where the peer is dialled."""
+        if link is not None and link.is_direct_over_iroh:
+            return "direct (iroh)"
         if via := self._via(link):
             return f"{THROUGH}{via}"
         if link is not None and link.address and (link.dialled_by_us or not trusted):

@@ -1,4 +1,4 @@
-"""Give the links the brokers of `[mesh]`, each with its login and its proxy."""
+"""Give the links the brokers of `[mesh]`, each with its login and its proxy, or its gate."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -8,6 +8,7 @@ from akshi_mesh.http.broker import broker_access
 from akshi_mesh.node_context import NodeContext
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.iroh_relay import IrohAccess
 
 IN_A_FLEET: Final = "this login is the fleet's; on the registrar: akshi-node doctor"
 REVOKED: Final = "this node was revoked from its fleet: akshi-node fleet leave"
@@ -34,3 +35,15 @@ def use_brokers(node: NodeContext) -> None:
             yield f"{error}; {error.hint}" if error.hint else str(error)
 
     node.warnings.append(warnings)
+
+
+def iroh_access(node: NodeContext) -> IrohAccess:
+    """Return the key of a node for iroh relays, and the callers that it lets pass there."""
+
+    def is_expected(key: bytes) -> bool:
+        if node.trust.store.is_revoked(key):
+            return False
+        return node.trust.may_dial(key) or any(expects(key) for expects in node.expects)
+
+    hidden = (str(node.home.security), str(node.home.database_path))
+    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected)

@@ -15,7 +15,7 @@ from typing import Final
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotKnown
-from akshi_mesh.features.peers.brokers import use_brokers
+from akshi_mesh.features.peers.brokers import iroh_access, use_brokers
 from akshi_mesh.features.peers.demand import link_for_tasks
 from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer
 from akshi_mesh.features.peers.server_version import is_unsafe
@@ -192,6 +192,7 @@ def build(node: NodeContext) -> PeersService:
     # Listen after the core does, so that a removed peer loses its link first.
     node.starts.append(lambda: node.trust.listen(service.changed))
     node.warnings.append(service.warnings)
+    node.links.brokers.iroh_access = iroh_access(node)
     use_brokers(node)
     link_for_tasks(node)
     return service

@@ -84,7 +84,7 @@ class PoolService:
             why, obstacle = words.why_unplaced(queue, standings), words.obstacle_of(standings)
         grant = f"akshi-node trust add {as_grantee(self.trust, self.did)} --allow a2a:{view.agent}"
         hint = words.remedy(queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag))
-        errors = list(self.broker_errors().values())
+        errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]
         if order is not None and obstacle is words.Unheard.ABSENT and all(errors):
             for error in filter(None, errors):  # the members may well run: this node is cut off
                 return f"{why}; {error}", error.hint or ""

@@ -189,6 +189,7 @@ async def without_jail(jail: JailPolicy) -> AsyncIterator[Any]:
         stdin=pipe,
         stdout=pipe,
         stderr=pipe,
+        pass_fds=jail.channels,
         start_new_session=True,  # Ctrl-C is for the node
     )
     try:

@@ -30,8 +30,8 @@ from tests.promises.world import Node
 pytestmark = pytest.mark.slow(first=True)
 
 EXAMPLES: Final = 4
-# They work; after `fleet_init` the node would connect to a broker that is not this test's.
-LEFT_OUT: Final = {"stop", "restart", "fleet_init"}
+# They work; after the last two, the node would connect to a broker that is not this test's.
+LEFT_OUT: Final = {"stop", "restart", "fleet_init", "invite_use_relay"}
 WAIT_S: Final = 5.0  # a client that has waited so long leaves
 DOCUMENT: Final = document(
     [one for module in each("operations") for one in module.operations], version="0"

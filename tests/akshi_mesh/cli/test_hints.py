@@ -354,6 +354,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "init --home NEW": "tests/cli/first.txt",
     "invite undo X": "tests/cli/invite.txt",
     "join": "tests/cli/invite.txt",
+    "invite --anywhere": "tests/testnet/two_homes.py",
     "join --direct": "tests/promises/test_broker.py",
     "secrets set broker --agent broker --endpoint X": "tests/promises/test_broker.py",
     "agents add FILE.py": "tests/akshi_mesh/features/agents/test_add.py",

@@ -130,6 +130,19 @@ def test_filter_allows_only_internet_sockets_and_only_with_a_network(table: Tabl
 
 
 @tables
+def test_a_program_that_sees_routes_gets_no_other_netlink_socket(table: Table) -> None:
+    program = denylist(table, network=True, sees_routes=True)
+    number = calls._SOCKET[0 if table is X86_64 else 1]
+    allowed = {
+        (family, protocol)
+        for family in range(64)
+        for protocol in range(32)
+        if run(program, audit=table.audit, number=number, arguments=(family, 3, protocol)) == ALLOW
+    }
+    assert {found for found in allowed if found[0] not in (2, 10)} == {(16, 0)}
+
+
+@tables
 @networks
 def test_socketpair_is_unix_only(table: Table, network: bool) -> None:
     for family in range(8):

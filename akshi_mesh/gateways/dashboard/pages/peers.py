@@ -314,6 +314,8 @@ async def join(view: View) -> Response:
     flash = "Joined. Both machines trust each other now."
     if joined.brokers:
         flash += f" This machine uses the broker {', '.join(joined.brokers)}."
+    if joined.relays_left_out:
+        flash += f" It does not use the relay {', '.join(joined.relays_left_out)}."
     if joined.unshared:
         flash += f" These journals exist here and stay private: {', '.join(joined.unshared)}."
     return view.go(f"/peers/{joined.did}", flash=flash)

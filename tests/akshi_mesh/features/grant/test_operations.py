@@ -63,6 +63,14 @@ def test_grant_is_listed_until_it_is_dropped(grants: GrantService) -> None:
         ask(grants, operations.show, made.id)
 
 
+def test_unknown_keys_are_expected_only_while_a_grant_is_valid(grants: GrantService) -> None:
+    assert not grants.expects(b"e" * 32)
+    made = ask(grants, operations.make, DID, until_ms=NOW_MS + 1_000)
+    assert grants.expects(b"e" * 32)
+    ask(grants, operations.drop, made.id)
+    assert not grants.expects(b"e" * 32)
+
+
 def test_make_refuses_more_than_a_day(grants: GrantService) -> None:
     with pytest.raises(BadRequest, match="at most a day"):
         ask(grants, operations.make, DID, until_ms=NOW_MS + LIFE_MS_MAX + 1)

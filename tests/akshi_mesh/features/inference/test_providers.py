@@ -23,6 +23,7 @@ from akshi_mesh.features.inference.routes import RouterSpec
 from sandbox.capabilities.inference import on_text, read_prompt
 from sandbox.errors import ActFailed, FaultCode, ModelRefused, ProviderRefusal, first_of
 from sandbox.pacing import alarm
+from sandbox.runtimes.native import side_program
 from sandbox.runtimes.native.program import NativeJail
 from tests import strict_providers as strict
 from tests.akshi_mesh.features.inference.test_config import read
@@ -419,7 +420,7 @@ def test_watchdog_ends_a_stalled_process_and_no_answer_is_lost(models, monkeypat
     assert (said["text"], len(server.requests)) == ("word " * 200 + "end", 1)
     assert said["cost"] == "0.0002USD"
     monkeypatch.undo()
-    monkeypatch.setattr(side_process, "probe", lambda: NativeJail(None, "no landlock"))
+    monkeypatch.setattr(side_program, "probe", lambda: NativeJail(None, "no landlock"))
     monkeypatch.setenv("OPENAI_API_KEY", KEY)
     assert models.ask(models.of("openai", "gpt-4.1"), SKY)["text"] == strict.TEXT
     assert models.side.no_jail == "no landlock"

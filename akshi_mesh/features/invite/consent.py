@@ -1,0 +1,110 @@
+"""Ask the owner before `invite` or `join` lets this node use an iroh relay."""
+
+import sys
+import time
+from collections.abc import Sequence
+from typing import Final
+
+import click
+
+from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import Session
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.invite import operations
+from akshi_mesh.features.invite.invitation import Invitation
+from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.errors import BrokerLost
+from akshi_mesh.transport.iroh_library import require_iroh
+
+# The relays of iroh's makers, each with the offset from UTC, in hours, up to which it is nearest.
+# To measure which is nearest would contact all of them.
+PUBLIC_RELAYS: Final = {
+    "usw1-1.relay.n0.iroh.link": -7,
+    "use1-1.relay.n0.iroh.link": -2,
+    "euc1-1.relay.n0.iroh.link": 4,
+    "aps1-1.relay.n0.iroh.link": 24,
+}
+_QUESTION: Final = "Use this relay?"
+
+
+def public_relay(offset_s: int) -> BrokerUrl:
+    """Return the public relay for a machine whose clock is `offset_s` ahead of UTC."""
+    host = next(host for host, hours in PUBLIC_RELAYS.items() if offset_s <= hours * 3_600)
+    return BrokerUrl.parse(f"iroh://{host}")
+
+
+def facts(url: BrokerUrl) -> list[str]:
+    """Return what an owner must know before this node uses the relay at `url`."""
+    if url.address.host in PUBLIC_RELAYS:
+        operator = (
+            "n0, the makers of iroh, run it; they offer it for development and hobby use,"
+            " with rate limits and no promise"
+        )
+    else:
+        operator = f"whoever controls {url.address.host} runs it"
+    return [
+        f"this node would stay connected to the relay {url}",
+        operator,
+        "the relay learns the DIDs and public addresses of both nodes, when they talk,"
+        " and how much it carries; it cannot read a message",
+        "peers learn this machine's addresses; so can anybody who knows its DID, but only while"
+        " it has an open invitation, a grant that it gave, or a fleet",
+        "your router is asked to open one UDP port (UPnP)",
+        "to end this, remove the relay from [mesh] brokers, and run: akshi-node reload",
+    ]
+
+
+def check_flags(*, anywhere: bool, direct: bool, yes: bool = False) -> None:
+    """Raise UsageError for flags that contradict each other, or would have no effect."""
+    if anywhere and direct:
+        raise UsageError("--direct leaves out the relay of --anywhere; give only one of them")
+    if yes and not anywhere:
+        raise UsageError("--yes agrees to the relay of --anywhere; give both, or neither")
+
+
+def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
+    """Let the node use the relay `named`, else its own, else a public one, if the owner agrees."""
+    agreed = _agreed(session)
+    if named is not None:
+        url = BrokerUrl.parse(named) if named.startswith(("iroh://", "iroh+http://")) else None
+        if url is None:
+            raise UsageError("--relay expects iroh://HOST, or iroh+http://HOST:PORT without TLS")
+    else:
+        url = agreed[0] if agreed else public_relay(time.localtime().tm_gmtoff)
+    try:
+        require_iroh()
+    except BrokerLost as missing:
+        raise UsageError(str(missing), hint=missing.hint) from missing
+    if url not in agreed and not _ask([url], yes=yes, without_terminal="to agree, add --yes"):
+        raise click.Abort
+    session.call(operations.use_relay, str(url))
+
+
+def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
+    """Return True if `line` names iroh relays, and the owner agrees to them or has done so."""
+    try:
+        relays = [url for url in Invitation.parse(line).brokers if url.is_iroh]
+    except BadRequest:  # `join` reports it
+        return False
+    if not relays:
+        return False
+    agreed = _agreed(session)
+    new = [url for url in relays if url not in agreed]
+    remedy = "to agree, add --anywhere; to join without it, add --direct"
+    return not new or _ask(new, yes=yes, without_terminal=remedy)
+
+
+def _agreed(session: Session) -> list[BrokerUrl]:
+    session.require_home()
+    return [url for url in session.last_config().mesh.brokers if url.is_iroh]
+
+
+def _ask(urls: Sequence[BrokerUrl], *, yes: bool, without_terminal: str) -> bool:
+    told = [facts(url) for url in urls]
+    # First what differs between relays, then once what all have in common.
+    for fact in (*(fact for lines in told for fact in lines[:2]), *told[0][2:]):
+        output.note(fact)
+    if not (yes or sys.stdin.isatty()):
+        raise UsageError(f"a relay needs your consent; {without_terminal}")
+    return yes or click.confirm(_QUESTION, err=True)

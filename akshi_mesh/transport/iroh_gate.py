@@ -1,0 +1,58 @@
+"""Decide which callers at an iroh relay get a QUIC handshake. No I/O.
+
+That handshake shows a caller the addresses of this node, and comes before ours. So the node decides
+on the key that the relay names. Passing gives no right: our handshake follows.
+
+Spec: docs/spec/iroh.md.
+"""
+
+from collections.abc import Callable
+from enum import Enum, auto
+from typing import Final
+
+from akshi_mesh.transport.limits import SourceBudgets
+from sandbox.pacing.rate import TokenBucket
+
+# Of one key. A caller repeats its first packet until it is answered, and each counts.
+CALLS_BURST: Final = 16
+CALLS_PER_S: Final = 2.0
+# Of all untrusted keys together, since anybody can make keys: those looked at, and those let pass.
+LOOKS_PER_S: Final = 50
+UNKNOWN_BURST: Final = 16
+UNKNOWN_PER_S: Final = 4.0
+
+
+class GateVerdict(Enum):
+    PASS = auto()
+    STRANGER = auto()  # the owner may want to know of it
+    CROWDED = auto()
+
+
+class IrohGate:
+    """The gate of one relay.
+
+    Args:
+        is_trusted: returns True if a key is trusted now.
+        is_expected: returns True if an untrusted key may prove an invitation, a grant or a
+            membership in our handshake.
+    """
+
+    def __init__(
+        self, *, is_trusted: Callable[[bytes], bool], is_expected: Callable[[bytes], bool]
+    ) -> None:
+        self._is_trusted = is_trusted
+        self._is_expected = is_expected
+        self._calls = SourceBudgets(burst=CALLS_BURST, per_s=CALLS_PER_S)
+        self._looks = TokenBucket(burst=LOOKS_PER_S, per_s=LOOKS_PER_S, now_s=0.0)
+        self._unknown = TokenBucket(burst=UNKNOWN_BURST, per_s=UNKNOWN_PER_S, now_s=0.0)
+
+    def decide(self, key: bytes, now: float) -> GateVerdict:
+        if not self._calls.take(key.hex(), now):
+            return GateVerdict.CROWDED
+        if self._is_trusted(key):
+            return GateVerdict.PASS
+        if not self._looks.take(now):
+            return GateVerdict.CROWDED
+        if not self._is_expected(key):
+            return GateVerdict.STRANGER
+        return GateVerdict.PASS if self._unknown.take(now) else GateVerdict.CROWDED

@@ -1,0 +1,23 @@
+"""Check that the extra `anywhere` is installed, without loading its library."""
+
+import importlib
+import shlex
+import sys
+from importlib import metadata
+
+from akshi_mesh.transport.errors import BrokerLost
+from akshi_mesh.transport.iroh_side.frames import VERSION
+
+
+def require_iroh() -> None:
+    """Raise BrokerLost, with the command that helps, unless the right iroh is installed."""
+    importlib.invalidate_caches()  # the owner may have installed it while the node runs
+    try:
+        found = metadata.version("iroh")
+    except metadata.PackageNotFoundError:
+        found = ""
+    if found != VERSION:
+        state = f"and {found} is installed" if found else "which is not installed"
+        # No index has this package, so pip cannot be given the extra.
+        hint = f"{shlex.quote(sys.executable)} -m pip install iroh=={VERSION}"
+        raise BrokerLost(f"this needs the library iroh {VERSION}, {state}", hint=hint)

@@ -1,0 +1,329 @@
+"""Open and accept links at one iroh relay, through a side process.
+
+    node ◀─ sockets ─▶ side process ◀── QUIC, direct or through the relay ──▶ that of the peer
+
+Each QUIC stream carries the same handshake and the same records as TCP, so iroh's word about a key
+gives no right. All links end with the process, which is started again. Each relay has a process of
+its own, since an endpoint of iroh listens at only one.
+
+Spec: docs/spec/iroh.md.
+"""
+
+import itertools
+import json
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from akshi_mesh.transport.authenticator import Authenticator
+from akshi_mesh.transport.base import Connection
+from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers
+from akshi_mesh.transport.iroh_gate import GateVerdict, IrohGate
+from akshi_mesh.transport.iroh_library import require_iroh
+from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
+from akshi_mesh.transport.limits import THROUGH, StrangerLogLimit
+from identity.keys import SigningKey
+from sandbox.jail.policy import JailPolicy
+from sandbox.pacing.backoff import Backoff
+from sandbox.pacing.rate import LoopShare, settle
+from sandbox.pacing.socket_stream import FastSocketStream
+from sandbox.runtimes.native.side_program import running_side, side_policy
+
+log = structlog.get_logger()
+
+OPEN_S: Final = 8.0  # for a QUIC handshake; a relay does not say that a peer is absent
+DIALS_MAX: Final = 16  # at the same time; others wait
+STREAMS_MAX: Final = 128  # the process has 256 descriptors
+SILENT_S: Final = 60.0  # then the process is replaced; it reports on the relay every 5 to 10 s
+END_S: Final = 0.5  # for the process to tell its peers that it ends
+PAUSE_FIRST_S: Final = 0.5
+PAUSE_MAX_S: Final = 30.0
+STABLE_S: Final = 30.0  # only a process that has lasted so long earns a short pause
+QUIC_PORT: Final = 7842  # where a relay with TLS tells an endpoint its public address
+_BUFFER_BYTES: Final = 1 << 20  # of a stream's socket: large pieces cost the process less
+_AGAIN: Final = "the node starts it again; for other ways, see docs/howto/anywhere.md"
+_MAIN: Final = "akshi_mesh.transport.iroh_side.main"
+
+
+@dataclass(frozen=True, slots=True)
+class IrohAccess:
+    """What a node needs to be at iroh relays.
+
+    Attributes:
+        key: of the node; its public half is the node's name at a relay.
+        hidden: paths of the node that the jail must not reveal.
+        is_trusted, is_expected: as in `IrohGate`.
+    """
+
+    key: SigningKey
+    hidden: Sequence[str]
+    is_trusted: Callable[[bytes], bool]
+    is_expected: Callable[[bytes], bool]
+
+
+class IrohStream(FastSocketStream):
+    """The node's end of a socket whose bytes the side process carries.
+
+    Attributes:
+        is_direct: True while its packets do not pass the relay.
+    """
+
+    def __init__(self, ours: socket.socket, leave: Callable[[], object]) -> None:
+        super().__init__(ours)
+        self.is_direct = False
+        self.is_open = False
+        self.settled = trio.Event()  # it is open, or will never be
+        self._leave = leave
+
+    def close(self) -> None:
+        self._leave()
+        self.settled.set()
+        super().close()
+
+
+class IrohRelay:
+    """One relay of this node; `run` keeps its process.
+
+    Args:
+        accept: holds the link of a peer that has dialled this node.
+        start: runs a function in a task that outlives the process.
+
+    Attributes:
+        tried: set when the first attempt to reach the relay has ended.
+        error: the reason why this node is not at the relay, or None.
+        pid: of the process, or of its launcher, while it runs.
+    """
+
+    def __init__(
+        self,
+        url: BrokerUrl,
+        access: IrohAccess,
+        authenticator: Authenticator,
+        accept: Callable[[Connection], Awaitable[None]],
+        start: Callable[[Callable[[], Awaitable[None]]], None],
+    ) -> None:
+        self.url = url
+        self.tried = trio.Event()
+        self.error: BrokerLost | None = BrokerLost("not connected yet")
+        self.pid: int | None = None
+        self._access = access
+        self._authenticator = authenticator
+        self._accept = accept
+        self._start = start
+        self._source = f"{THROUGH}{url}"
+        self._gate = IrohGate(is_trusted=access.is_trusted, is_expected=access.is_expected)
+        self._scope = trio.CancelScope()
+        self._control: socket.socket | None = None
+        self._streams: dict[int, IrohStream] = {}
+        self._numbers = itertools.count(0, 2)
+        self._dials = trio.Semaphore(DIALS_MAX)
+        self._lines = StrangerLogLimit()
+        self._last_words = b""
+
+    async def run(self) -> None:
+        """Keep the process running until `stop`."""
+        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5), 0
+        with self._scope:
+            while True:
+                began = trio.current_time()
+                try:
+                    await trio.to_thread.run_sync(require_iroh)
+                    self._fail(await self._serve(), hint=_AGAIN)
+                except BrokerLost as lost:
+                    self._fail(str(lost), hint=lost.hint)
+                except OSError as failure:
+                    self._fail(f"its process did not start: {failure}", hint=_AGAIN)
+                failures = 0 if trio.current_time() - began >= STABLE_S else failures + 1
+                await trio.sleep(backoff.pause_s(failures + 1))
+
+    def stop(self) -> None:
+        """End the process, and all links through it."""
+        self.error = BrokerLost(f"this node has stopped using the relay {self.url}")
+        self._scope.cancel()
+        self.tried.set()
+
+    async def dial(self, peer: bytes) -> Connection:
+        """Return a connection to `peer`. Raises NotReached or DialFailed, as `Brokers.dial`."""
+        await self.tried.wait()
+        async with self._dials:
+            return await self._authenticator.dial(peer, partial(self._open, peer), self._source)
+
+    async def _open(self, peer: bytes) -> IrohStream:
+        if self.error is None:
+            stream = self._add(IrohFrame.DIAL, next(self._numbers), peer)
+            if stream is None:
+                raise NoAddressAnswers(f"too many links go through {self.url} already")
+            if await _wait_open(stream):
+                return stream
+        if self.error is not None:
+            raise NoAddressAnswers(str(self.error), hint=self.error.hint)
+        raise NoAddressAnswers(
+            f"it is not at the relay {self.url}, or does not trust this node",
+            hint=f'on the other machine: akshi-node run, with "{self.url}" in [mesh] brokers;'
+            f" and: akshi-node trust add {self._access.key.did}",
+        )
+
+    # --- the process ------------------------------------------------------------------------------
+
+    async def _serve(self) -> str:
+        """Run one process, and return why it has ended."""
+        self._last_words = b""
+        control, theirs = socket.socketpair()
+        with control, theirs:
+            control.setblocking(False)
+            jail = await trio.to_thread.run_sync(_policy, self._access.hidden, theirs.fileno())
+            async with running_side(jail) as (program, no_jail):
+                if no_jail:
+                    log.warning("iroh.unjailed", url=str(self.url), why=no_jail)
+                self.pid, self._control = program.pid, control
+                try:
+                    with suppress(trio.BrokenResourceError):
+                        await program.stdin.send_all(self._settings(theirs.fileno()))
+                    theirs.close()
+                    return await self._attend(program.stdout, program.stderr)
+                finally:
+                    self.pid = self._control = None
+                    for stream in self._streams.values():  # a link reads the end of its socket
+                        stream.settled.set()
+                    self._streams = {}
+                    control.close()
+                    with trio.move_on_after(END_S, shield=True):
+                        await program.wait()
+
+    def _settings(self, control: int) -> bytes:
+        """Return the first input of the process; others could read arguments or the environment."""
+        settings = {
+            "seed": self._access.key.seed.hex(),
+            "relay": self.url.origin,
+            "quic_port": QUIC_PORT if self.url.has_tls else None,
+            "control": control,
+        }
+        return json.dumps(settings).encode() + b"\n"
+
+    async def _attend(self, stdout: trio.abc.ReceiveStream, stderr: trio.abc.ReceiveStream) -> str:
+        share = LoopShare()  # not `charged`, which would hold for the links that begin here, too
+        with trio.move_on_after(SILENT_S) as silence:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._drain, stderr)
+                data = b""
+                async for piece in stdout:
+                    silence.deadline = trio.current_time() + SILENT_S
+                    data += piece
+                    whole = len(data) - len(data) % FRAME.size
+                    for kind, number, key in FRAME.iter_unpack(data[:whole]):
+                        with share:
+                            self._take(kind, number, key)
+                        await share.settle()
+                    data = data[whole:]
+                nursery.cancel_scope.deadline = trio.current_time() + 1  # for its last words
+        if silence.cancelled_caught:
+            return f"its process did not answer for {SILENT_S:g} s"
+        last_line = self._last_words.decode(errors="replace").strip().rpartition("\n")[2]
+        return f"its process has ended: {last_line}" if last_line else "its process has ended"
+
+    async def _drain(self, stderr: trio.abc.ReceiveStream) -> None:
+        with LoopShare().charged():
+            async for piece in stderr:
+                self._last_words = (self._last_words + piece)[-300:]
+                await settle()
+
+    def _take(self, kind: int, number: int, key: bytes) -> None:
+        if kind == IrohFrame.CALL:
+            self._called(number, key)
+        elif kind == IrohFrame.ONLINE:
+            if self.error is not None and self._lines.may_write("up", trio.current_time()):
+                log.info("broker.up", url=str(self.url))
+            self.error = None
+            self.tried.set()
+        elif kind == IrohFrame.OFFLINE:
+            hint = "see that this machine is online, and that it reaches the relay without a proxy"
+            self._fail("it does not answer", hint=hint)
+        elif (stream := self._streams.get(number)) is None:
+            return  # the node has closed it meanwhile
+        elif kind in (IrohFrame.OPEN, IrohFrame.FAILED):
+            stream.is_open = kind == IrohFrame.OPEN
+            stream.settled.set()
+        else:
+            stream.is_direct = kind == IrohFrame.DIRECT
+
+    def _fail(self, why: str, *, hint: str | None) -> None:
+        self.error = BrokerLost(f"no connection to the relay {self.url}: {why}", hint=hint)
+        self.tried.set()
+        if self._lines.may_write(why, trio.current_time()):
+            log.warning("broker.down", url=str(self.url), why=why, hint=hint)
+
+    # --- streams ----------------------------------------------------------------------------------
+
+    def _called(self, number: int, key: bytes) -> None:
+        verdict = self._gate.decide(key, trio.current_time())
+        if verdict is GateVerdict.STRANGER:
+            self._authenticator.note_turned_away(key, self._source)
+        if verdict is GateVerdict.PASS and (stream := self._add(IrohFrame.ANSWER, number, key)):
+            self._start(partial(self._admit, stream))
+        else:
+            self._send(frame(IrohFrame.IGNORE, number))
+
+    async def _admit(self, stream: IrohStream) -> None:
+        if await _wait_open(stream) and (
+            connection := await self._authenticator.admit(stream, self._source, is_limited=True)
+        ):
+            await self._accept(connection)
+
+    def _add(self, kind: IrohFrame, number: int, peer: bytes) -> IrohStream | None:
+        """Give the process one end of a new stream, and return the other; None without room."""
+        if len(self._streams) >= STREAMS_MAX or number in self._streams:
+            return None
+        try:
+            ours, theirs = socket.socketpair()
+        except OSError:
+            return None
+        with theirs:
+            for end in (ours, theirs):
+                end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
+            if not self._send(frame(kind, number, peer), theirs.fileno()):
+                ours.close()
+                return None
+        # A later process uses the same numbers, and has another table.
+        stream = IrohStream(ours, partial(self._streams.pop, number, None))
+        self._streams[number] = stream
+        return stream
+
+    def _send(self, data: bytes, *descriptors: int) -> bool:
+        """Send a frame without waiting; return False if the process takes none."""
+        if self._control is None:
+            return False
+        try:  # so small a message is taken whole, or not at all
+            socket.send_fds(self._control, [data], descriptors)
+        except OSError:
+            return False
+        return True
+
+
+async def _wait_open(stream: IrohStream) -> bool:
+    """Return True when the QUIC stream is there; else close `stream`, which ends the attempt."""
+    is_open = False
+    try:
+        with trio.move_on_after(OPEN_S):
+            await stream.settled.wait()
+        is_open = stream.is_open
+    finally:
+        if not is_open:
+            stream.close()
+    return is_open
+
+
+def _policy(hidden: Sequence[str], control: int) -> JailPolicy:
+    jail = side_policy(_MAIN, library="iroh", hidden=hidden)
+    return jail._replace(
+        env=(*jail.env, ("TOKIO_WORKER_THREADS", "2")),  # else one for each processor
+        network=True,
+        sees_routes=True,
+        channels=(control,),
+    )

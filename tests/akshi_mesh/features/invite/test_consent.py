@@ -1,0 +1,184 @@
+"""No default, line or message makes a node use an iroh relay; only its owner does."""
+
+import io
+import sys
+from contextlib import contextmanager
+from dataclasses import replace
+from types import SimpleNamespace
+
+import click
+import pytest
+
+from akshi_mesh.api.errors import BadRequest, Denied, PeerSilent
+from akshi_mesh.errors import UsageError
+from akshi_mesh.features.fleet.line import RegistrarContact, parse_brokers
+from akshi_mesh.features.invite import consent
+from akshi_mesh.features.invite.invitation import Invitation
+from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.errors import NoAddressAnswers, Unanswered
+from identity.errors import Malformed
+from tests.akshi_mesh.features.invite.world import HOUR_MS, nodes
+
+RELAY, NATS = BrokerUrl.parse("iroh://relay.example"), BrokerUrl.parse("nats://broker.example")
+
+
+class RecordedWays:
+    def __init__(self, *brokers):
+        self.written, self.used = brokers, []
+
+    def brokers(self):
+        return self.written
+
+    def is_at_relay(self, urls):
+        return RELAY in urls and RELAY in self.used
+
+    @contextmanager
+    def adding(self, brokers):
+        self.used += brokers
+        yield
+
+
+class RecordedSession:
+    def __init__(self, *brokers):
+        self.config, self.calls = SimpleNamespace(mesh=SimpleNamespace(brokers=brokers)), []
+
+    def require_home(self):
+        pass
+
+    def last_config(self):
+        return self.config
+
+    def call(self, _operation, url):
+        self.calls.append(url)
+
+
+class Typed(io.StringIO):
+    def isatty(self):
+        return True
+
+
+@pytest.fixture
+def pair(tmp_path):
+    ada, ben = nodes(tmp_path, b"a", b"b")
+    ada.invite._ways, ben.invite._ways = RecordedWays(NATS, RELAY), RecordedWays()
+    return ada, ben
+
+
+async def nobody_answers(*_arguments):
+    raise NoAddressAnswers("no connection")
+
+
+@pytest.mark.parametrize(("anywhere", "used"), [(False, [NATS]), (True, [NATS, RELAY])])
+async def test_join_uses_the_relay_of_a_line_only_with_consent(pair, anywhere, used):
+    ada, ben = pair
+    joined = await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
+    assert ben.invite._ways.used == used
+    assert joined.relays_left_out == (() if anywhere else (str(RELAY),))
+
+
+@pytest.mark.parametrize(
+    ("anywhere", "why"), [(False, "without the relay iroh://"), (True, "is not open any more")]
+)
+async def test_a_join_that_fails_says_what_the_relay_has_to_do_with_it(pair, anywhere, why):
+    ada, ben = pair
+    ben.invite._dial_once = nobody_answers
+    with pytest.raises(PeerSilent, match=why):
+        await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
+
+
+async def test_join_succeeds_although_another_dial_has_overtaken_it(pair):
+    ada, ben = pair
+    ben.trust.add(ada.did)
+    dial = ben.invite._dial_once
+
+    async def overtaken(*arguments):
+        is_first = not ada.trust.is_trusted(ben.pk)
+        address = await dial(*arguments)
+        if is_first:
+            raise Unanswered("closed")
+        return address
+
+    ben.invite._dial_once, line = overtaken, ada.line()
+    assert (await ben.invite.join(line, name="ada")).name == "ada"
+    ada.now_ms += HOUR_MS
+    with pytest.raises(Denied, match="does not accept"):
+        await ben.invite.join(line, name="ada")
+
+
+async def test_unknown_keys_are_expected_only_while_an_invitation_is_open(pair):
+    ada, ben = pair
+    eve = b"e" * 32
+    assert not ada.invite.expects(eve)
+    line = ada.line()
+    assert ada.invite.expects(eve)
+    await ben.invite.join(line, name=None)
+    assert (ada.invite.expects(eve), ada.invite.expects(ben.pk)) == (False, True)
+    assert not ben.invite.expects(eve)
+    ada.line()
+    ada.now_ms += HOUR_MS
+    assert (ada.invite.expects(eve), ada.invite.expects(ben.pk)) == (False, False)
+
+
+def test_a_line_has_room_for_the_relay(pair):
+    ada, _ = pair
+    servers = [BrokerUrl.parse(f"nats://broker.example:{port}") for port in (1, 2, 3)]
+    ada.invite._ways = RecordedWays(*servers, RELAY)
+    assert Invitation.parse(ada.line()).brokers == (*servers[:2], RELAY)
+
+
+def test_a_fleet_cannot_name_a_relay():
+    contact = RegistrarContact(b"f" * 32, b"r" * 32, "akshi", (), (NATS,))
+    same_length = replace(contact, brokers=(BrokerUrl.parse("nats://a.example:1234"),))
+    with pytest.raises(Malformed, match="not iroh relays"):
+        RegistrarContact.decode(same_length.encode().replace(b"nats://", b"iroh://"))
+    with pytest.raises(BadRequest, match="needs a NATS server"):
+        parse_brokers([str(NATS), str(RELAY)])
+
+
+def test_without_a_terminal_both_commands_want_a_flag(pair, monkeypatch, capsys):
+    monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
+    session, line = RecordedSession(), pair[0].line()
+    with pytest.raises(UsageError, match="add --yes"):
+        consent.use_relay(session, None, yes=False)
+    told = capsys.readouterr().err
+    assert all(fact in told for fact in ("n0", "hobby", "public addresses", "UDP port", "reload"))
+    with pytest.raises(UsageError, match="add --anywhere"):
+        consent.agrees_to_line(session, line, yes=False)
+    assert "whoever controls relay.example" in capsys.readouterr().err
+    assert not session.calls
+    consent.use_relay(session, str(RELAY), yes=True)
+    assert session.calls == [str(RELAY)]
+    assert consent.agrees_to_line(session, line, yes=True)
+
+
+@pytest.mark.parametrize(("answer", "agrees"), [("\n", False), ("n\n", False), ("y\n", True)])
+def test_only_a_yes_is_consent(pair, monkeypatch, answer, agrees):
+    monkeypatch.setattr(sys, "stdin", Typed(2 * answer))
+    session = RecordedSession()
+    assert consent.agrees_to_line(session, pair[0].line(), yes=False) is agrees
+    if agrees:
+        consent.use_relay(session, str(RELAY), yes=False)
+    else:
+        with pytest.raises(click.Abort):
+            consent.use_relay(session, str(RELAY), yes=False)
+    assert len(session.calls) == agrees
+
+
+def test_the_owner_is_asked_once_for_each_relay(pair, capsys):
+    session = RecordedSession(NATS, RELAY)
+    consent.use_relay(session, None, yes=False)
+    assert consent.agrees_to_line(session, pair[0].line(), yes=False)
+    assert (session.calls, capsys.readouterr().err) == ([str(RELAY)], "")
+    with pytest.raises(UsageError, match="add --yes"):
+        consent.use_relay(session, "iroh://other.example", yes=False)
+    with pytest.raises(UsageError, match="--relay expects iroh://HOST"):
+        consent.use_relay(session, "https://relay.example", yes=True)
+
+
+def test_the_public_relays_are_those_of_the_library():
+    import iroh  # this starts no endpoint
+
+    listed = {f"https://{host}./" for host in consent.PUBLIC_RELAYS}
+    assert set(iroh.RelayMode.default_mode().relay_map().urls()) == listed
+    nearest = [consent.public_relay(hours * 3_600).address.host[:4] for hours in (-8, -5, 1, 9)]
+    assert nearest == ["usw1", "use1", "euc1", "aps1"]

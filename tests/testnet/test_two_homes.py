@@ -1,0 +1,28 @@
+"""Two nodes meet over the real iroh behind nine pairs of routers, for `make homes`."""
+
+import json
+
+import pytest
+
+from tests.testnet.test_behind_nat import in_namespaces, needs_routers
+from tests.testnet.two_homes import DIRECT, PAIRS
+
+pytestmark = [pytest.mark.slow("homes"), pytest.mark.timeout(1_800)]
+PORT_MAPPING = ["239.255.255.250", "udp", 1900]  # where UPnP asks for the router
+
+
+@needs_routers
+def test_two_homes_work_together_and_contact_nobody_else():
+    lines = in_namespaces("tests.testnet.two_homes")
+    print(*lines, sep="\n")
+    steps = {facts["step"]: facts for facts in map(json.loads, lines)}
+    assert {"consent", *PAIRS, "renumber", "kill", "restart"} <= steps.keys()
+    direct = [steps[pair] for pair in PAIRS if steps[pair]["way"] == DIRECT]
+    assert len(direct) >= 3
+    assert all(facts["relayed_mb"] < 3 for facts in direct)
+    for pair in ("noudp/plain", "office/plain"):
+        assert steps[pair]["way"] != DIRECT
+        assert steps[pair]["relayed_mb"] > 30
+    for name in ("ada", "ben"):
+        capture = steps[f"capture of {name}"]
+        assert (capture["others"], capture["names"]) == ([PORT_MAPPING], ["relay.example"])
