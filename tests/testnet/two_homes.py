@@ -188,9 +188,9 @@ def main(pairs):
         try:
             with world.running(*trial.nodes):
                 trial.without_consent()
+                trial.faults()
                 for kinds in pairs:
                     trial.pair(kinds)
-                trial.faults()
                 trial.capture()
         except BaseException:
             for node in trial.nodes:
