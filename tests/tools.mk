@@ -137,6 +137,14 @@ ripgrep:
 model: $(DEV)
 	$(BIN)/python -m tests.howto.small_model
 
+.PHONY: tool-chains
+test-recipes: tool-chains
+
+# The tests run these in the wider jail. The package of PostgreSQL also makes a cluster, which none uses.
+tool-chains:
+	@test -x /usr/bin/javac -a -x /usr/bin/mvn -a -x /usr/bin/cargo -a -x /usr/bin/go -a -x /usr/bin/curl -a -d /usr/lib/postgresql || \
+	$(call from_debian,default-jdk-headless maven cargo golang-go gcc libc6-dev curl postgresql,tests of tool chains)
+
 java:
 	@command -v java >/dev/null || $(call from_debian,default-jre-headless,the TLA+ models)
 

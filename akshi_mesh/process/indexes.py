@@ -1,46 +1,58 @@
-"""Find the package indexes that the owner's own pip and npm use, and the rules that these need.
+"""Find the package indexes that the owner's own installers use, and the rules that these need.
 
 The installers name their indexes. Each index is then asked for one well-known package, because its
-files often lie on a second host, which only its pages name.
+files often lie on a second host, which only its pages name. The public indexes of cargo, Go and
+Maven are known, and not asked.
 """
 
 import html
 import http.client
+import json
 import os
 import re
-import shutil
 import socket
-import sys
 import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urljoin
 
-from akshi_mesh.errors import BadNews
-from akshi_mesh.process.installer import run_installer
+from akshi_mesh.process import installer_settings as settings
 from sandbox.errors import MalformedInput
 from sandbox.rules.endpoint import INDEX_METHODS, EndpointRule, Url, why_not_public
+from sandbox.runtimes.native.tool_settings import CARGO_MIRROR, MAVEN_MIRROR
 
 WAY_OUT: Final = (
     "a package index is a way out: the agent can write your code into the names that it asks for,"
     " and runs what it installs"
 )
-_ASK_S: Final = 60.0  # for an installer on a busy machine
 _FETCH_S: Final = 10.0
 _PAGE_BYTES_MAX: Final = 1 << 20  # the first files are enough
 _HOPS_MAX: Final = 4
-_SAMPLES: Final = {"pip": "pip/", "npm": "ms"}  # packages that every mirror has
+# Of packages that every mirror has: a page that names a file, or a file.
+_SAMPLES: Final = {
+    "pip": "pip/",
+    "npm": "ms",
+    "cargo": "config.json",
+    "go": "golang.org/x/text/@v/v0.3.0.zip",
+    "mvn": "junit/junit/4.13.2/junit-4.13.2.jar",
+}
+# The markers in `dl` of a registry of cargo, for the crate itoa (The Cargo Book, "Registry Index").
+_CRATE: Final = {"crate": "itoa", "version": "1.0.1", "prefix": "it/oa", "lowerprefix": "it/oa"}
+_GO_SUMS: Final = "sum.golang.org"
+# Public indexes, with the places of their files.
+_KNOWN: Final = {
+    settings.CRATES_IO: ("static.crates.io/crates",),
+    settings.MAVEN_CENTRAL: (),
+    "https://proxy.golang.org/": ("storage.googleapis.com/proxy-golang-org-prod",),  # large modules
+    f"https://{_GO_SUMS}/": (),
+}
 _FILE: Final = re.compile(r'(?:href=|"tarball": ?)"([^"#]{1,2000})[#"]')
 _ARCHIVES: Final = (".whl", ".tar.gz", ".tgz")
-_DEFAULT: Final = re.compile(r"--index-url <url>.{1,300}?\(default ?([^) ]{1,2000})\)")
-_EXTRA: Final = re.compile(r"(?m)^(:env:|install|global)\.extra-index-url='(.{0,8000})'$")
-_EMITTED: Final = re.compile(r"(?m)^--(?:extra-)?index-url (\S{1,2000})$")
 _USER: Final = re.compile(r"://[^/@]{0,2000}@")
 
 
@@ -50,7 +62,7 @@ class Indexes:
 
     Attributes:
         rules: for `[agents.endpoints] allowed`.
-        environment: the variables that lead pip, uv and npm in the jail to these indexes.
+        environment: the variables that lead the installers in the jail to these indexes.
         notes: for the owner, about what was left out or could not be checked.
     """
 
@@ -68,8 +80,10 @@ class Indexes:
 def find_indexes() -> Indexes:
     """Ask the owner's installers and their indexes. Blocks for seconds; raises nothing."""
     found = Indexes()
-    with tempfile.TemporaryDirectory() as empty:  # a project's own settings are not the owner's
-        named = {"pip": _of_pip(Path(empty)) or _of_uv(Path(empty)), "npm": _of_npm(Path(empty))}
+    with tempfile.TemporaryDirectory() as name:
+        empty = Path(name)
+        python = settings.of_pip(empty) or settings.of_uv(empty)
+        named, go = {"pip": python, "npm": settings.of_npm(empty)}, settings.go_variables(empty)
     for installer, texts in named.items():
         if not texts:
             found.notes.append(f"no {installer} here names an index, so the agent gets none for it")
@@ -78,7 +92,41 @@ def find_indexes() -> Indexes:
             found.environment["NPM_CONFIG_REGISTRY"] = str(urls[0])
         elif urls:
             found.environment |= _for_python(urls)
+    for installer, read, variable in (
+        ("cargo", settings.of_cargo, CARGO_MIRROR),
+        ("mvn", settings.of_maven, MAVEN_MIRROR),
+    ):
+        try:
+            for text in read():
+                if (url := _add(found, installer, text)) and str(url) not in _KNOWN:
+                    found.environment[variable] = str(url)
+        except settings.UnusableSettings as unusable:
+            found.notes.append(f"the agent gets no index for {installer}: {unusable}")
+    if go:
+        _add_go(found, go)
     return found
+
+
+def _add_go(found: Indexes, variables: dict[str, str]) -> None:
+    """Add the proxies of Go's modules, and the database of their checksums."""
+    texts = [one.strip() for one in re.split("[,|]", variables.get("GOPROXY", ""))]
+    texts = [one if "://" in one else f"https://{one}" for one in texts if "." in one or ":" in one]
+    if not (urls := [url for text in texts if (url := _add(found, "go", text))]):
+        found.notes.append("the agent gets no index for go: GOPROXY names no proxy that it can use")
+        return
+    # Without `direct`: git posts its requests, and an index is only read.
+    found.environment["GOPROXY"] = ",".join(str(url).rstrip("/") for url in urls)
+    if "GONOSUMDB" in variables:
+        found.environment["GONOSUMDB"] = variables["GONOSUMDB"]
+    sums = variables.get("GOSUMDB", _GO_SUMS)
+    if sums == _GO_SUMS:
+        _add(found, "go", f"https://{sums}")
+    elif sums == "off":
+        found.environment["GOSUMDB"] = sums
+    else:
+        found.notes.append(
+            "go checks modules with a GOSUMDB of yours, which the agent does not get"
+        )
 
 
 def _for_python(urls: Sequence[Url]) -> dict[str, str]:
@@ -90,38 +138,6 @@ def _for_python(urls: Sequence[Url]) -> dict[str, str]:
         "PIP_TRUSTED_HOST": " ".join(plain),
     }
     return {name: value for name, value in variables.items() if value}
-
-
-def _said(folder: Path, program: str, *argv: str) -> str:
-    """Return the output of an installer; nothing if there is none, or it fails."""
-    if path := shutil.which(program):
-        with suppress(BadNews):
-            wide = {"COLUMNS": "4000"}  # pip would break a long URL
-            done = run_installer(
-                program, (path, *argv), folder=folder, settings=wide, timeout_s=_ASK_S
-            )
-            return "" if done.returncode else done.stdout
-    return ""
-
-
-def _of_pip(folder: Path) -> list[str]:
-    for pip in (("pip",), ("pip3",), (sys.executable, "-m", "pip")):
-        # Its help names the index in force, also if that is the built-in one.
-        said = " ".join(_said(folder, *pip, "install", "--help").split())
-        if first := _DEFAULT.search(said):
-            extra = dict(_EXTRA.findall(_said(folder, *pip, "config", "list")))
-            more = extra.get(":env:") or extra.get("install") or extra.get("global", "")
-            return [first[1], *more.replace("\\n", " ").split()]
-    return []
-
-
-def _of_uv(folder: Path) -> list[str]:
-    argv = ("pip", "compile", "--offline", "--no-header", "--emit-index-url", "-")
-    return _EMITTED.findall(_said(folder, "uv", *argv))
-
-
-def _of_npm(folder: Path) -> list[str]:
-    return _said(folder, "npm", "config", "get", "registry").split()[:1]
 
 
 def _add(found: Indexes, installer: str, text: str) -> Url | None:
@@ -138,6 +154,10 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
         found.notes.append(
             f"{index} has a login, which the agent does not get; the node can add it as a secret"
         )
+    if str(index) in _KNOWN:
+        known = [EndpointRule.parse(f"index {one}") for one in (str(index), *_KNOWN[str(index)])]
+        found.rules += [rule for rule in known if rule not in found.rules]
+        return index
     is_private = _is_private(index.host)
     rules = {index.origin: _rule(index, index.path, is_private=is_private)}
     try:
@@ -145,7 +165,13 @@ def _add(found: Indexes, installer: str, text: str) -> Url | None:
             path = os.path.commonpath((index.path, url.path)) if url.origin == index.origin else "/"
             if url.origin not in rules or not rules[url.origin].covers(url, "GET"):
                 rules[url.origin] = _rule(url, path, is_private=_is_private(url.host))
-    except (OSError, ValueError, http.client.HTTPException, MalformedInput) as failure:
+    except (
+        OSError,
+        ValueError,
+        http.client.HTTPException,
+        MalformedInput,
+        RecursionError,
+    ) as failure:
         found.notes.append(
             f"{index} does not say where its files are ({type(failure).__name__});"
             " if the agent is refused another host, allow that as an index, too"
@@ -163,7 +189,8 @@ def _rule(url: Url, path: str, *, is_private: bool) -> EndpointRule:
 
 def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
     """Yield the URLs on the way to a file of `sample`. A public index leads to no private host."""
-    url, method = Url.parse(f"{index}{sample}"), "GET"
+    url = Url.parse(f"{index}{sample}")
+    method = "HEAD" if sample.endswith((".zip", ".jar")) else "GET"
     for _ in range(2 * _HOPS_MAX):
         if _is_private(url.host) and not is_private:
             raise ValueError("a private host")
@@ -172,12 +199,29 @@ def _places(index: Url, sample: str, *, is_private: bool) -> Iterator[Url]:
         if not location and method == "HEAD":
             return
         if not location:
-            links = (html.unescape(one) for one in reversed(_FILE.findall(page)))
-            files = (one for one in links if one.partition("?")[0].endswith(_ARCHIVES))
-            location, method = next(files, ""), "HEAD"
+            location = _crate_in(page) if sample == _SAMPLES["cargo"] else _archive_in(page)
+            method = "HEAD"
         if not location:
             raise ValueError("no file")
         url = Url.parse(urljoin(str(url), location))
+
+
+def _archive_in(page: str) -> str:
+    """Return the last link to an archive in a page of pip or npm, or nothing."""
+    links = (html.unescape(one) for one in reversed(_FILE.findall(page)))
+    return next((one for one in links if one.partition("?")[0].endswith(_ARCHIVES)), "")
+
+
+def _crate_in(config: str) -> str:
+    """Return the URL of a crate by the `config.json` of a registry, or nothing."""
+    match json.loads(config):
+        case {"dl": str(url)}:
+            url = url if "{" in url else url.rstrip("/") + "/{crate}/{version}/download"
+            for marker, value in _CRATE.items():
+                url = url.replace(f"{{{marker}}}", value)
+            return url
+        case _:
+            return ""
 
 
 class _NoRedirects(urllib.request.HTTPRedirectHandler):

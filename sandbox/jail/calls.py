@@ -208,6 +208,7 @@ _CLONE_FILES, _CLONE_THREAD, _CLOSE_RANGE_UNSHARE = 0x400, 0x1_0000, 2
 _ALL: Final = 0xFFFF_FFFF
 _SET_ID_BITS: Final = 0o6000  # setuid and setgid
 _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
+_MAP_HUGETLB, _SHM_HUGETLB = 0x4_0000, 0o4000
 # Simulate input on a terminal, and similar.
 _TIOCSTI, _TIOCLINUX, _TIOCSETD = 0x5412, 0x541C, 0x5423
 _F_SETLEASE, _F_SETDELEG = 1024, 1040  # the second is new in Linux 6.19
@@ -225,18 +226,19 @@ def denylist(
     has_own_mounts: bool = False,
     has_workspace: bool = False,
     sees_routes: bool = False,
+    has_group: bool = False,
 ) -> Program:
     """Return the filter of a native program on the architecture of `of`.
 
-    `network`, `is_agent` and `sees_routes` are as in `JailPolicy`. With `has_own_mounts`, all that
-    the program may not write is mounted read-only. Only then may it change modes and times, as an
-    agent may. `has_workspace` gives an agent the wider jail.
+    Most arguments are as in `JailPolicy`. With `has_own_mounts`, all that the program may not write
+    is mounted read-only. Only then may it change modes and times, as an agent may.
+    `has_workspace` gives an agent the wider jail.
     """
     which = 0 if of is X86_64 else 1
     program = preamble(of)
     program += [(IF_AT_LEAST, 0, 1, NEWEST + 1), (RETURN, 0, 0, ENOSYS)]
     if has_workspace:
-        program += _wider(which)
+        program += _wider(which) + (_shared_memory(which) if has_group else [])
     for answer, calls in ((KILL_PROCESS, _KILLED), (EPERM, _REFUSED)):
         program += _always(calls.values(), which, answer)
     if is_agent or has_own_mounts:
@@ -283,6 +285,8 @@ def _wider(which: int) -> Program:
     program += _when(_PRCTL[which], ALLOW, (0, _ALL, _PR_SET_PDEATHSIG))
     for number in (_SOCKET[which], _SOCKETPAIR[which]):
         program += _when(number, ALLOW, (0, _ALL, _AF_UNIX))
+    # For getifaddrs. It sees only its own network, and lacks the capability to change that.
+    program += _when(_SOCKET[which], ALLOW, (0, _ALL, _AF_NETLINK), (2, _ALL, _NETLINK_ROUTE))
     for name, mode in (("mknod", 1), ("mknodat", 2)):
         if (known := _REFUSED[name][which]) is not None:
             program += _when(known, ALLOW, (mode, _S_IFMT | _SET_ID_BITS, _S_IFIFO))
@@ -294,6 +298,18 @@ def _wider(which: int) -> Program:
     for kind in _OF_FILE_SYSTEMS:
         program += _when(_IOCTL[which], ENOTSUP, (1, _IOCTL_KIND, kind))
     return program + _no_new_set_id_files(which)
+
+
+def _shared_memory(which: int) -> Program:
+    """Allow the shared memory that PostgreSQL needs; not huge pages, which no group counts.
+
+    The segments of System V belong to the jail's own namespace, and end with it.
+    """
+    program = _when(_MMAP[which], ALLOW, (3, _MAP_HUGETLB, 0))
+    get, *others = (_REFUSED[name] for name in ("shmget", "shmat", "shmctl"))
+    if (number := get[which]) is not None:
+        program += _when(number, ALLOW, (2, _SHM_HUGETLB, 0))
+    return program + _always(others, which, ALLOW)
 
 
 def _no_new_set_id_files(which: int) -> Program:

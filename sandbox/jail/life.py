@@ -35,7 +35,7 @@ EXIT_DISK: Final = 123  # its workspace has too much; the last line of standard 
 EXIT_MEMORY: Final = 124  # its processes used more than `JailPolicy.memory_bytes` together
 EXIT_NOT_STARTED: Final = 125
 SIGNALLED: Final = 128  # plus the signal, as in shells
-_RESERVED_BYTES_MAX: Final = 1 << 40  # of a process in the wider jail; Bun reserves 8 GiB
+_RESERVED_BYTES_MAX: Final = 1 << 45  # of a process in the wider jail; ASan reserves 16 TiB
 _ROUNDS_MAX: Final = 1_000  # rounds of killing; each kills all processes that existed at its start
 
 
@@ -141,7 +141,8 @@ def _launch_wider(
 
     first, is_apart = namespaces.fork_wider(of, granted, policy, prepare=prepare, in_child=in_child)
     if first == 0:
-        policy = policy._replace(processes=policy.processes + (0 if is_apart else others))
+        processes = policy.processes + (0 if is_apart else others)
+        policy = policy._replace(processes=processes, has_group=group is not None)
         _be_first(of, policy, granted, status, heartbeat)
     os.close(heartbeat)
     errors = os.dup(2)
@@ -306,6 +307,7 @@ def _be_program(
                 has_own_mounts=level == "full",
                 has_workspace=is_wider,
                 sees_routes=policy.network and policy.sees_routes,
+                has_group=policy.has_group,
             ),
         )
         os.execve(policy.argv[0], policy.argv, dict(policy.env))  # noqa: S606 - no shell is wanted

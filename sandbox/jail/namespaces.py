@@ -249,7 +249,7 @@ def own_files(policy: JailPolicy) -> dict[str, str]:
 
 def _place(of: Table, path: str, text: str, *, kept_as: str) -> None:
     """Let the program read `text` at `path`, also below a mounted directory."""
-    with open(kept_as, "w", encoding="utf-8") as file:
+    with open(kept_as, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
     os.chmod(kept_as, 0o444)
     target = _STAGE + path

@@ -39,6 +39,7 @@ class JailPolicy(NamedTuple):
         descriptors: open at the same time in one process.
         channels: inherited descriptors to keep, besides the first three.
         files: paths with the text that the program reads there, instead of what the host has.
+            Bytes that are not UTF-8 are written as with `surrogateescape`.
         is_agent: whether the program can write only to file systems of its own, `/tmp` and
             `/dev/shm`, where it may also change modes and times. Then `memory_bytes` holds for all
             its processes together, and it gets no memory that no process is charged for. Needs
@@ -55,6 +56,7 @@ class JailPolicy(NamedTuple):
         disk_bytes: of the workspace.
         files_max: of the workspace.
         reserve_bytes: the program ends when the disk of its workspace has less free space.
+        has_group: whether a control group counts its memory. Only the launcher sets this.
     """
 
     argv: tuple[str, ...]
@@ -83,6 +85,7 @@ class JailPolicy(NamedTuple):
     files_max: int = 0
     reserve_bytes: int = 1 << 30
     sees_routes: bool = False
+    has_group: bool = False
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()

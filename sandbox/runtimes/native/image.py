@@ -16,6 +16,7 @@ from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
 from sandbox.runtimes.native.microvm import Microvm
 from sandbox.runtimes.native.program import files_of
+from sandbox.runtimes.native.tool_settings import tool_settings
 
 THREADS_MAX: Final = 512  # with processes, of a program that serves tasks side by side
 DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
@@ -120,7 +121,7 @@ class NativeImage:
             program = program._replace(processes=THREADS_MAX)
         if self.speaks_acp:
             assert directory is not None, "the task has a workspace"
-            program = self._behind_client(program)
+            program = self._behind_client(self._for_tools(program))
             program = wider.widen(
                 program, directory, readable=self.readable, disk_bytes=self.disk_bytes
             )
@@ -129,6 +130,13 @@ class NativeImage:
             return program
         assert self.machine is not None, "tier 3 never runs without its machine"
         return self.machine.around(program, a2a_port=self.a2a_port)
+
+    def _for_tools(self, program: JailPolicy) -> JailPolicy:
+        """Return `program` with the settings that lead cargo and Maven through the node."""
+        files, variables = tool_settings(dict(self.environment), self.authority.pem)
+        return program._replace(
+            files=(*program.files, *files.items()), env=(*program.env, *variables.items())
+        )
 
     def _behind_client(self, program: JailPolicy) -> JailPolicy:
         """Return the policy in which the client of ACP runs, and starts `program` itself."""

@@ -17,6 +17,7 @@ from typing import Final
 from sandbox.errors import InvalidAgent
 from sandbox.jail.disk import Tally, Uncountable, files_in
 from sandbox.jail.policy import SYSTEM, WORK_DIRECTORIES, JailPolicy
+from sandbox.jail.public_files import public_files
 from sandbox.kernel import libc
 from sandbox.runtimes import obstacles
 from sandbox.runtimes.native.program import COMMAND, USE_LINUX, probe_lines
@@ -35,6 +36,7 @@ _ENVIRONMENT: Final = {
     "NPM_CONFIG_UPDATE_NOTIFIER": "false",
     "NPM_CONFIG_AUDIT": "false",  # it would post the list of packages, and an index is only read
     "PIP_DISABLE_PIP_VERSION_CHECK": "1",
+    "ASAN_OPTIONS": "detect_leaks=0",  # that check needs ptrace
     **dict.fromkeys(("GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME"), "agent"),
     **dict.fromkeys(("GIT_AUTHOR_EMAIL", "GIT_COMMITTER_EMAIL"), "agent@akshi.internal"),
 }
@@ -86,6 +88,7 @@ def widen(
         cwd=PROJECT,
         env=tuple(environment.items()),
         run=(*policy.run, *readable),
+        read=(*policy.read, *public_files()),
         processes=PROCESSES_MAX,
         processes_max=0,
         descriptors=_DESCRIPTORS_MAX,

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import socket
 import sys
 from pathlib import Path
 
@@ -9,6 +10,7 @@ import pytest
 import trio
 
 from akshi_mesh.process.indexes import find_indexes
+from tests.akshi_mesh.http.world import answer
 from tests.sandbox.runtimes.package_index import package_index
 
 pytestmark = pytest.mark.slow("processes")
@@ -57,3 +59,78 @@ async def test_uv_is_asked_where_there_is_no_pip(monkeypatch, tmp_path: Path) ->
         found = await trio.to_thread.run_sync(find_indexes)
     assert found.environment["PIP_INDEX_URL"] == f"{index.url}/simple/"
     assert found.notes == ["no npm here names an index, so the agent gets none for it"]
+
+
+@pytest.fixture
+def owner(monkeypatch, tmp_path: Path) -> Path:
+    """A home whose only installers are a `cargo`, an `mvn`, and a `go` that prints its settings."""
+    (tools := tmp_path / "bin").mkdir()
+    for name in ("cargo", "mvn", "go"):
+        (tools / name).write_text('#!/bin/sh\necho "$GOPROXY"; echo "$GOSUMDB"; echo\n')
+        (tools / name).chmod(0o755)
+    (tmp_path / ".cargo").mkdir()
+    (tmp_path / ".m2").mkdir()
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "gone"))
+    monkeypatch.delenv("CARGO_HOME", raising=False)
+    monkeypatch.setenv("PATH", str(tools))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("GOPROXY", "https://proxy.golang.org,direct")
+    monkeypatch.setenv("GOSUMDB", "sum.golang.org")
+    return tmp_path
+
+
+def test_public_indexes_of_cargo_go_and_maven_are_not_asked(owner: Path, monkeypatch) -> None:
+    monkeypatch.delattr(socket, "getaddrinfo")
+    found = find_indexes()
+    assert [str(rule).removeprefix("index ") for rule in found.rules] == [
+        *("index.crates.io", "static.crates.io/crates", "repo.maven.apache.org/maven2"),
+        *("proxy.golang.org", "storage.googleapis.com/proxy-golang-org-prod", "sum.golang.org"),
+    ]
+    assert found.environment == {"GOPROXY": "https://proxy.golang.org"}
+
+
+async def test_mirrors_of_cargo_go_and_maven_are_found(owner: Path, monkeypatch) -> None:
+    async with package_index() as index:
+        index.served["/cargo/config.json"] = answer(b'{"dl": "%s/c"}' % index.files_url.encode())
+        (owner / ".cargo/config.toml").write_text(
+            '\ufeff[source.crates-io]\nreplace-with = "ours"\n'
+            f'[registries.ours]\nindex = "sparse+{index.url}/cargo/"\n'
+        )
+        (owner / ".m2/settings.xml").write_text(
+            '<settings xmlns="http://maven.apache.org/SETTINGS/1.2.0"><mirrors>'
+            f"<mirror><mirrorOf>*,!central</mirrorOf><url>{index.url}/other</url></mirror>"
+            f"<mirror><mirrorOf>*</mirrorOf><url> {index.url}/maven </url></mirror>"
+            "</mirrors></settings>"
+        )
+        monkeypatch.setenv("GOPROXY", f"{index.url.replace('://', '://me:hunter2@')}/go|direct")
+        monkeypatch.setenv("GOSUMDB", "off")
+        found = await trio.to_thread.run_sync(find_indexes)
+    places = (f"{index.url}/cargo", index.files_url, f"{index.url}/maven", f"{index.url}/go")
+    assert [str(rule) for rule in found.rules] == [f"private index {one}" for one in places]
+    assert found.environment == {
+        "AKSHI_CARGO_MIRROR": f"{index.url}/cargo/",
+        "AKSHI_MAVEN_MIRROR": f"{index.url}/maven/",
+        "GOPROXY": f"{index.url}/go",
+        "GOSUMDB": "off",
+    }
+    assert "hunter2" not in repr(found)
+
+
+@pytest.mark.parametrize(
+    "config",
+    [
+        "[source",
+        "source = 1",
+        '[source.crates-io]\nreplace-with = "v"\n[source.v]\ndirectory = "v"',
+    ],
+)
+def test_settings_that_cannot_be_used_give_no_public_index(
+    owner: Path, monkeypatch, config
+) -> None:
+    (owner / ".cargo/config.toml").write_text(config)
+    (owner / ".m2/settings.xml").write_text("<settings>")
+    monkeypatch.setenv("GOPROXY", "direct")
+    found = find_indexes()
+    assert found.rules == []
+    for installer, note in zip(("cargo", "mvn", "go"), found.notes[2:], strict=True):
+        assert note.startswith(f"the agent gets no index for {installer}: ")

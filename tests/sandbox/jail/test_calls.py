@@ -234,3 +234,34 @@ def test_no_program_takes_a_lease(table: Table, network: bool, is_agent: bool) -
     for command, wanted in ((fcntl.F_SETLEASE, EPERM), (1040, EPERM), (fcntl.F_SETLK, ALLOW)):
         got = asked(table, calls._FCNTL, 3, command | HIGH, network=network, is_agent=is_agent)
         assert got == wanted, command
+
+
+@tables
+def test_only_the_wider_jail_has_netlink_and_only_for_routes(table: Table) -> None:
+    for has_workspace in (False, True):
+        program = denylist(table, network=True, is_agent=True, has_workspace=has_workspace)
+        for protocol in range(32):
+            number, words = calls._SOCKET[table is AARCH64], (16, 3, protocol | HIGH)
+            got = run(program, audit=table.audit, number=number, arguments=words)
+            assert got == (ALLOW if has_workspace and protocol == 0 else EPERM)
+
+
+@tables
+@pytest.mark.parametrize("has_workspace", [False, True])
+@pytest.mark.parametrize("has_group", [False, True])
+def test_shared_memory_needs_the_wider_jail_and_a_group(table, has_workspace, has_group) -> None:
+    program = denylist(
+        table, network=True, is_agent=True, has_workspace=has_workspace, has_group=has_group
+    )
+    shared = ALLOW if has_workspace and has_group else EPERM
+    for pair, words, wanted in (
+        (calls._MMAP, (0, 0, 0, 0x21), shared),
+        (calls._MMAP, (0, 0, 0, 0x21 | 0x4_0000), EPERM),  # MAP_HUGETLB
+        (calls._REFUSED["shmget"], (0, 0, 0o3600), shared),
+        (calls._REFUSED["shmget"], (0, 0, 0o4600), EPERM),  # SHM_HUGETLB
+        (calls._REFUSED["shmat"], (), shared),
+        (calls._REFUSED["msgget"], (), EPERM),
+        (calls._UNCOUNTED["memfd_create"], (), EPERM),
+    ):
+        number = pair[table is AARCH64]
+        assert run(program, audit=table.audit, number=number, arguments=words) == wanted, pair

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sandbox.jail import policy
+from sandbox.jail import policy, public_files
 
 # The file that OpenSSL opens, where its links lead, and the folder of private keys.
 LAYOUTS = {
@@ -44,3 +44,19 @@ def test_certificates_are_readable_through_their_links(system, tmp_path, monkeyp
         assert reaching(path)
         assert not any(grant.may_write for grant in reaching(path))
     assert not reaching(private)
+
+
+def test_public_files_of_etc_are_none_that_may_hold_a_password(tmp_path, monkeypatch):
+    public = ("services", "maven/m2.conf", "java-17-openjdk/security/java.security")
+    with_passwords = (
+        *("maven/settings.xml", "pip.conf", "java-17-openjdk/net.properties"),
+        "java-17-openjdk/management/jmxremote.password",
+    )
+    closed = ("protocols", "java-21-openjdk/security/keys.p12")
+    for name in (*public, *with_passwords, *closed):
+        (tmp_path / name).parent.mkdir(0o755, parents=True, exist_ok=True)
+        (tmp_path / name).touch()
+        (tmp_path / name).chmod(0o640 if name in closed else 0o644)
+    monkeypatch.setattr(public_files, "ETC", tmp_path)
+    shown = {os.path.relpath(path, tmp_path) for path in public_files.public_files()}
+    assert shown == {"services", "maven/m2.conf", "java-17-openjdk/security"}

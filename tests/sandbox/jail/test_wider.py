@@ -50,7 +50,30 @@ for name in ("/tmp/socket", "socket", "\\0abstract"):
     socket.socket(socket.AF_UNIX).connect(name)
 os.posix_fallocate(os.open("file", os.O_CREAT | os.O_RDWR), 0, 8192)
 mmap.mmap(-1, 8 << 30, flags=mmap.MAP_PRIVATE | 0x4000)  # MAP_NORESERVE
+mmap.mmap(-1, 16 << 40, flags=mmap.MAP_PRIVATE | 0x4000)  # as AddressSanitizer
+assert socket.if_nameindex() == [(1, "lo")]
+assert (socket.getprotobyname("tcp"), socket.getservbyname("http")) == (6, 80)
+assert "ID=" in open("/etc/os-release").read()
 print("all work")
+"""
+# It asks its own network to bring up `lo`, and prints the error. Other families stay refused.
+NETLINK = """
+import socket, struct
+link = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
+link.send(struct.pack("=IHHIIBxHiII", 32, 16, 5, 1, 0, 0, 0, 1, 1, 1))  # RTM_NEWLINK
+print(-struct.unpack_from("=i", link.recv(4096), 16)[0])
+try:
+    socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15)  # NETLINK_KOBJECT_UEVENT
+except PermissionError:
+    print("refused")
+"""
+SHARED = """
+import ctypes, mmap
+try:
+    print(len(mmap.mmap(-1, 4096)))
+except PermissionError:
+    print("refused")
+print(ctypes.CDLL(None).shmget(0, 4096, 0o600))  # the first segment of a namespace has the id 0
 """
 
 
@@ -67,8 +90,24 @@ async def test_terminals_sessions_sockets_inotify_and_reservations_work(work: Wo
     assert (ended.errors, ended.out) == ("", "all work\n")
 
 
+async def test_it_cannot_change_its_network(work: Workplace) -> None:
+    ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", NETLINK))
+    assert (ended.errors, ended.out.split()) == ("", [str(errno.EPERM), "refused"])
+
+
+async def test_shared_memory_needs_a_control_group(work: Workplace) -> None:
+    claimed = work.policy(SYSTEM_PYTHON, "-c", SHARED, has_group=True)
+    assert (await work.run(claimed)).out.split() == ["refused", "-1"]
+    work.pretend_group()
+    ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", SHARED))
+    assert (ended.errors, ended.out.split()) == ("", ["4096", "0"])
+
+
 async def test_used_memory_counts(work: Workplace) -> None:
-    script = "import signal; kept = b'x' * (96 << 20); signal.pause()"
+    script = (
+        "import mmap, signal; kept = mmap.mmap(-1, 16 << 40, flags=mmap.MAP_PRIVATE | 0x4000)\n"
+        "for _ in range(96): kept.write(b'x' * (1 << 20))\nsignal.pause()"
+    )
     ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", script, memory_bytes=64 << 20))
     assert ended.code == EXIT_MEMORY
 

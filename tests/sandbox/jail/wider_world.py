@@ -11,7 +11,7 @@ import trio
 
 from sandbox.jail.policy import JailPolicy
 from sandbox.runtimes.native import wider
-from sandbox.runtimes.native.program import COMMAND, running
+from sandbox.runtimes.native.program import COMMAND, LAUNCHER, running
 from tests.attacks.test_jailed_program import AS_USER, IS_ROOT, ORDINARY
 
 OBSTACLE = wider.probe()
@@ -45,7 +45,7 @@ class Workplace:
         environment = (("PATH", "/usr/bin:/bin"),)
         narrow = JailPolicy(argv=argv, env=environment, is_agent=True, hidden=(str(self.home),))
         policy = wider.widen(narrow, self.place, disk_bytes=64 << 20, readable=readable)
-        if self.command == AS_USER:  # all belongs to the user of the node, as it would
+        if self.command[0] == AS_USER[0]:  # all belongs to the user of the node, as it would
             for path in (self.top, *self.top.rglob("*")):
                 os.lchown(path, ORDINARY, ORDINARY + 1)
         return policy._replace(**values)
@@ -56,6 +56,19 @@ class Workplace:
                 out = b"".join([piece async for piece in program.stdout])
                 errors = b"".join([piece async for piece in program.stderr])
                 return Ended(await program.wait(), out.decode(), errors.decode())
+
+    def pretend_group(self) -> None:
+        """Let the launcher find a control group. A folder stands for it, so it counts nothing."""
+        unit = self.top / "akshi-node.service"
+        unit.mkdir(parents=True)
+        (unit / "cgroup.controllers").write_text("memory")
+        (unit / "cgroup.procs").touch()
+        code = (
+            f"import sys; sys.path.append({str(LAUNCHER.parents[2])!r})\n"
+            "from sandbox.jail import group, life\n"
+            f"group.own_unit = lambda: {str(unit)!r}; sys.exit(life.main(sys.argv[1:]))"
+        )
+        self.command = (*self.command[:-1], "-c", code)
 
     async def shell(self, script: str, **values) -> Ended:
         return await self.run(self.policy("/bin/bash", "-ec", script, **values))

@@ -31,6 +31,7 @@ class PackageIndex:
     files_url: str
     pages: Server
     files: Server
+    served: dict[str, bytes]  # the whole answer for each path, on both hosts
 
 
 @asynccontextmanager
@@ -55,7 +56,7 @@ async def package_index(
         )
         for python, npm, filling in (("big", "@shop/big", _FILLING), ("pip", "ms", b"")):
             served |= _wheel(python, filling, files_url) | _tarball(npm, filling, files_url)
-        yield PackageIndex(url, files_url, pages, files)
+        yield PackageIndex(url, files_url, pages, files, served)
 
 
 def _wheel(name: str, filling: bytes, files_url: str) -> dict[str, bytes]:

@@ -57,7 +57,7 @@ WorkspaceOption = Annotated[
 ]
 IndexesOption = Annotated[
     bool | None,
-    Option("--indexes/--no-indexes", help="Let a coding agent use your pip's and npm's indexes."),
+    Option("--indexes/--no-indexes", help="Let a coding agent use your package indexes."),
 ]
 PythonOption = Annotated[
     bool, Option("--python", help="For assistant: its model may run Python, without any right.")

@@ -167,16 +167,16 @@ def _routes(session: Session, model: str | None) -> list[str]:
 
 
 def _agreed_indexes(is_wanted: bool | None) -> Indexes:
-    """Propose the package indexes of the owner's pip and npm, and return those that they take."""
+    """Propose the package indexes of the owner's installers, and return those that they take."""
     if is_wanted is False:
         return Indexes()
-    with output.progress("asks pip and npm for their indexes"):
+    with output.progress("asks your installers for their indexes"):
         found = find_indexes()
     for note in found.notes:
         output.note(escape_text(note))
     if not found.rules:
         return found
-    output.note("pip and npm use these here:")
+    output.note("your installers use these here:")
     for rule in found.rules:
         output.note(escape_text(f"  {rule}"))
     output.note(WAY_OUT)
