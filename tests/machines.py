@@ -20,6 +20,7 @@ _NUMBERS = {  # on x86_64, on aarch64
     "personality": (135, 92),
     "sched_setscheduler": (144, 119),
     "openat2": (437, 437),
+    "seccomp": (317, 277),
     "landlock_create_ruleset": (444, 444),
 }
 # Under root, the jail is tried as an ordinary user, with a Python that everybody may run.

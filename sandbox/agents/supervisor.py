@@ -10,20 +10,12 @@ from sandbox.agent_spec import AgentSpec
 from sandbox.agents.agent import Agent, AgentStatus, Condition
 from sandbox.agents.task_context import AgentContext, HostContext
 from sandbox.errors import AuditUnavailable, UnknownAgent
-from sandbox.kernel import libc
 from sandbox.pacing import drain
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptFailed, AttemptInterrupted, Outcome, TaskRun
 from sandbox.runtimes.base import CodePort, Runtime
 
 FLUSH_S = 1.1  # pause between two writes of merged audit records, which collect for a second
-
-
-def _refuse(runner: Agent, why: str) -> None:
-    if libc.LINUX:
-        runner.stop(why)
-    else:  # there no missing jail keeps a compiler from running
-        runner.bar(why)
 
 
 class Supervisor:
@@ -88,7 +80,7 @@ class Supervisor:
                             if self._refusal is None:
                                 starting.start_soon(nursery.start, self._run_agent, runner)
                             else:
-                                _refuse(runner, self._refusal)
+                                runner.bar(self._refusal)
                     task_status.started()
                     await self._write_audit()
         finally:
@@ -114,7 +106,7 @@ class Supervisor:
             if self._refusal is None:
                 await self._nursery.start(self._run_agent, runner)
         if self._refusal is not None:
-            _refuse(runner, self._refusal)
+            runner.bar(self._refusal)
 
     async def _run_agent(self, runner: Agent, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.CancelScope() as self._scopes[runner.spec.name]:

@@ -208,6 +208,7 @@ async def test_agents_need_the_minimum_isolation(start: ...) -> None:
     world = await start(echo(), refusal="jail missing: no seccomp in this kernel")
     outcome = await world.run("hi", agent="echo")
     assert outcome == AttemptFailed("agent-stopped", "jail missing: no seccomp in this kernel")
+    world.supervisor.agent("echo").start()  # else its tasks would wait for ever
     assert world.status("echo").condition is Condition.STOPPED
     assert world.zygote.workers == []
 

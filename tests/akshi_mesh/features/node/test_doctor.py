@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.api.errors import Denied
+from akshi_mesh.api.errors import ControlError, Denied
 from akshi_mesh.client import NotCompleted
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.journal import operations as journal
@@ -211,3 +211,17 @@ def test_a_container_that_covers_proc_is_named_for_a_workspace(root: Path) -> No
     assert not found["ok"]
     assert "the container covers parts of /proc" in found["why"]
     assert "systempaths=unconfined" in found["remedy"]
+
+
+def test_without_seccomp_nothing_waits_for_an_agent(tmp_path: Path) -> None:
+    """`agents dev` reloads its agent, and then waits for a task."""
+    node = NodeProcess.create("n", tmp_path / "n", agent("echo"))
+    node.command = command(filtered(failing("seccomp", errno.ENOSYS)))
+    node.launch()
+    try:
+        node.wait_ready()
+        assert node.client.call(agents.start, "echo")["state"] == "stopped"
+        with pytest.raises(ControlError, match="does not allow seccomp"):
+            node.client.call(agents.reload, "echo")
+    finally:
+        node.stop()
