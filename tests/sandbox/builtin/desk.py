@@ -26,6 +26,7 @@ class Desk:
         self.root.mkdir(exist_ok=True)
         self.seen = [self.root.name]
         self.prompts, self.says, self.refusals = [], None, []
+        self.cut_off, self.limits = [], []  # answers that end at their limit; each prompt's limit
         self.embed, self.model = None, ""
         self.now_ms, self.tick_ms = 0, 1
         self.is_owner, self.is_busy = True, False
@@ -130,6 +131,9 @@ class Desk:
             vectors = (struct.pack(f"<{len(v)}f", *v) for v in map(self.embed, asked["embed"]))
             return json.dumps({"embeddings": [base64.b64encode(one).decode() for one in vectors]})
         self.prompts.append(messages := asked["messages"])
+        self.limits.append(asked.get("max_tokens"))
+        if self.cut_off:
+            return json.dumps({"text": self.cut_off.pop(0), "model": "small", "finish": "length"})
         if self.refusals:
             raise self.testing.Refusal(*self.refusals.pop(0))
         text = self.says or messages[-1]["content"].replace("\n", " ")

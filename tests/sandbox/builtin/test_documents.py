@@ -186,9 +186,9 @@ def test_another_model_makes_all_vectors_anew_and_a_failing_one_is_named(desk) -
 def test_a_prompt_that_is_too_long_is_shortened(desk) -> None:
     desk.write("a.md", "The parrot is green.")
     desk.write("b.md", "The parrot is loud.")
-    desk.refusals = [("invalid", "too long")] * 2
+    desk.refusals = [("invalid", "too long")] * 4  # with the short limit, and without it
     assert desk.sources("parrot", "parrot?", "A bird.") in (["a.md"], ["b.md"])
-    assert [len(messages) for messages in desk.prompts] == [4, 2, 2]
+    assert [len(messages) for messages in desk.prompts] == [4, 4, 2, 2, 2]
 
 
 def test_without_a_model_it_quotes_the_passages(desk) -> None:
@@ -230,3 +230,21 @@ def test_any_text_loses_no_word_and_any_question_is_answered(desk, guest) -> Non
     desk.let_read()
     for length in range(40):
         assert desk.ask("".join(chance.choices([*pieces, "NEAR(", "\0", "-", "ﷺ"], k=length)))
+
+
+def test_a_model_that_repeats_itself_is_stopped_and_not_reminded_of_it(desk) -> None:
+    desk.write("a.md", "The parrot is green.")
+    desk.cut_off = ["It is green. " + "The parrot is a bird. " * 90 + "The par"]
+    answer = desk.ask("parrot")
+    assert "The model repeats itself" in answer
+    assert desk.limits == [600]
+    desk.ask("parrot", "parrot?", answer)
+    assert len(desk.prompts[-1]) == 2
+
+
+@pytest.mark.parametrize("start", ["", " ".join(map(str, range(300)))], ids=["thinks", "long"])
+def test_another_answer_goes_on_beyond_the_short_limit(desk, start) -> None:
+    desk.write("a.md", "The parrot is green.")
+    desk.cut_off, desk.says = [start], " It is green."
+    assert desk.ask("parrot").startswith(f"{start} It is green.")
+    assert desk.limits == [600, None]
