@@ -60,7 +60,9 @@ def _run_command(typed: list[str]) -> int:
         )
     except KeyboardInterrupt:
         return INTERRUPTED
-    except BrokenPipeError:  # the reader of the output has gone
+    except SystemExit as ending:  # click ends so, with the code of a bug, at a closed pipe
+        if not isinstance(ending.__context__, BrokenPipeError):
+            raise
         return 0
     except (Exception, BaseExceptionGroup) as failure:
         # Nothing above this function could report the failure. A trio nursery wraps even a Ctrl-C.
@@ -83,6 +85,8 @@ def explain(failure: BaseException, *, with_traceback: bool) -> int:
     leaves = list(_leaves(failure))
     if any(isinstance(leaf, KeyboardInterrupt) for leaf in leaves):
         return INTERRUPTED
+    if all(isinstance(leaf, BrokenPipeError) for leaf in leaves):  # nobody reads the output
+        return 0
     # A group may hold several failures: report a bug if there is one, else the first failure.
     return _explain_one(next(filter(_is_bug, leaves), leaves[0]))
 

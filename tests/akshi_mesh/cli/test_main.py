@@ -138,6 +138,16 @@ def test_closed_pipe_is_no_error(home: Home, words: str, monkeypatch: pytest.Mon
         assert child.stderr is not None
         child.stdout.close()
         assert child.stderr.read() == b""
+    assert child.returncode == 0
+
+
+def test_error_keeps_its_code_when_nobody_reads_it(home: Home, monkeypatch) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with os.fdopen(writer, "w") as closed:
+        monkeypatch.setattr(sys, "stderr", closed)
+        assert main(["trust", "--no-such-option"]) == 2
+        assert explain(ExceptionGroup("", [BrokenPipeError(32, "")]), with_traceback=False) == 0
 
 
 def test_commands_import_only_what_they_need(home: Home) -> None:
