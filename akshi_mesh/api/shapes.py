@@ -61,7 +61,8 @@ class AgentInfo(TypedDict):
     an import of a Python agent that makes a host call: each task repeats the imports from there on.
     `defaults` is the release whose defaults the agent has, such as "0.1". An agent that `lacks`
     something runs, but takes no task of a pool. `failed_in_row` counts its last tasks that failed.
-    `reading` says how far an agent for documents has read its folders.
+    `reading` says how far an agent for documents has read its folders. `tier` is that of its
+    isolation.
     """
 
     name: str
@@ -94,6 +95,7 @@ class AgentInfo(TypedDict):
     lacks: list[Lack]
     failed_in_row: int
     reading: NotRequired[str]
+    tier: NotRequired[int]
 
 
 class JournalInfo(TypedDict):

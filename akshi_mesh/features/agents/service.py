@@ -562,6 +562,7 @@ class AgentService(StoppedAgents):
             "lacks": self.lacks(spec),
             "failed_in_row": usage.failed_in_row,
             "reading": self.cleaned(self.reading(agent.name)),
+            "tier": spec.tier,
         }
 
 

@@ -21,7 +21,7 @@ import re
 import secrets
 import socket
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import aclosing, nullcontext
+from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from importlib import import_module
@@ -41,6 +41,7 @@ from starlette.types import Receive, Scope, Send
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
+from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.errors import OperatorError, Refused
 from akshi_mesh.feature import has
 from akshi_mesh.features.dashboard.config import DashboardConfig
@@ -48,6 +49,7 @@ from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.dashboard.pairings import Pairings
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.gateways.dashboard import pages
+from akshi_mesh.gateways.dashboard.menu import unused_pages
 from akshi_mesh.gateways.dashboard.proxied import listening_at
 from akshi_mesh.gateways.dashboard.session import (
     LINK_S,
@@ -71,6 +73,9 @@ from sandbox.pacing.rate import LoopShare, TokenBucket
 
 if has("peers", "operations"):
     from akshi_mesh.features.peers import operations as peers_operations
+
+if has("spend", "operations"):
+    from akshi_mesh.features.spend import operations as spend_operations
 
 REQUEST_S: Final = 30.0  # from the head of a request to the end of its answer
 SLOW_S: Final = 1_800.0  # the same for a form that installs something, or asks a model
@@ -319,11 +324,12 @@ class Dashboard:
                 route = Get(here, _start_of_limited if here == "/" else _not_for_limited)
         has_peers = has("peers", "operations") and not session.is_limited
         known = await self._api.call(CALLER, peers_operations.pending) if has_peers else []
+        status = await self._api.call(CALLER, node_operations.status)
         view = View(
             path,
             query,
             form,
-            await self._api.call(CALLER, node_operations.status),
+            status,
             [peer for peer in known if peer.state == "pending"],
             body=request.stream,
             here=here,
@@ -333,6 +339,7 @@ class Dashboard:
             caller=CALLER,
             session=session,
             templates=self._templates,
+            unused=frozenset() if session.is_limited else await self._unused(status),
         )
         try:
             if request.method == "POST" and not session.allows(form.get("csrf", "")):
@@ -347,6 +354,15 @@ class Dashboard:
         if is_live and response.headers.get("etag", "") == request.headers.get("if-none-match"):
             return Response(status_code=304)
         return response
+
+    async def _unused(self, status: NodeStatus) -> frozenset[str]:
+        """Return the pages that the menu leaves out."""
+        spent = None
+        if has("spend", "operations"):
+            with suppress(ControlError):  # then the menu has its page, which says why
+                spent = await self._api.call(CALLER, spend_operations.show)
+        has_browsers = bool(self._pairings and self._pairings.listed())
+        return unused_pages(status, spent, has_browsers=has_browsers)
 
 
 async def _shown(route: Get | Post, view: View) -> Response:

@@ -103,6 +103,7 @@ class View:
     caller: Caller
     session: BrowserSession
     templates: jinja2.Environment
+    unused: frozenset[str] = frozenset()  # pages that the menu leaves out
     problem: ControlError | None = None
 
     def typed(self, name: str) -> str:
@@ -156,6 +157,7 @@ class View:
             waiting=self.waiting,
             here=self.here,
             pages=self.pages,
+            unused={path for path in self.unused if not self._needs_entry(path)},
             csrf_token=self.session.csrf,
             paired=self.session.paired,
             flash=flash,
@@ -166,6 +168,10 @@ class View:
         response = html_response(html, status=status)
         response.headers["x-akshi-page"] = "1"  # the script takes over nothing else
         return response
+
+    def _needs_entry(self, path: str) -> bool:
+        """Return whether the person is on the page at `path` or below it, or it has news."""
+        return f"{self.here}/".startswith(f"{path}/") or bool(self.waiting.get(path))
 
     def go(self, to: str, *, flash: str = "") -> Response:
         """Go on to the page at the path `to`, which then shows `flash`."""

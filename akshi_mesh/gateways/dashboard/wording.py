@@ -1,7 +1,8 @@
 """Write in words what happened, and what nodes and agents may do."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -9,18 +10,8 @@ from akshi_mesh.escape import TRACEBACK
 from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
+from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
 
-_TRUST: Final = {
-    "added": "You trust",
-    "changed": "You changed the rights of",
-    "removed": "You no longer trust",
-    "revoked": "A key was revoked: that of",
-    "forked": "Two histories were signed by",
-    "invitation-made": "An invitation was made by",
-    "invitation-joined": "This node joined",
-    "deploy-allowed": "You gave a right to deploy to",
-    "deploy-denied": "You took the right to deploy from",
-}
 # The steps of a deployment that are news; the audit page has all.
 _DEPLOYED: Final = {
     "deploy-waiting": "waits for the owner",
@@ -29,6 +20,9 @@ _DEPLOYED: Final = {
     "deploy-failed": "did not start",
     "deploy-refused": "was refused",
 }
+# Another record says the same, or the node does it in passing.
+_NO_NEWS: Final = frozenset({"invitation-used", "grant-shown", "card", "cancel"})
+_BAD_NEWS: Final = frozenset({"forked", "database", "workspace-refused"})
 
 
 def read_from(line: AuditLine) -> str:
@@ -134,28 +128,12 @@ EVENTS: Final = {
 
 def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
     """Describe a record that is not about a host call."""
-    code, facts = line["code"].replace("-", " "), line["facts"]
-    subject = facts.get("subject", "")
-    match line["event"]:
-        case "trust" if code.startswith("browser "):
-            return f"{code.removeprefix('browser ')} the browser {subject}"
-        case "trust":
-            rights = ", ".join(map(right, facts.get("rights", "").split()))
-            who = names.get(subject, "…" + subject[-8:])
-            did = _TRUST.get(line["code"], f"{code}:")
-            return f"{did} {who}" + (f". It may {rights}." if rights else "")
-        case "kill-switch":
-            return "stopped" if code == "on" else "allowed again"
-        case "node":
-            return f"this node {code}"
-        case "admitted":
-            return f"and use {line['detail'].rpartition(' may use ')[2] or 'nothing'}"
-        case "agent" if code == "approved":
-            return f"approved the file of {subject}"
-        case "secret" | "agent" | "config":
-            return f"{subject} {code}"
-        case _:
-            return code
+    if line["event"] == "admitted":
+        return f"and use {line['detail'].rpartition(' may use ')[2] or 'nothing'}"
+    if line["event"] not in SENTENCES:
+        return line["code"].replace("-", " ")
+    rights = ", ".join(map(right, line["facts"].get("rights", "").split()))
+    return sentence(line, names) + (f". Rights: {rights}." if rights else "")
 
 
 def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
@@ -164,11 +142,28 @@ def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
     if code not in _DEPLOYED:
         return None
     node = facts.get("to") or facts.get("from", "")
-    name = names.get(node, "…" + node[-8:])
+    name = name_of(node, names)
     where = f"on {name}" if "to" in facts else f"here; {name} sent it"
     is_bad = code in ("deploy-failed", "deploy-refused")
     why = line["detail"] if is_bad else ""
     return ActivityLine(line["at_ms"], line["agent"], _DEPLOYED[code], where, why, is_bad)
+
+
+def happenings(lines: Sequence[AuditLine], names: Mapping[str, str]) -> list[ActivityLine]:
+    """Return records in words, the newest first. The tools of one server make one line."""
+    found = []
+    for (_, server, _), same in groupby(reversed(lines), key=_about_tools):
+        run = list(same)
+        first_use = [line for line in run if line["code"] == "pinned"]
+        told = (first_use or run)[:1] if server else run
+        found += [one for line in told if (one := happening(line, names)) is not None]
+    return found
+
+
+def _about_tools(line: AuditLine) -> tuple[str, str, str]:
+    """Return a key that is equal for the records of one act on the tools of a server."""
+    is_adding = line["code"] in ("pinned", "reads", "writes")
+    return line["agent"], server_of(line), "" if is_adding else line["code"]
 
 
 def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
@@ -203,18 +198,9 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
             return ActivityLine(at_ms, agent, "paid", f"{amount} to {facts.get('payee', '')}")
         case "agent" if code.startswith("deploy-"):
             return _deployed(line, names)
-        case "agent":
-            what = "the file of " if code == "approved" else ""
-            return ActivityLine(at_ms, "", f"You {code} {what}{agent or facts.get('subject', '')}")
-        case "kill-switch":
-            return ActivityLine(
-                at_ms, "", f"Payments were {'stopped' if code == 'on' else 'allowed'}"
-            )
-        case "trust" if code == "invitation-used":
-            return None  # the node is trusted by another record
-        case "trust":
-            subject = facts.get("subject", "")
-            did = _TRUST.get(code, f"Trust of a node: {code}:")
-            return ActivityLine(at_ms, "", did, names.get(subject, "…" + subject[-8:]))
+        case _ if code in _NO_NEWS:
+            return None
         case _:
-            return ActivityLine(at_ms, "", f"The {event}", code)
+            is_bad = code in _BAD_NEWS
+            why = detail if is_bad else ""
+            return ActivityLine(at_ms, "", sentence(line, names), why=why, is_bad=is_bad)

@@ -69,6 +69,7 @@ async def agents(view: View) -> Response:
                 "name": agent["name"],
                 "state": _state(agent, questions),
                 "marks": {key: _mark(rights.approval.get(key)) for key in CAPABILITY_NAMES},
+                "repository": rights.workspace,
                 "tasks": ended.completed + ended.failed if ended else 0,
                 "refused": sum(agent["calls_refused"].values()),
             }

@@ -94,7 +94,7 @@ def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
     by, why = facts.get("by", ""), ""
     if "amount" in facts:
         what = f"{money(facts['amount'])} to {facts.get('payee', '?')} by {facts.get('rail', '?')}"
-    elif line["function"]:
+    elif line["function"] and event != "trust":
         what = in_words(line["function"], has_happened=event in _HAPPENED)
         why = line["code"].replace("-", " ")
     else:

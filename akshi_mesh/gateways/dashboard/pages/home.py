@@ -15,16 +15,17 @@ from akshi_mesh.features.audit import operations as audit_operations
 from akshi_mesh.features.audit.operations import AuditCheck
 from akshi_mesh.gateways.dashboard.pages.approvals import waiting
 from akshi_mesh.gateways.dashboard.pages.models import routes_of
-from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row
+from akshi_mesh.gateways.dashboard.pages.peers import DRAWN_MAX, picture, row, short
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, View
-from akshi_mesh.gateways.dashboard.wording import happening
+from akshi_mesh.gateways.dashboard.wording import happenings
 
 if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo
 
 HAPPENED_MAX: Final = 8
+READ_MAX: Final = 256  # records for these lines; a server has one or two for each of its tools
 LOOKED_AT: Final = 5_000  # records of the audit log, for what has happened lately
 TASKS_MAX: Final = 5
 NAMED_MAX: Final = 3  # peers with a problem, or strangers; their page has all
@@ -52,11 +53,11 @@ class Health:
 async def home(view: View) -> Response:
     node = view.node
     lines = await view.call(
-        audit_operations.tail, limit=2 * HAPPENED_MAX, events=list(_EVENTS), depth=LOOKED_AT
+        audit_operations.tail, limit=READ_MAX, events=list(_EVENTS), depth=LOOKED_AT
     )
     names = {peer["did"]: peer["name"] for peer in node["peers"] if peer["name"]}
     names[node["did"]] = "this node"
-    happened = [one for line in reversed(lines) if (one := happening(line, names)) is not None]
+    happened = happenings(lines, names)
     spent = await spent_today(view)
     check = await view.call(audit_operations.last_check)
     tasks, asks = await latest(view), await waiting(view)
@@ -94,7 +95,7 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
     for peer in down[:NAMED_MAX]:
         queued = peer["tasks"]["queued"]
         tasks = "1 task waits" if queued == 1 else f"{queued} tasks wait"
-        name = peer["name"] or peer["did"].rpartition(":")[2][:12]
+        name = peer["name"] or short(peer["did"])
         yield Health("warn", "/peers", f"{name} is down", f", {tasks} for it" if queued else "")
     if len(down) > NAMED_MAX:
         yield Health("warn", "/peers", f"{len(down) - NAMED_MAX} more peers", " are down")

@@ -1,17 +1,22 @@
 """This machine: how it isolates agents, what is missing, and how to get it."""
 
+from collections import Counter
 from typing import Final
 
 from starlette.responses import Response
 
-from akshi_mesh.cli.output import size
+from akshi_mesh.cli.output import plural, size
+from akshi_mesh.feature import has
 from akshi_mesh.features.node import operations
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 
+if has("mcp", "operations"):
+    from akshi_mesh.features.mcp import operations as mcp_operations
+
 KINDS: Final = {
     "components": ("WebAssembly in a jail", "Python files, components"),
-    "programs": ("Native program in a jail", "MCP servers, agents of tier 2"),
-    "microvms": ("Native program in a microVM", "Agents of tier 3"),
+    "programs": ("Native program in a jail", "Coding agents, other programs, servers of tools"),
+    "microvms": ("Native program in a microVM", "Programs that you give a virtual machine"),
 }
 # docs/explanation/sandbox.md, "The jail".
 GUARANTEES: Final = (
@@ -33,9 +38,22 @@ async def machine(view: View) -> Response:
         findings=sorted(report["findings"], key=lambda finding: finding["ok"]),
         wrong=sum(not finding["ok"] for finding in report["findings"]),
         kinds=KINDS,
+        held=await _held(view),
         size=size,
         guarantees=GUARANTEES,
     )
+
+
+async def _held(view: View) -> dict[int, str]:
+    """Return in words what each tier holds; a tier that holds nothing is left out."""
+    agents = view.node["agents"]
+    tiers = Counter(agent.get("tier", 1) for agent in agents)
+    held = {tier: [plural(count, "agent")] for tier, count in tiers.items()}
+    if has("mcp", "operations") and any("mcp" in one.get("capabilities", ()) for one in agents):
+        servers = await view.call(mcp_operations.list_)
+        if count := sum("://" not in server.where for server in servers):
+            held.setdefault(2, []).append(f"{plural(count, 'server')} of tools")
+    return {tier: ", ".join(parts) for tier, parts in held.items()}
 
 
 async def check(view: View) -> Response:

@@ -15,6 +15,7 @@ from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.trust import operations as trust_operations
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES
 from akshi_mesh.gateways.dashboard.pages.spending import spent_today
+from akshi_mesh.gateways.dashboard.sentences import KEY_CHARS
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import capability, right
 from sandbox.formats.plain_text import truncate
@@ -87,8 +88,8 @@ def now_ms() -> int:
 
 
 def short(did: str) -> str:
-    """Return the end of a DID, which tells two nodes apart."""
-    return f"…{did[-8:]}"
+    """Return the start of a DID's key, which tells two nodes apart."""
+    return did.rpartition(":")[2][:KEY_CHARS]
 
 
 def picture(rows: list[dict[str, Any]]) -> tuple[list[DrawnNode], int, int]:
@@ -135,6 +136,7 @@ async def peers(view: View) -> Response:
         knocks=knocks[:KNOCKS_MAX],
         knocks_left_out=max(0, len(knocks) - KNOCKS_MAX),
         rights={one.did: one.allow for one in trusted if one.kind == "node"},
+        approvers={one.did for one in trusted if one.approves},
         fleets=fleets,
         invitations=await view.call(invite_operations.list_) if has("invite", "operations") else [],
         **_choices(view),

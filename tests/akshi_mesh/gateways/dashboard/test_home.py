@@ -1,19 +1,23 @@
 """Home says first what waits for a person, and names each fault with its remedy."""
 
+import re
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.audit import operations as audit_operations
+from akshi_mesh.features.mcp import operations as mcp_operations
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.peers import operations as peers_operations
 from akshi_mesh.features.peers.operations import PendingPeer
+from akshi_mesh.features.spend import operations as spend_operations
 from akshi_mesh.features.task import operations as task_operations
 from akshi_mesh.gateways.dashboard.wording import happening
 from sandbox.audit import AuditEvent
 from tests.akshi_mesh.gateways.dashboard.pages.world import TASK_INFO
-from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
+from tests.akshi_mesh.gateways.dashboard.serving import NOTHING_SPENT, STATUS, FakeApi, serving
 from tests.akshi_mesh.gateways.dashboard.test_approvals import HOSTILE, question
 
 AGENT = {"name": "clerk", "state": "ready", "why": "", "hint": ""}
@@ -182,3 +186,25 @@ async def test_hostile_text_in_the_log_is_inert() -> None:
     text = await page({node_operations.status: status, audit_operations.tail: lines})
     assert "<script>alert" not in text
     assert "<b onclick" not in text
+
+
+def menu(text: str) -> list[str]:
+    return re.findall(r'<li><a href="([^"]*)"', text.partition("<nav")[2].partition("</nav>")[0])
+
+
+async def test_the_menu_has_only_what_the_node_uses() -> None:
+    always = ["/chat", "/approvals", "/", "/tasks", "/agents", "/models", "/machine", "/audit"]
+    async with serving(FakeApi({mcp_operations.list_: []})) as browser:
+        await browser.log_in()
+        home, tools = (await browser.ask("/")).text, (await browser.ask("/tools")).text
+    assert menu(home) == always
+    assert '<a href="/tools">give an agent tools</a>' in home
+    assert set(menu(tools)) == {*always, "/tools"}
+    status = STATUS | {
+        "agents": [AGENT | {"capabilities": ["mcp"], "version": "1.0"}],
+        "peers": [PEER],
+        "journals": [{"entries": 1, "scope": "local"}],
+    }
+    halted = replace(NOTHING_SPENT, halted=True)
+    used = menu(await page({node_operations.status: status, spend_operations.show: halted}))
+    assert {*used} - {*always} == {*"/tools /packages /machines /peers /journals /spending".split()}

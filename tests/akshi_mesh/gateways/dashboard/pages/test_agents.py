@@ -1,8 +1,11 @@
 """The pages of agents: rights, state, and what their owner changes."""
 
+from dataclasses import replace
+
 import pytest
 
 from akshi_mesh.features.agents import operations
+from akshi_mesh.features.trust import operations as trust
 from tests.akshi_mesh.gateways.dashboard.pages.world import hostile_node
 from tests.akshi_mesh.gateways.dashboard.serving import serving
 
@@ -37,3 +40,17 @@ async def test_a_page_stays_the_same_while_nothing_changes() -> None:
             first = await browser.ask(path, x_akshi_live="1")
             again = await browser.ask(path, x_akshi_live="1", if_none_match=first.headers["etag"])
             assert (first.status, again.status) == (200, 304), path
+
+
+async def test_a_workspace_and_an_own_device_are_shown_as_rights() -> None:
+    api = hostile_node()
+    async with serving(api) as browser:
+        await browser.log_in()
+        assert "Code" not in (await browser.ask("/agents")).text
+        assert "Your own device" not in (await browser.ask("/peers")).text
+        api.changed[operations.caps] = replace(api.changed[operations.caps], workspace="/srv/shop")
+        api.changed[trust.list_] = [replace(api.changed[trust.list_][0], approves=True)]
+        agents, peers = (await browser.ask("/agents")).text, (await browser.ask("/peers")).text
+    assert '<td data-is="Code">' in agents
+    assert "changes and runs a copy of /srv/shop" in agents
+    assert "Your own device: it sees all requests of agents" in peers

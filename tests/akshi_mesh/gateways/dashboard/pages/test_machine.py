@@ -1,7 +1,8 @@
 """The page of the machine shows what uses the disk."""
 
+from akshi_mesh.features.mcp import operations as mcp
 from akshi_mesh.features.node import operations
-from tests.akshi_mesh.gateways.dashboard.serving import FakeApi, serving
+from tests.akshi_mesh.gateways.dashboard.serving import STATUS, FakeApi, serving
 
 JAIL = {"tier": 1, "kind": "components", "ok": True, "level": "jail", "why": "", "remedy": ""}
 
@@ -13,3 +14,19 @@ async def test_each_part_of_the_home_has_its_size() -> None:
         text = (await browser.ask("/machine")).text
     assert "3 MB used, 10 GB free" in text
     assert '<th scope="row">journals</th><td>3 MB</td>' in text
+
+
+async def test_each_agent_is_counted_under_its_own_jail() -> None:
+    native = JAIL | {"tier": 2, "kind": "programs", "level": "full"}
+    report = {"at_ms": 0, "isolation": [JAIL, native], "findings": []}
+    status = STATUS | {"agents": [{"tier": 2, "hint": "", "capabilities": ["mcp"]}]}
+    servers = [
+        mcp.McpServerInfo("coder", "files", where, "up", "", 1, 0)
+        for where in ("/usr/bin/files", "https://files.example/mcp")
+    ]
+    api = FakeApi({operations.machine: report, operations.status: status, mcp.list_: servers})
+    async with serving(api) as browser:
+        await browser.log_in()
+        wasm, _, rest = (await browser.ask("/machine")).text.partition("Native program in a jail")
+    assert "possible" in wasm
+    assert "active, 1 agent, 1 server of tools" in rest

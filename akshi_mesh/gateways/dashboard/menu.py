@@ -1,0 +1,29 @@
+"""Choose the pages that the menu leaves out, because this node does not use their subject.
+
+Such a page still opens at its address, and Home links to it.
+"""
+
+from typing import TYPE_CHECKING
+
+from akshi_mesh.api.shapes import NodeStatus
+
+if TYPE_CHECKING:
+    from akshi_mesh.features.spend.operations import SpendInfo
+
+
+def unused_pages(
+    node: NodeStatus, spent: "SpendInfo | None", *, has_browsers: bool
+) -> frozenset[str]:
+    """Return the paths of the pages that would be empty."""
+    agents, has_peers = node["agents"], bool(node["peers"] or node.get("member"))
+    is_used = {
+        "/tools": any("mcp" in agent.get("capabilities", ()) for agent in agents),
+        "/packages": any(agent.get("version") for agent in agents),
+        "/machines": has_peers,
+        "/peers": has_peers,
+        "/browsers": has_browsers,
+        "/journals": any(one["entries"] or one["scope"] == "mesh" for one in node["journals"]),
+        "/spending": spent is None
+        or any((spent.halted, spent.agents, spent.node_daily, spent.node_spent, spent.ledger)),
+    }
+    return frozenset(path for path, used in is_used.items() if not used)

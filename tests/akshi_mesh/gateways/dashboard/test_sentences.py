@@ -1,0 +1,74 @@
+"""Each change in the audit log has a sentence, with names in it."""
+
+import ast
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from akshi_mesh.features.deploy.messages import OrderState
+from akshi_mesh.gateways.dashboard.sentences import SENTENCES, sentence
+from akshi_mesh.gateways.dashboard.wording import happenings
+from tests.akshi_mesh.gateways.dashboard.test_home import line
+
+ROOT = Path(__file__).parents[4]
+STRANGER = "did:key:z6MktKwz7Ge1Yxzr4JHavN33wiwa8y81QdcMRLXQsrH9T53b"
+CODE = re.compile(r"[a-z]+(-[a-z]+)*")
+# The functions that take the code of a change as an argument.
+WRITERS = {"note", "_note", "note_past", "_write"}
+
+
+def written_codes(path: Path) -> Iterator[str]:
+    for call in ast.walk(ast.parse(path.read_text())):
+        if isinstance(call, ast.Call) and ast.unparse(call.func).rpartition(".")[2] in WRITERS:
+            for given in (*call.args, *(one.value for one in call.keywords if one.arg == "code")):
+                if isinstance(given, ast.Constant) and CODE.fullmatch(str(given.value)):
+                    yield given.value
+
+
+def test_each_code_of_the_specification_has_words() -> None:
+    rows = [row.split("|") for row in (ROOT / "docs/spec/audit.md").read_text().splitlines()]
+    listed = {
+        (event, code)
+        for row in rows
+        if len(row) > 3 and (event := row[1].strip(" `")) in SENTENCES
+        for code in re.findall(r"`([a-z-]*[a-z])`", re.sub(r"\(.*?\)", "", row[3]))
+    }
+    listed |= {("agent", f"deploy-{state}") for state in OrderState}
+    assert listed == {(event, code) for event, codes in SENTENCES.items() for code in codes}
+
+
+def test_each_code_of_the_features_has_words() -> None:
+    files = [
+        path
+        for path in (ROOT / "akshi_mesh/features").rglob("*.py")
+        if re.search(r'AuditEvent\.(TRUST|AGENT|SECRET|NODE)|(host\.|\._)note\("', path.read_text())
+    ]
+    codes = {code for path in files for code in written_codes(path)}
+    assert {"pinned", "browser-paired", "fleet-made"} <= codes, "the search finds them"
+    assert codes - {code for known in SENTENCES.values() for code in known} == set()
+
+
+@pytest.mark.parametrize("event", SENTENCES)
+def test_no_sentence_has_its_code_or_dots_for_a_name(event: str) -> None:
+    for code in SENTENCES[event]:
+        facts = {"subject": STRANGER if event == "trust" else "x", "to": STRANGER}
+        said = sentence(line(event, code=code, facts=facts), {})
+        assert "…" not in said
+        assert "-" not in said, code
+
+
+def test_the_tools_of_a_server_are_one_line() -> None:
+    def tool(code: str, detail: str):
+        return line("trust", code=code, function="mcp.call-tool", detail=detail, facts={})
+
+    lines = [tool(code, f"files/t{number}") for code in ("pinned", "reads") for number in range(14)]
+    lines += [tool("offered", "files/t1"), tool("pinned", "mail/send")]
+    lines.append(line("trust", code="browser-paired", facts={"subject": "phone"}))
+    assert [one.did for one in happenings(lines, {})] == [
+        "You paired the browser phone",
+        "The server mail gave clerk its tools",
+        "The server files has new or changed tools, which clerk gets if you approve",
+        "The server files gave clerk its tools",
+    ]
