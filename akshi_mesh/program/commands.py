@@ -4,6 +4,8 @@ The modules of commands import nothing slow at the top: each command imports wha
 runs.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -84,6 +86,14 @@ TRIED = {
 class RootGroup(CommandGroup):
     """The root command. It loads the commands of features and packages on demand."""
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _ending_at_closed_pipe():
+            return super().parse_args(ctx, args)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        with _ending_at_closed_pipe():
+            return super().invoke(ctx)
+
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
         own = super().get_command(ctx, cmd_name)
         if own is not None:
@@ -110,6 +120,15 @@ class RootGroup(CommandGroup):
         roots = [name for name, feature in ROOT_COMMANDS.items() if has(feature, "commands")]
         joined = sorted(one.name for one in _joined())
         return [*super().list_commands(ctx), *roots, *features, *joined]
+
+
+@contextmanager
+def _ending_at_closed_pipe() -> Iterator[None]:
+    """End well if the reader of the output has gone; click would end with the code of a bug."""
+    try:
+        yield
+    except BrokenPipeError as closed:
+        raise click.exceptions.Exit(0) from closed
 
 
 @cache

@@ -60,10 +60,6 @@ def _run_command(typed: list[str]) -> int:
         )
     except KeyboardInterrupt:
         return INTERRUPTED
-    except SystemExit as ending:  # click ends so, with the code of a bug, at a closed pipe
-        if not isinstance(ending.__context__, BrokenPipeError):
-            raise
-        return 0
     except (Exception, BaseExceptionGroup) as failure:
         # Nothing above this function could report the failure. A trio nursery wraps even a Ctrl-C.
         return explain(failure, with_traceback="--debug" in typed)
