@@ -207,4 +207,5 @@ async def test_the_menu_has_only_what_the_node_uses() -> None:
     }
     halted = replace(NOTHING_SPENT, halted=True)
     used = menu(await page({node_operations.status: status, spend_operations.show: halted}))
-    assert {*used} - {*always} == {*"/tools /packages /machines /peers /journals /spending".split()}
+    more = {"/tools", "/packages", "/machines", "/peers", "/journals", "/spending"}
+    assert set(used) == {*always, *more}

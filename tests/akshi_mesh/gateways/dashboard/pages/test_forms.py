@@ -59,7 +59,7 @@ async def test_no_form_works_without_its_token_or_from_another_site():
         for path in paths:
             assert (await browser.ask(path, form={"csrf": "old"})).status == 403, path
             assert (await browser.ask(path, form=form, origin="http://a.org")).status == 403, path
-    assert {name for name, _ in api.calls} == {"status", "peers_pending"}
+    assert {name for name, _ in api.calls} == {"status", "peers_pending", "spend_show"}
 
 
 @pytest.mark.parametrize(
