@@ -42,7 +42,7 @@ def answer(task):
         digest.update(piece)
     return digest.hexdigest()
 """
-RIGHTS = ("--allow", "a2a:*", "--allow", "journal:notes")
+RIGHTS = ("--allow", "a2a:*")
 
 
 def say(**facts):
@@ -94,8 +94,8 @@ class Trial:
         self.ada.must("trust", "add", self.ben.did, "--name", "ben", *RIGHTS)
         self.ben.must("trust", "add", self.ada.did, "--name", "ada")
 
-    def line(self, name=("--name", "ben")):
-        return self.ada.must("invite", "--anywhere", "--relay", RELAY, "--yes", *name, *RIGHTS).out
+    def line(self, *more):
+        return self.ada.must("invite", "--anywhere", "--relay", RELAY, "--yes", *more, *RIGHTS).out
 
     def join(self, line):
         joined = self.ben.join(line, "--name", "ada", "--anywhere")
@@ -126,7 +126,7 @@ class Trial:
         assert "akshi-node invite --anywhere" in refused.err, refused
         assert self.ada.type("invite", "--relay", RELAY).code != 0
         assert not any(home.contacted() for home in self.homes.values())
-        line = self.line(name=())
+        line = self.line()
         assert self.ben.join(line).code != 0
         assert not self.homes["ben"].contacted()
         assert not sides(self.ben)
@@ -137,9 +137,10 @@ class Trial:
     def pair(self, kinds):
         for home, kind in zip(self.homes.values(), kinds.split("/"), strict=True):
             home.refit(kind)
-        self.join(self.line())
-        self.ben.must("journal", "append", "notes", kinds)
-        world.wait_until(lambda: kinds in self.ada.type("journal", "read", "notes").out, "entry")
+        journal = kinds.replace("/", "-")  # `join` shares only a new one
+        self.join(self.line("--name", "ben", "--allow", f"journal:{journal}"))
+        self.ben.must("journal", "append", journal, kinds)
+        world.wait_until(lambda: kinds in self.ada.type("journal", "read", journal).out, "entry")
         way, before = self.way(), homes.bytes_from("hub")
         self.send_file()
         relayed = homes.bytes_from("hub") - before
@@ -163,7 +164,7 @@ class Trial:
 
         for home in self.homes.values():
             home.refit("plain")
-        self.join(self.line())
+        self.join(self.line("--name", "ben"))
         findings = self.ben.type("doctor", "--json").objects[0]["findings"]
         about = [found for found in findings if found["what"] in ("broker", "mail", "peer ada")]
         assert [found["ok"] for found in about] == [True, True], findings
@@ -181,16 +182,15 @@ class Trial:
             say(step=f"capture of {home.name}", others=others, names=sorted(home.names_asked))
 
 
-def main(pairs):
+def main(steps):
     homes.seal()
     with world.directory() as directory, homes.internet():
         trial = Trial(directory)
         try:
             with world.running(*trial.nodes):
                 trial.without_consent()
-                trial.faults()
-                for kinds in pairs:
-                    trial.pair(kinds)
+                for step in steps:
+                    trial.faults() if step == "faults" else trial.pair(step)
                 trial.capture()
         except BaseException:
             for node in trial.nodes:
@@ -199,4 +199,4 @@ def main(pairs):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:] or PAIRS)
+    main(sys.argv[1:] or (*PAIRS, "faults"))
