@@ -127,7 +127,7 @@ async def shell(nursery, work: Workplace, folder: Path, index, monkeypatch):
 async def test_java_passes_a_test_and_maven_downloads(shell, index) -> None:
     index.served["/maven/shop/base/1/base-1.pom"] = answer(BASE)
     said = await shell(JAVA, AKSHI_MAVEN_MIRROR=f"{index.url}/maven/")
-    assert said.splitlines() == ["passed", "BUILD SUCCESS"]
+    assert said.replace("\x1b[0m", "").splitlines() == ["passed", "BUILD SUCCESS"]
 
 
 async def test_cargo_passes_a_test_with_a_crate(shell, index) -> None:

@@ -177,7 +177,8 @@ def test_everybody_can_use_every_page_and_no_text_becomes_html(page: Page) -> No
     # Downloads, a stream, and second addresses of a page.
     of_chats = {"/chat/{node}/{agent}/file", "/chat/{node}/{agent}/live"}
     in_stories = {"/tools/{agent}/{server}", "/chat/{node}/{agent}/edit"}
-    assert len(seen) == len(routes - {"/audit/export", "/approvals/{id}", *of_chats, *in_stories})
+    others = {"/audit/export", "/tasks/{id}/file", "/approvals/{id}"}
+    assert len(seen) == len(routes - others - of_chats - in_stories)
 
 
 def test_each_page_of_a_new_node_says_the_next_step(chromium: Browser, newcomer: Node) -> None:
