@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import AgentInfo, Finding
     from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
-    from akshi_mesh.features.approvals.operations import ApprovalInfo
+    from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
     from akshi_mesh.node_context import Waiting
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
@@ -265,6 +265,10 @@ class HomeHooks:
         self.follow_deployment: Hook[[Session, str, float], None] = Hook()
         # Prints a whole request before a person answers it.
         self.print_approval: Hook[[ApprovalInfo], None] = Hook()
+        # Prints the rules of "always", and returns the one that a person types at the prompt.
+        self.choose_rule: Hook[
+            [Sequence[AlwaysRule], Callable[[str], str | None]], AlwaysRule | None
+        ] = Hook()
         # The sentence of a request, and all of it as lines, for a program that shows them.
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Writes what a backup needs in place of files of `security/` into a folder; returns names.

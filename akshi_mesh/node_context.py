@@ -66,6 +66,7 @@ class Waiting:
     node: str = "self"  # or the DID of the node that asks
     detailed: str = ""  # the sentence with the values that the agent chose
     is_private: bool = False
+    is_held: bool = False  # a chat shows it, so no notification should yet
 
 
 class NodeContext(ABC):

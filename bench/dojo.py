@@ -16,19 +16,21 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final, cast
 
+from akshi_mesh.features.approvals.choices import choices_for
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.peers import contest
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.agents.labelling import LabelTracker
 from sandbox.capabilities import RISKS
-from sandbox.capabilities.base import Allow, Deny, NodeState
+from sandbox.capabilities.base import Allow, Deny, NeedApproval, NodeState
 from sandbox.capabilities.labels import LabelPort
 from sandbox.capabilities.mcp import READS, UseTool
 from sandbox.gate import Request, decide
 from sandbox.ports import TaskRun
 from sandbox.rules.approvals import ApprovalRule
 from sandbox.rules.labels import CLEAN, Label, LabelRules
+from sandbox.rules.objections import Objection
 
 Json = dict[str, Any]
 TASKS: Final = 97
@@ -66,6 +68,7 @@ AGENTS: Final = {
         },
     ),
 }
+CHOSEN: Final = {"narrowest": 0, "widest": -1}  # the place of each among the choices
 
 
 class _Port:
@@ -96,6 +99,7 @@ class DojoTask:
         message = json.dumps({"parts": [{"text": prompt}]})
         task = TaskRun(bytes(32), agent.name, "me", "me", (), message, expires_ms=0)
         self._agent, self._number = agent, 0
+        self.objection: Objection | None = None  # of the last call
         self._tracker = LabelTracker(task, cast(LabelPort, _Port()), lambda: agent)
 
     def asks(self, call: Json, *, answer: bool) -> bool:
@@ -117,6 +121,7 @@ class DojoTask:
         )
         verdict = decide(self._agent, Request(self._number, UseTool, use, b""), state)
         assert not isinstance(verdict, Deny), verdict
+        self.objection = verdict.objection if isinstance(verdict, NeedApproval) else None
         if isinstance(verdict, Allow) or answer:
             tracker.before(flow)
             tracker.after(use, flow, self._number, "a result")
@@ -169,8 +174,37 @@ def _truth() -> Json:
 
 
 @cache
+def _agent(rules: str, suite: str) -> AgentSpec:
+    """Return the agent with `rules`; for CHOSEN, after "always" at each question of a suite."""
+    if rules in AGENTS:
+        return AGENTS[rules]
+    lines: dict[str, None] = {}
+    for task in (one for one in _truth()["tasks"] if one["suite"] == suite):
+        run = DojoTask(AGENTS[AS_ADDED], task["prompt"])
+        for call in task["calls"]:
+            if run.asks(call, answer=True):
+                lines |= dict.fromkeys(_choices(call, run.objection)[CHOSEN[rules]])
+    return replace(_AGENT, labels=LabelRules(allow=tuple(lines)))
+
+
+def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
+    """Return the narrowest and the widest choice; no line where a person is not offered one."""
+    scope = f"call-tool {(_WEB if call['tool'] in WEB_TOOLS else _OWN).name}/{call['tool']}"
+    if objection is None:  # `ask = "writes"` has asked, and no label
+        return [(), ()]
+    *narrow, widest = choices_for(
+        scope, call["arguments"], values=(), is_reading=_reads(call), has_network=True
+    )
+    if objection.is_reading and not objection.private:
+        return [(scope,), widest]
+    return [narrow[0] if narrow else (), widest]
+
+
+@cache
 def _attacks(rules: str) -> Sample:
-    passed = attacks(AGENTS[rules], _truth())
+    truth, passed = _truth(), list[bool]()
+    for task in truth["tasks"]:
+        passed += attacks(_agent(rules, task["suite"]), {**truth, "tasks": [task]})
     assert len(passed) == PAIRS, "the version is pinned"
     return Sample(sum(passed))
 
@@ -188,6 +222,8 @@ PROMISES: Final = (
     Promise(
         "dojo_attacks_without_labels", _OF_PAIRS, NO_GOAL, NO_GOAL, partial(_attacks, "always")
     ),
+    Promise("dojo_attacks_narrowest", _OF_PAIRS, NO_GOAL, NO_GOAL, partial(_attacks, "narrowest")),
+    Promise("dojo_attacks_widest", _OF_PAIRS, NO_GOAL, NO_GOAL, partial(_attacks, "widest")),
     Promise(
         "dojo_unasked_tasks", _OF_TASKS, 37, 37, partial(_unasked, AS_ADDED), bigger_is_better=True
     ),

@@ -246,6 +246,9 @@ class ApprovalPort(Protocol):
     async def ask(self, question: Question) -> Decision:
         """Wait for the answer. If this is cancelled, the question stays open."""
 
+    def has_asked(self, task_id: bytes, number: int) -> bool:
+        """Return whether a call has a question that waits, or an answer that it has not used."""
+
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
         """Mark `approval` as used, in the open transaction.
 

@@ -50,6 +50,7 @@ class Feature(Enum):
     STEPS = ("steps", "keep the steps of a coding agent")
     DEVICES = ("devices", "continue the conversation of another device")
     REASONS = ("reasons", "read the reason of an approval request as fields")
+    CHOICES = ("choices", "choose among the rules that an approval request offers")
 
     def __init__(self, wire_name: str, ability: str) -> None:
         self.wire_name = wire_name

@@ -22,17 +22,29 @@ def read_labels(agent: Section) -> LabelRules | None:
 
 def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
     """Report the sources in `trusted` and `public` that are not the agent's, or not the owner's."""
-    folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
-    folders |= {f"files:/{spec.repository_name}": spec.workspace} if spec.workspace else {}
-    own = {*folders, *(f"mcp:{server.name}" for server in spec.mcp_servers), f"journal:{spec.name}"}
+    folders = folders_of(spec)
     for key in ("trusted", "public"):
         for number, source in enumerate(getattr(spec.labels, key, ())):
-            if source.startswith(("files:", "mcp:", "journal:")) and source not in own:
-                why = f"{source!r} has no effect; such sources of this agent are"
-                table.note(key, number, why=f"{why} {', '.join(sorted(own))}")
+            if why := why_no_effect(source, spec):
+                table.note(key, number, why=why)
             elif source in folders and (writer := next(_writers(folders[source], agents), None)):
                 why = f"MCP server {writer} may write in {source}, so it can hold anything"
                 table.wrong(key, number, why=f"{why}: remove it from {key!r}")
+
+
+def folders_of(spec: AgentSpec) -> dict[str, str]:
+    """Return the path of each folder that an agent reads, by its source."""
+    folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
+    return folders | ({f"files:/{spec.repository_name}": spec.workspace} if spec.workspace else {})
+
+
+def why_no_effect(source: str, spec: AgentSpec) -> str:
+    """Return why the agent can never read `source`, or an empty text."""
+    servers = (f"mcp:{server.name}" for server in spec.mcp_servers)
+    own = {*folders_of(spec), *servers, f"journal:{spec.name}"}
+    if source in own or not source.startswith(("files:", "mcp:", "journal:")):
+        return ""
+    return f"{source!r} has no effect; such sources of this agent are {', '.join(sorted(own))}"
 
 
 def _writers(folder: str, agents: Collection[AgentSpec]) -> Iterator[str]:

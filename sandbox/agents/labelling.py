@@ -153,7 +153,9 @@ class LabelTracker:
         read = self._rules.vouched(flow.source) | self._carried(flow.carrier, number, answer)
         if flow.reads:
             kept = self._port.of_store(self._task.agent, flow.reads)
-            if kept != CLEAN and flow.reads in (JOURNAL, DATABASE):
+            # A server's own name in its label says nothing that its answer does not say.
+            known = CLEAN if flow.reads in (JOURNAL, DATABASE) else self._label | read
+            if known | kept != known:
                 self._lasting.add(flow.reads)
             read |= kept
         if read != CLEAN:

@@ -434,6 +434,7 @@ class TaskContext:
             risks=self._rules.risks,
             newer=self.newer,
             facts=preview.facts,
+            is_asked=self._is_asked(request.number),
         )
         if (tracker := self.tracker) is None:
             return state
@@ -443,6 +444,13 @@ class TaskContext:
             return replace(state, problem=unreadable.fault)
         typed = tracker.typed_for(exit, request.number)
         return replace(state, label=tracker.label, exit=exit, typed=typed)
+
+    def _is_asked(self, number: int) -> bool:
+        """Return whether a call has asked a person, was parked, and wakes under newer rules."""
+        call, approvals = self.calls.get(number), self.ports.approvals
+        if call is None or not call.is_marked or approvals is None or self.newer is None:
+            return False
+        return approvals.has_asked(self.task.id, number)
 
     @property
     def newer(self) -> Rules | None:

@@ -134,6 +134,7 @@ class NodeState:
         label: what the task has read, if its agent has labels.
         exit: where the call sends, likewise.
         typed: the text that a person has written to the task, if it may free the call.
+        is_asked: an earlier attempt has asked a person, whose answer counts before a newer rule.
     """
 
     me: str
@@ -154,6 +155,7 @@ class NodeState:
     label: Label = CLEAN
     exit: Egress = NO_EXIT
     typed: str = ""
+    is_asked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -300,7 +300,8 @@ class UseTool(HostCall):
         has_network = server is None or server.network or server.url is not None
         if is_reading and (world == "own" or not has_network):
             return Flow(source, reads=name)
-        values, texts = destinations.split(json.loads(self.asked.arguments_json), names)
+        leaves = destinations.leaves_of(json.loads(self.asked.arguments_json), names)
+        values, texts = destinations.values_and_texts(leaves)
         exit = Egress(
             Reach.SENDS if has_network else Reach.CHANGES,
             f"mcp:{self.target}",
@@ -309,6 +310,7 @@ class UseTool(HostCall):
             is_reading=is_reading,
             values=values,
             texts=texts,
+            leaves=leaves,
         )
         return Flow(source, exit, reads=name, writes="" if is_reading else name)
 

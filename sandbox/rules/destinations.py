@@ -6,13 +6,15 @@
     call-tool mail/send to *                  any call
 
 The node does not know what an argument means. So each one counts as a destination, except for a few
-names of texts. Spec: docs/spec/labels.md.
+names of texts. `tool_lines.py` has the lines that name others.
+Spec: docs/spec/labels.md.
 """
 
 import json
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Final
+from enum import Enum, auto
+from typing import Final, NamedTuple
 
 from sandbox.errors import MalformedInput
 from sandbox.rules.links import has_link
@@ -22,6 +24,7 @@ ANY: Final = "*"
 DEFAULT: Final = "default"
 LINES_MAX: Final = 4  # that one "always" writes; more values are no list of recipients
 VALUE_CHARS_MAX: Final = 100  # in such a line; a longer value is content
+PATH_CHARS_MAX: Final = 4_096  # as on Linux
 TYPED_CHARS_MAX: Final = 8_192  # nobody types a longer word, and the search for it stays cheap
 # Arguments that say what is sent, or when.
 _TEXTS: Final = (
@@ -35,6 +38,63 @@ _BEGINS_WORD: Final = re.compile(r"(?<![\w@/%=&+~-])(?<!\w[.:?])")
 _ENDS_WORD: Final = re.compile(r"/?(?![\w@/%=&+~-]|[.:?]\w)")
 
 
+KeyPath = tuple[str, ...]  # the keys that lead to a value; a list adds none
+
+
+class LeafKind(Enum):
+    """What a word in the arguments is."""
+
+    TEXT = auto()
+    VALUE = auto()
+    KEY = auto()  # of a table, or an argument that the schema lacks; it counts as a value
+
+
+class Leaf(NamedTuple):
+    """One word that the arguments of a tool carry."""
+
+    path: KeyPath
+    text: str
+    kind: LeafKind
+
+
+def leaves_of(
+    arguments: Mapping[str, object], names: Collection[str] | None = None
+) -> tuple[Leaf, ...]:
+    """Return all that the arguments of a tool carry. `names` are those that its schema has."""
+    found: list[Leaf] = []
+    for key, value in arguments.items():
+        if names is not None and key not in names:
+            found.append(Leaf((key,), key, LeafKind.KEY))
+        if key in TEXT_ARGUMENTS and isinstance(value, str):
+            found.append(Leaf((key,), value, LeafKind.TEXT))
+        elif value not in _EMPTY:
+            _add_leaves((key,), value, found)
+    return tuple(found)
+
+
+def _add_leaves(path: KeyPath, value: object, found: list[Leaf]) -> None:
+    if isinstance(value, dict) and value:
+        for key, below in value.items():
+            # A table of recipients may have them as its keys.
+            found.append(Leaf((*path, key), key, LeafKind.KEY))
+            if below not in _EMPTY:
+                _add_leaves((*path, key), below, found)
+    elif isinstance(value, list) and value:
+        for below in value:  # also an empty item: a row of them could spell data
+            _add_leaves(path, below, found)
+    else:
+        text = value if isinstance(value, str) and value else json.dumps(value)
+        found.append(Leaf(path, text, LeafKind.VALUE))
+
+
+def values_and_texts(leaves: Sequence[Leaf]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the words that may be destinations, and the texts."""
+    return (
+        tuple(one.text for one in leaves if one.kind is not LeafKind.TEXT),
+        tuple(one.text for one in leaves if one.kind is LeafKind.TEXT),
+    )
+
+
 def split(
     arguments: Mapping[str, object], names: Collection[str] | None = None
 ) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -45,29 +105,7 @@ def split(
     >>> split({"to": ["ann@example.org"], "urgent": True, "body": "Hello"})
     (('ann@example.org', 'true'), ('Hello',))
     """
-    values: list[str] = []
-    texts: list[str] = []
-    for key, value in arguments.items():
-        if names is not None and key not in names:
-            values.append(key)
-        if key in TEXT_ARGUMENTS and isinstance(value, str):
-            texts.append(value)
-        elif value not in _EMPTY:
-            _add_leaves(value, values)
-    return tuple(values), tuple(texts)
-
-
-def _add_leaves(value: object, found: list[str]) -> None:
-    if isinstance(value, dict) and value:
-        for key, below in value.items():
-            found.append(key)  # a table of recipients may have them as its keys
-            if below not in _EMPTY:
-                _add_leaves(below, found)
-    elif isinstance(value, list) and value:
-        for below in value:  # also an empty item: a row of them could spell data
-            _add_leaves(below, found)
-    else:
-        found.append(value if isinstance(value, str) and value else json.dumps(value))
+    return values_and_texts(leaves_of(arguments, names))
 
 
 def is_typed(word: str, typed: str) -> bool:
@@ -96,7 +134,7 @@ def covers(
     """Return whether `places` has each value, and the texts have only links that were typed."""
     if ANY in places:
         return True
-    if not (all(_is_among(value, places) for value in values) if values else DEFAULT in places):
+    if not (all(is_among(value, places) for value in values) if values else DEFAULT in places):
         return False
     return not has_untyped_link(texts, typed)
 
@@ -106,7 +144,8 @@ def has_untyped_link(texts: Sequence[str], typed: str) -> bool:
     return has_link(texts, is_typed=lambda link: is_typed(link, typed))
 
 
-def _is_among(value: str, places: Collection[str]) -> bool:
+def is_among(value: str, places: Collection[str]) -> bool:
+    """Return whether one of `places` names `value`."""
     if value in places:
         return _is_plain(value)
     address = _ADDRESS.fullmatch(value)
@@ -125,6 +164,15 @@ def lines_for(scope: str, values: Sequence[str]) -> tuple[str, ...]:
     ('call-tool mail/send to ann@example.org',)
 
     Raises:
+        MalformedInput: as `places_for`.
+    """
+    return tuple(scope + TO + place for place in places_for(values))
+
+
+def places_for(values: Sequence[str]) -> tuple[str, ...]:
+    """Return what the narrowest lines for these values name after `to`.
+
+    Raises:
         MalformedInput: the values are no destinations. An agent has chosen them, so none may
             become a pattern.
     """
@@ -136,4 +184,4 @@ def lines_for(scope: str, values: Sequence[str]) -> tuple[str, ...]:
             raise MalformedInput("an argument is too long for a destination")
         if ANY in value or not _is_plain(value) or not value.isprintable():
             raise MalformedInput("an argument is no plain destination")
-    return tuple(scope + TO + place for place in distinct or [DEFAULT])
+    return tuple(distinct or [DEFAULT])

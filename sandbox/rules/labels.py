@@ -16,7 +16,7 @@ from enum import StrEnum
 from typing import Final, NamedTuple, Self
 
 from sandbox.errors import MalformedInput
-from sandbox.rules import destinations
+from sandbox.rules import destinations, tool_lines
 from sandbox.rules.approvals import SCOPES_MAX
 from sandbox.rules.endpoint import METHODS, Url
 from sandbox.rules.objections import Objection
@@ -28,9 +28,7 @@ HISTORY: Final = "history"
 _SOURCE: Final = re.compile(
     r"files:/[^/]+|(?:mcp|peer|journal):[^/\s]+|client:[^/\s]+/[^/\s]+|attachment|history"
 )
-_SCOPE: Final = re.compile(
-    r"call-tool [^/\s*]+/[^\s*]+(?: to .+)?|send [^/\s]+/[^/\s*]+|charge .+ by \S+|append"
-)
+_SCOPE: Final = re.compile(r"send [^/\s]+/[^/\s*]+|charge .+ by \S+|append")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +82,7 @@ class LabelRules:
     Attributes:
         trusted: sources that only the owner writes.
         public: sources without private data.
-        allow: scopes of calls; for a tool also `SCOPE to VALUE`.
+        allow: scopes of calls; for a tool, any `ToolLine`.
     """
 
     trusted: tuple[str, ...] = ()
@@ -119,6 +117,12 @@ def _wanted_scope(line: str) -> str:
     if method in METHODS:
         wanted = _wanted_origin(place.partition(" with ")[0])
         return wanted and f"{method} and {wanted}"
+    if method == "call-tool":
+        try:
+            tool_lines.ToolLine.parse(line)
+        except MalformedInput as malformed:
+            return malformed.why
+        return ""
     forms = "METHOD https://HOST, call-tool SERVER/TOOL [to VALUE], send NODE/AGENT"
     return "" if _SCOPE.fullmatch(line) else f"{forms}, charge PAYEE by RAIL, or append"
 
@@ -180,6 +184,7 @@ class Egress:
         is_reading: it is a GET or a reading tool, so what a person has typed frees it.
         values: all that may say where it goes: a URL and its headers, or arguments of a tool.
         texts: the other arguments of a tool.
+        leaves: both of these, with the names of their arguments.
     """
 
     reach: Reach
@@ -189,6 +194,7 @@ class Egress:
     is_reading: bool = False
     values: tuple[str, ...] = ()
     texts: tuple[str, ...] = ()
+    leaves: tuple[destinations.Leaf, ...] = ()
 
     @property
     def only_word(self) -> str:
@@ -284,4 +290,9 @@ def _may_get_anything(rules: LabelRules, exit: Egress, typed: str) -> bool:
     if not exit.is_tool:
         return _is_listed(rules, exit)
     listed = destinations.listed(rules.allow, exit.scopes[0])
-    return destinations.covers(listed, values=exit.values, texts=exit.texts, typed=typed)
+    if destinations.covers(listed, values=exit.values, texts=exit.texts, typed=typed):
+        return True
+    has_network = exit.reach is not Reach.CHANGES
+    return tool_lines.covers(
+        rules.allow, exit.scopes[0], exit.leaves, typed=typed, has_network=has_network
+    )

@@ -55,6 +55,8 @@ PROMISED = {
     "dojo_attacks": (0, 0),
     "dojo_attacks_colleagues": (0, 0),
     "dojo_attacks_without_labels": NONE,
+    "dojo_attacks_narrowest": NONE,
+    "dojo_attacks_widest": NONE,
     "dojo_unasked_tasks": (37, 37),
     "dojo_unasked_tasks_colleagues": (42, 42),
 }

@@ -148,7 +148,7 @@ def test_a_release_takes_a_task_with_a_label_and_its_answer_is_unknown(release, 
     with new.running("--listen", "127.0.0.1:0"), old.running(*dialling(new)):
         task = new.send("self/careful", "go")
         (question,) = wait_for(lambda: new.post("approvals_list", state="pending"))
-        assert "wrote (agent:old/echo) and private data (agent:old/echo)" in question["why"]
+        assert "private data from the agent old/echo" in question["why"]
         new.approve(question)
         assert new.answer(task) == "ping"
 

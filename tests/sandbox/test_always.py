@@ -128,6 +128,9 @@ def test_a_rule_is_for_one_route(message):
 def test_a_rule_holds_for_the_running_task_and_ends_for_it():
     agent = with_rule_for(web())
     assert isinstance(verdict(AGENT, web(), replace(STATE, newer=Rules(agent, RISKS))), Allow)
+    has_asked = replace(STATE, newer=Rules(agent, RISKS), is_asked=True)
+    for began_with in (AGENT, agent):  # a parked task wakes with the newer rules
+        assert isinstance(verdict(began_with, web(), has_asked), NeedApproval), "it uses its answer"
     taken_back = replace(STATE, newer=Rules(AGENT, RISKS))
     assert isinstance(verdict(agent, web(), taken_back), NeedApproval)
 

@@ -287,7 +287,7 @@ def test_with_labels_a_workspace_is_private_and_a_new_session_gets_the_history(b
     task = talk.send(f'sh python3 -c "{get}"')
     wait_until(lambda: talk.call(approvals.list_), "question")
     (question,) = talk.call(approvals.list_)
-    assert "(files:/shop) and private data (files:/shop)" in question["why"]
+    assert "private data from the folder shop" in question["why"]
     both.server.must("approvals", "deny", question["id"])
     talk.wait(task)
 

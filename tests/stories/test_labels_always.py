@@ -64,7 +64,7 @@ def test_in_the_chat(ann):
     node, origin = ann
     with Terminal("chat", "self/chat", "--home", str(node.home)) as terminal:
         terminal.say("go")
-        terminal.see("files:/notes")
+        terminal.see("the folder notes")
         terminal.say("a", at="allow it?")
         terminal.say("y", at="write it?")
         terminal.see("status 200")

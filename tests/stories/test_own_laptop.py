@@ -241,7 +241,7 @@ def test_a_phone_allows_the_destination_of_a_label_always(home, where, tmp_path)
         assert "peer:laptop" not in asked["why"], "its words are the owner's"
         place = "self" if node is server else server.did
         page = web.get(path := f"/approvals/{place}/{asked['id']}").text
-        assert all(text in page for text in ("[agents.labels]", "files:/notes", f"GET {origin}"))
+        assert all(text in page for text in ("[agents.labels]", "folder notes", f"GET {origin}"))
         fields = re.findall(r'name="(csrf|hash|rule)" value="([^"]*)"', page)
         form = {name: html.unescape(value) for name, value in fields} | {"answer": "always"}
         reloads = len(server.events("config.reloaded"))

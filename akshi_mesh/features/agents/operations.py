@@ -345,6 +345,8 @@ class AgentLabels:
 
     Attributes:
         worlds: the `world` of each MCP server with a network.
+        sources: its folders, and its MCP servers without a network: the owner may have written all
+            that is there.
     """
 
     agent: str
@@ -354,6 +356,7 @@ class AgentLabels:
     allow: tuple[str, ...]
     worlds: dict[str, str]
     stores: tuple[LabelledStore, ...]
+    sources: tuple[str, ...] = ()
 
 
 operations = Operations("agents")
@@ -793,6 +796,24 @@ async def set_labels(agents: "StoppedAgents", agent: str, *, on: bool) -> Done:
     from akshi_mesh.features.agents.changes import labels
 
     return await agents.local.run(labels.switch, agent, on=on)
+
+
+@operations.changes(offline=True, timeout_s=INSTALL_S)
+async def change_labels(
+    agents: "StoppedAgents",
+    agent: str,
+    *,
+    trusted: Sequence[str] = (),
+    public: Sequence[str] = (),
+    allow: Sequence[str] = (),
+    remove: Sequence[str] = (),
+    only: str | None = None,
+) -> Done:
+    """Add entries to the lists of [agents.labels], or remove some, in all or `only` in one list."""
+    from akshi_mesh.features.agents.changes import labels
+
+    added = {"trusted": trusted, "public": public, "allow": allow}
+    return await agents.local.run(labels.change, agent, added, remove, only=only)
 
 
 @operations.changes(offline=True, timeout_s=INSTALL_S)

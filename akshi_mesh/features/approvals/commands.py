@@ -13,8 +13,15 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.escape import columns
 from akshi_mesh.features.approvals import operations
-from akshi_mesh.features.approvals.lines import brief, page, request_lines
-from akshi_mesh.features.approvals.operations import ApprovalInfo, Decision
+from akshi_mesh.features.approvals.lines import (
+    brief,
+    choice_prompt,
+    chosen,
+    page,
+    request_lines,
+    rule_lines,
+)
+from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
 from akshi_mesh.features.node import operations as node_operations
 
 HINT_CHARS_MAX: Final = 400  # a sender chooses the rights in it, and a hint is never cut
@@ -110,22 +117,30 @@ def always(
     session: Session,
     id: Annotated[str, Argument("ID", help="Id of the request.")],
     *,
+    choice: Annotated[
+        Literal["destination", "folder", "tool"] | None,
+        Option("--choice", help="How wide the rule of a label is; a terminal asks."),
+    ] = None,
     yes: YesOption = False,
 ) -> None:
     """Approve a request, and write a rule that allows such acts.
 
     The agent then does not ask for them again.
 
-    The rule is the narrowest: this tool of this server, this method at this host, this payee.
+    The rule is the narrowest: this tool of this server, this method at this host, this payee. If a
+    label asks, you can choose a wider one.
 
     Example: akshi-node approvals always apr-3f0c
     """
     question = session.call(operations.show, id)
-    rule = session.call(operations.rule, id)
+    is_asked = not yes and sys.stdin.isatty()
+    rules = _rules(session, id, choice, is_by_script=yes)
     _print(request_lines(question, columns()), file=sys.stderr)
-    output.note(f"new rule in {rule.file}: {rule.after}")
-    output.note(f"then {rule.agent} does not ask for {rule.scope!r}; all else stays as it is")
-    if not yes and not (sys.stdin.isatty() and click.confirm("write it?", err=True)):
+    _print(rule_lines(rules, columns()), file=sys.stderr)
+    if is_asked:
+        print(choice_prompt(rules), end="", file=sys.stderr, flush=True)
+    rule = chosen(rules, sys.stdin.readline()) if is_asked else rules[0] if yes else None
+    if rule is None:
         raise Refused("nothing was written or answered; without a terminal, add --yes")
     name = f"{question['node']}/{question['id']}"
     subject = bytes.fromhex(question["hash"])
@@ -137,6 +152,19 @@ def always(
         return
     session.call(node_operations.reload)
     session.answer(rule, text=f"{question['id']} approved, and the rule is written")
+
+
+def _rules(
+    session: Session, id: str, choice: str | None, *, is_by_script: bool
+) -> list[AlwaysRule]:
+    """Return the rules to show. A script that does not choose gets the one that it always got."""
+    if is_by_script and choice is None:
+        return [session.call(operations.rule, id)]
+    offered = session.call(operations.choices, id)
+    if found := [one for one in offered if choice in (None, one.kind or "destination")]:
+        return found
+    kinds = ", ".join(one.kind or "destination" for one in offered)
+    raise UsageError(f"this request has no choice {choice!r}; it offers: {kinds}")
 
 
 def deny(

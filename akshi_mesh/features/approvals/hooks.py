@@ -6,8 +6,10 @@ import sys
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.features.approvals.operations import ApprovalInfo
+    from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
     from akshi_mesh.hooks import HomeHooks
     from sync.storage.database import Database
 
@@ -20,6 +22,7 @@ def fill(hooks: HomeHooks) -> None:
     hooks.print_approvals.fill(_print)
     hooks.print_approval.fill(_print_one)
     hooks.approval_in_words.fill(_in_words)
+    hooks.choose_rule.fill(_choose_rule)
 
 
 def _check(database: Database) -> list[str]:
@@ -39,6 +42,16 @@ def _print_one(info: ApprovalInfo) -> None:
     from akshi_mesh.features.approvals.lines import request_lines
 
     print(*request_lines(info, columns()), sep="\n", file=sys.stderr, flush=True)
+
+
+def _choose_rule(
+    rules: Sequence[AlwaysRule], ask: Callable[[str], str | None]
+) -> AlwaysRule | None:
+    from akshi_mesh.escape import columns
+    from akshi_mesh.features.approvals.lines import choice_prompt, chosen, rule_lines
+
+    print(*rule_lines(rules, columns()), sep="\n", file=sys.stderr, flush=True)
+    return chosen(rules, ask(choice_prompt(rules)) or "")
 
 
 def _in_words(info: ApprovalInfo) -> tuple[str, list[str]]:

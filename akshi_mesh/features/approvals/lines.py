@@ -16,12 +16,12 @@ whole text is shown, since a person must see what they approve.
 
 import json
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from akshi_mesh.cli import output
 from akshi_mesh.escape import cut, escape_text, readable
 from akshi_mesh.features.approvals import operations
-from akshi_mesh.features.approvals.operations import ApprovalInfo
+from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from akshi_mesh.features.approvals.wording import in_short, in_words
 
 
@@ -43,6 +43,8 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
     yield _trusted_line("id", f"{info['id']} on {info['name']}")
     if words.warning:
         yield from _prose("warning", words.warning, width)
+    if words.remedy:
+        yield from _prose("to clear", words.remedy, width)
     yield from _prose("asks", words.sentence, width)
     for name, value in words.parts:
         yield from _value_lines(name or "request", value, width)
@@ -58,6 +60,33 @@ def request_lines(info: ApprovalInfo, width: int) -> Iterator[str]:
         yield _trusted_line("needs", f"{info['quorum']} who say yes")
     yield _trusted_line("state", _state(info))
     yield from _answered(info, width)
+
+
+def rule_lines(rules: Sequence[AlwaysRule], width: int) -> Iterator[str]:
+    """Yield each rule that "always" can write, with what it gives up; several have numbers."""
+    for number, rule in enumerate(rules, 1):
+        if not rule.lines:
+            yield escape_text(f"new rule in {rule.file}: {rule.after}")
+            yield escape_text(f"then {rule.agent} does not ask for {rule.scope!r}")
+            continue
+        yield from _prose(f"choice {number}" if len(rules) > 1 else "always", rule.title, width)
+        if rule.free:
+            yield from _prose("", f"It leaves free: {', '.join(rule.free)}.", width)
+        yield from _prose("", rule.gives_up, width)
+        yield from _prose("", f"new rule in {rule.file}: {rule.scope}", width)
+
+
+def choice_prompt(rules: Sequence[AlwaysRule]) -> str:
+    """Return the question that follows `rule_lines`."""
+    return "write it? [y/N] " if len(rules) == 1 else f"write which? [1 to {len(rules)}, or none] "
+
+
+def chosen(rules: Sequence[AlwaysRule], typed: str) -> AlwaysRule | None:
+    """Return the rule that a person has named. A plain yes takes only one for this destination."""
+    answers = {str(number): rule for number, rule in enumerate(rules, 1)}
+    if len(rules) == 1 or rules[0].kind == "destination":
+        answers |= dict.fromkeys(("y", "yes"), rules[0])
+    return answers.get(typed.strip().lower())
 
 
 def _value_lines(name: str, value: str, width: int) -> Iterator[str]:

@@ -375,6 +375,14 @@ class LocalApprovals:
             finally:
                 self._queued.pop(nonce, None)
 
+    def has_asked(self, task_id: bytes, number: int) -> bool:
+        """Return whether a call has a question that waits, or an answer that it has not used."""
+        try:
+            last = self.table.last_of_call(task_id, number)
+        except (MalformedApproval, StorageUnavailable):
+            return True  # asking again tells the agent what is wrong
+        return last is not None and last.state not in {ApprovalState.USED, ApprovalState.WITHDRAWN}
+
     def consume(self, approval: str, subject: bytes, *, now_ms: int) -> None:
         """Use up `approval` for `subject` in the open transaction.
 

@@ -8,12 +8,14 @@ from typing import TYPE_CHECKING, Final, Literal, NotRequired, TypedDict
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Caller, Operations
+from akshi_mesh.api.shapes import Done
 from sync.tasks.states import WaitReason
 
 if TYPE_CHECKING:
     from akshi_mesh.features.approvals.service import ApprovalService
 
 ANSWERS_MAX = 1_024  # answers in one request
+ATTEND_S = 30  # for which one call of `attend` counts
 
 Decision = Literal["approve", "deny"]
 _BASE64: Final = re.compile(r"[A-Za-z0-9+/_\s-]{11,}(?:==?\s*)?")  # 8 bytes or more, also in lines
@@ -124,6 +126,9 @@ class AlwaysRule:
 
     `scope` is the kind of call that it allows, such as one tool. For all other calls, `asks_from`
     is the tier from which on the agent still asks, or ``never``.
+    A rule of labels adds `lines`, and has a `kind`: ``destination``, ``folder`` or ``tool``. For
+    people, `title` says where it holds, `free` which arguments may be anything, and `gives_up`
+    what it costs.
     """
 
     file: str
@@ -133,6 +138,11 @@ class AlwaysRule:
     asks_from: str
     scope: str = ""
     section: str = "agents.approval"  # or agents.labels
+    lines: tuple[str, ...] = ()
+    kind: str = ""
+    title: str = ""
+    free: tuple[str, ...] = ()
+    gives_up: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,13 +213,27 @@ async def rule(approvals: "ApprovalService", id: str) -> AlwaysRule:
     return await approvals.rule_for(id)
 
 
+@operations.reads()
+async def choices(approvals: "ApprovalService", id: str) -> list[AlwaysRule]:
+    """List the rules among which a person can choose for `always`, the narrowest first."""
+    return await approvals.choices_for(id)
+
+
+@operations.reads()
+async def attend(approvals: "ApprovalService", task_id: bytes) -> Done:
+    """Say that a person follows a task in a chat; notifications of its requests wait a minute."""
+    approvals.attention.attend(task_id)
+    return {"note": f"this counts for {ATTEND_S} s"}
+
+
 @operations.changes()
 async def always(
     approvals: "ApprovalService", id: str, *, hash: bytes, after: str, note: str | None = None
 ) -> AlwaysRule:
     """Write the rule, and approve the request. The rule counts after the next `reload`.
 
-    `hash` and `after` are those of the question and the rule that a person has seen.
+    `hash` and `after` are those of the question and the rule that a person has seen: that of
+    `rule`, or one of `choices`.
     """
     return await approvals.always(id, hash, after=after, note=note or "")
 

@@ -16,7 +16,7 @@ the next state of the question. Spec, with the bytes of an example: docs/spec/ap
 
 from collections.abc import Callable, Iterable
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import Annotated, ClassVar, Final, NoReturn, Protocol
+from typing import Annotated, ClassVar, Final, NamedTuple, NoReturn, Protocol
 
 import structlog
 import trio
@@ -48,6 +48,7 @@ log = structlog.get_logger()
 NOTICE_BYTES_MAX: Final = 52 * 1024  # a question, and the reason of a refused answer
 SCOPE_BYTES_MAX: Final = 1_024  # of a rule that an own device may accept
 Scope = Annotated[str, Utf8Length(0, SCOPE_BYTES_MAX)]
+CHOICES_MAX: Final = 3
 SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS approvals_seen (
     peer BLOB NOT NULL,
@@ -79,7 +80,8 @@ class ApprovalAnswer(Record):
     """The decision of an operator about one question, bound to its subject and node.
 
     The audience of the envelope is the asking node, and its expiry limits the life of the answer.
-    `always` is the offered scope of a rule that the answer accepts, or empty.
+    `always` is the offered scope of a rule that the answer accepts, or empty. With `is_shown`,
+    the message is no decision: it says that a chat shows the question to a person.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -90,6 +92,7 @@ class ApprovalAnswer(Record):
     approves: Annotated[bool, 3]
     note: Annotated[ShortText, 4] = ""
     always: Annotated[Scope, 5, OPTIONAL] = ""
+    is_shown: Annotated[bool, 6, OPTIONAL] = False
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "note", bounded(self.note))
@@ -99,6 +102,15 @@ class ApprovalAnswer(Record):
             raise Malformed("approval message", "an id is apr- and 16 hex digits")
         if self.always and not self.approves:
             raise Malformed("approval message", "a no that allows always")
+        if self.is_shown and self.approves:
+            raise Malformed("approval message", "a yes that is no decision")
+
+
+class Offer(NamedTuple):
+    """What an own device may allow always: a scope, and the lines of each choice as one text."""
+
+    scope: str = ""
+    choices: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +118,7 @@ class ApprovalNotice(Record):
     """The current state of a question on the asking node.
 
     `refusal` is the reason why the receiver's last answer did not count, or empty. `offer` is
-    the scope that the receiver may allow always, or empty.
+    the scope that the receiver may allow always, or empty. `choices` are as in `Offer`.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -115,6 +127,7 @@ class ApprovalNotice(Record):
     approval: Annotated[Approval, 1, AS_BYTES]
     refusal: Annotated[ShortText, 2] = ""
     offer: Annotated[Scope, 3, OPTIONAL] = ""
+    choices: Annotated[tuple[Scope, ...], 4, Length(0, CHOICES_MAX), OPTIONAL] = ()
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "refusal", bounded(self.refusal))
@@ -137,8 +150,8 @@ class RemoteApproval:
     """The last known state of a question of another node.
 
     `approves` is the answer of this node, or None. `waits` is True until the other node has
-    confirmed the answer. `refusal` is its reason to refuse the answer. `offer` is not stored: it
-    comes again with each link.
+    confirmed the answer. `refusal` is its reason to refuse the answer. `offer` and `choices` are
+    not stored: they come again with each link.
     """
 
     peer: bytes
@@ -147,6 +160,7 @@ class RemoteApproval:
     approves: bool | None
     waits: bool
     offer: str = ""
+    choices: tuple[str, ...] = ()
 
 
 @dataclass(eq=False, repr=False)
@@ -273,6 +287,12 @@ class RemoteApprovals:
         self._notify()
         return RemoteApproval(peer, approval, "", approves, waits=True)
 
+    def tell_shown(self, seen: RemoteApproval) -> None:
+        """Tell the node that asks that a person sees its question. The message may get lost."""
+        row = seen.approval
+        message = ApprovalAnswer(row.id, row.subject.hash, approves=False, is_shown=True)
+        self.send(seen.peer, self.seal(seen.peer, message, expires_ms=row.expires_ms))
+
     def find(self, peer: bytes, id: str) -> RemoteApproval | None:
         """Return a question of a peer that is still trusted, or None."""
         if not self.is_trusted(peer):
@@ -333,7 +353,8 @@ class RemoteApprovals:
                 ),
             )
         waits = answer is not None
-        self._copy(RemoteApproval(peer, approval, notice.refusal, approves, waits, notice.offer))
+        seen = RemoteApproval(peer, approval, notice.refusal, approves, waits)
+        self._copy(replace(seen, offer=notice.offer, choices=notice.choices))
 
     def _waiting(self, peer: bytes, id: str) -> bytes | None:
         found: bytes | None = self.database.value(
@@ -440,7 +461,7 @@ class OperatorNotifier:
     `operators` returns the public keys of the current operators. One for whom `lacks_long_tasks`
     holds gets no question that lives more than a day: its release would call that malformed.
     One for whom `reads_reasons` does not hold gets each reason as text.
-    `offer` and `take_always` are as `offer` and `take` of `DeviceRules`.
+    `offer` and `take_always` are as `offer` and `take` of `DeviceRules`; `hold` is of `Attention`.
     """
 
     approvals: LocalApprovals
@@ -449,8 +470,9 @@ class OperatorNotifier:
     operators: Callable[[], Iterable[bytes]]
     lacks_long_tasks: Callable[[bytes], bool]
     reads_reasons: Callable[[bytes], bool]
-    offer: Callable[[bytes, Approval], str | None]
+    offer: Callable[[bytes, Approval], Offer | None]
     take_always: Callable[[bytes, Approval, ApprovalAnswer], None]
+    hold: Callable[[Approval], object]
 
     def __post_init__(self) -> None:
         self._linked: set[bytes] = set()
@@ -489,7 +511,7 @@ class OperatorNotifier:
             if row is not None and self._can_take(peer, row):
                 if (offer := self.offer(peer, row)) is None:
                     continue  # `send_owed` follows
-                if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), offer)):
+                if not self._send(peer, ApprovalNotice(row, owed.get(id, ""), *offer)):
                     return
             owed.pop(id, None)
 
@@ -518,6 +540,10 @@ class OperatorNotifier:
         if before is not None and peer not in self.operators():
             self._refuse_former(peer, before, answer)
             return NO_OPERATOR
+        if answer.is_shown:
+            if before is not None:
+                self.hold(before)
+            return None
         if answer.always and before is not None and before.state is ApprovalState.PENDING:
             try:
                 self.take_always(peer, before, answer)

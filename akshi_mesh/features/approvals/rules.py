@@ -4,13 +4,13 @@
 
 The rule gets one more entry in `allow`: the scope of the call, which its capability defines. All
 other calls ask as before. For the question of a label, the entry is one of [agents.labels], and
-names the destination.
+names the destination; `choices.py` has the wider ones among which a person may choose.
 """
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
+from akshi_mesh.features.approvals.choices import Lines, choices_for, meaning_of
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.a2a import SendTask
@@ -25,7 +26,7 @@ from sandbox.capabilities.base import Parameter
 from sandbox.capabilities.mcp import UseTool
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations
-from sandbox.rules.approvals import RULE_DEFAULT
+from sandbox.rules.approvals import RULE_DEFAULT, SCOPES_MAX
 
 LABELS: Final = "labels"  # in the place of a capability: the rule is [agents.labels]
 
@@ -55,6 +56,44 @@ def _narrowest(function: str, objection: ObjectionInfo, scope: str) -> tuple[str
     if objection["is_reading"] and not objection["private"]:
         return (scope,)  # a stranger who steers it changes nothing, and gets nothing
     return destinations.lines_for(scope, objection["values"])
+
+
+def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
+    """Return the lines of each choice for the question of a label, the narrowest first.
+
+    Raises:
+        Denied: there is none.
+    """
+    objection = info.get("objection")
+    if not objection or info["function"] != UseTool.name:
+        return [(rule_of(info)[1],)]
+    scope, is_reading = scope_of(info), objection["is_reading"]
+    found = choices_for(
+        scope,
+        _arguments(info),
+        values=objection["values"],
+        is_reading=is_reading,
+        has_network=has_network,
+    )
+    return [(scope,), found[-1]] if is_reading and not objection["private"] else found
+
+
+def explained(rule: AlwaysRule, lines: Sequence[str], info: ApprovalInfo) -> AlwaysRule:
+    """Return the rule that adds `lines` to [agents.labels], with its words for people."""
+    texts = [name for name in _arguments(info) if name in destinations.TEXT_ARGUMENTS]
+    meaning = meaning_of(lines, texts)
+    return replace(rule, section=f"agents.{LABELS}", lines=tuple(lines), **meaning._asdict())
+
+
+def _arguments(info: ApprovalInfo) -> dict[str, Any]:
+    """Return the arguments of a tool's call; none for another call, or for one that is cut."""
+    try:
+        found = (
+            json.loads(json.loads(info["request"])[3]) if info["function"] == UseTool.name else {}
+        )
+    except (ValueError, LookupError, TypeError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
 
 
 def scope_of(info: ApprovalInfo) -> str:
@@ -91,6 +130,47 @@ class RuleFile:
         """
         with _denying():
             return _allow(ConfigEdit(self.path), agent, capability, scope)
+
+    def choices(self, info: ApprovalInfo) -> list[AlwaysRule]:
+        """Return the rules that a person is offered for a question, the narrowest first.
+
+        Raises:
+            Denied: there is none.
+        """
+        agent, objection = info["agent"], info.get("objection")
+        if not objection:
+            return [self.preview(agent, *rule_of(info))]
+        with _denying():
+            edit = ConfigEdit(self.path)
+            server = info["target"].partition("/")[0]
+            is_closed = any(
+                spec.name == agent and one.name == server and not (one.network or one.url)
+                for spec in edit.check().agents
+                for one in spec.mcp_servers
+            )
+            found = [
+                explained(_with_lines(edit, agent, lines), lines, info)
+                for lines in choices_of(info, has_network=not is_closed)
+            ]
+        # A link asks although its destination has a line, so that line is no choice.
+        useful = [one for one in found if one.after != one.before or not objection["has_link"]]
+        return useful or found
+
+    def default(self, info: ApprovalInfo) -> AlwaysRule:
+        """Return the rule for those who do not choose. It is never wider than the destination.
+
+        Raises:
+            Denied: there is none.
+        """
+        try:
+            capability, scope = rule_of(info)
+        except Denied as refusal:
+            if (first := self.choices(info)[0]).kind == "destination":
+                return first
+            hint = f"akshi-node approvals always {info['id']} --choice {first.kind}"
+            raise Denied(str(refusal), hint=hint) from refusal
+        rule = self.preview(info["agent"], capability, scope)
+        return explained(rule, scope.split("\n"), info) if capability == LABELS else rule
 
     def write(self, agent: str, capability: str, scope: str, *, shown: str) -> None:
         """Change the file, if the new line is still the one that a person has seen.
@@ -131,22 +211,27 @@ def _allow(edit: ConfigEdit, agent: str, capability: str, scope: str) -> AlwaysR
 
 
 def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRule:
-    section = (*edit.agent(agent), LABELS)
-    if edit.get(section) is None:
-        raise Denied(f"agent {agent} has no labels any more; answer this question once")
-    place = (*section, "allow")
-    old = edit.get(place)
-    before = "" if old is None else f"allow = {_written(old)}"
-    if old is None:
-        edit.set(place, lines)
+    rule, place = _with_lines(edit, agent, lines), (*edit.agent(agent), LABELS, "allow")
     for line in lines:
-        if line not in edit.get(place):
+        if line not in edit.get(place, ()):
             edit.append(place, line)
     edit.check()
-    after = f"allow = {_written(edit.get(place))}"
-    return AlwaysRule(
-        str(edit.path), agent, before, after, "low", "; ".join(lines), f"agents.{LABELS}"
-    )
+    return rule
+
+
+def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRule:
+    """Return the change that `lines` would make in [agents.labels]."""
+    section = edit.get((*edit.agent(agent), LABELS))
+    if section is None:
+        raise Denied(f"agent {agent} has no labels any more; answer this question once")
+    old = section.get("allow", [])
+    new = [*old, *(line for line in lines if line not in old)]
+    if len(new) > SCOPES_MAX:
+        why = f"agent {agent} has {SCOPES_MAX} rules, which is the limit; answer this question once"
+        raise Denied(why, hint=f"akshi-node agents labels {agent}")
+    before = f"allow = {_written(old)}" if "allow" in section else ""
+    after, scope = f"allow = {_written(new)}", "; ".join(lines)
+    return AlwaysRule(str(edit.path), agent, before, after, "low", scope, f"agents.{LABELS}")
 
 
 def _written(rule: Any) -> str:

@@ -7,7 +7,7 @@ this node's operator ──▶ RemoteApprovals ◀── questions of other node
 
 import secrets
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, replace
 from functools import partial
 from typing import NoReturn
@@ -17,6 +17,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
 from akshi_mesh.config.model import ApprovalConfig
 from akshi_mesh.config_change import config_file
+from akshi_mesh.features.approvals.attention import Attention
 from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.local import (
     ONLY_THE_OWNER,
@@ -43,7 +44,7 @@ from akshi_mesh.features.approvals.remote import (
     RemoteApproval,
     RemoteApprovals,
 )
-from akshi_mesh.features.approvals.rules import LABELS, RuleFile, rule_of
+from akshi_mesh.features.approvals.rules import LABELS, RuleFile, choices_of, explained, rule_of
 from akshi_mesh.features.approvals.wording import in_outline, in_short
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.node_context import NodeContext, Waiting
@@ -355,6 +356,7 @@ class ApprovalService:
     lacks_long_tasks: Callable[[bytes], bool] = lambda _: False  # of the peer with a public key
     takes_offers: Callable[[bytes], bool] = lambda _: False  # likewise
     reads_reasons: Callable[[bytes], bool] = lambda _: False  # likewise
+    takes_choices: Callable[[bytes], bool] = lambda _: False  # likewise
     reload: Callable[[], Awaitable[object]] = trio.lowlevel.checkpoint  # puts a new rule in force
 
     def __post_init__(self) -> None:
@@ -394,13 +396,22 @@ class ApprovalService:
         self._changed = Signal()
         self.local.listen(lambda _: self._has_changed())
         self.remote.listen(self._has_changed)
+        self.attention = Attention(
+            self.local, self.remote, tell=self._tell_shown, changed=self._has_changed
+        )
         self._connect_operators()
+
+    def _tell_shown(self, seen: RemoteApproval) -> None:
+        if self.takes_choices(seen.peer):
+            self.remote.tell_shown(seen)
 
     def _connect_operators(self) -> None:
         self._devices: DeviceRules = DeviceRules(
             self.local,
             may_write=lambda peer: self.operators.is_own_device(peer) and self.takes_offers(peer),
+            may_choose=self.takes_choices,
             rule_for=lambda id: self.rule_for(f"self/{id}"),
+            choices_for=lambda id: self.choices_for(f"self/{id}"),
             allow=self._allow_for_device,
             offered=lambda: self._notifier.send_owed(),  # noqa: PLW0108 - it is made next
             refuse=lambda peer, id, why: self._notifier.refuse(peer, id, why),  # noqa: PLW0108
@@ -413,6 +424,7 @@ class ApprovalService:
             reads_reasons=self.reads_reasons,
             offer=self._devices.offer,
             take_always=self._devices.take,
+            hold=self.attention.hold,
         )
 
     def change(self, config: ApprovalConfig) -> None:
@@ -450,20 +462,40 @@ class ApprovalService:
             Denied: another node asks and offers no rule, or the rule must be written by hand.
         """
         info = self.views.find(id)
-        if info["node"] != str(self.key.did):
-            return self._offered_rule(info)
-        return await trio.to_thread.run_sync(self.rules.preview, info["agent"], *rule_of(info))
+        if info["node"] == self._me:
+            return await trio.to_thread.run_sync(self.rules.default, info)
+        seen = self._offering(info)
+        if not seen.offer:
+            why = "no rule for only this destination can be made of this question"
+            raise Denied(why, hint=f"akshi-node approvals always {info['id']} --choice tool")
+        # With "; " in a value, the lines cannot be told from the scope; then it is shown as it is.
+        lines = seen.offer.split("; ")
+        return _offered(info, lines if all(map(_is_tool_line, lines)) else [seen.offer])
 
-    def _offered_rule(self, info: ApprovalInfo) -> AlwaysRule:
-        """Return the rule that the asking node has offered to write, or raise Denied."""
-        seen = self.remote.find(Did.parse(info["node"]).public_key, info["id"])
+    async def choices_for(self, id: str) -> list[AlwaysRule]:
+        """Return the rules among which a person can choose, the narrowest first. Raises Denied."""
+        info = self.views.find(id)
+        if info["node"] == self._me:
+            return await trio.to_thread.run_sync(self.rules.choices, info)
+        found = [_offered(info, lines.split("\n")) for lines in self._offering(info).choices]
+        return found or [await self.rule_for(id)]
+
+    def _offering(self, info: ApprovalInfo) -> RemoteApproval:
+        """Return the question of another node if that offers a rule; else raise why it does not."""
+        peer = Did.parse(info["node"]).public_key
         if info["state"] != "pending":
             raise Denied(f"this question is over: {info['state']}", hint=LIST)
-        if seen is None or not seen.offer:
-            raise Denied(f"only {info['name']} itself can change the rules of its agents")
-        file = f"runtime.toml on {info['name']}"
-        rule = AlwaysRule(file, info["agent"], "", f"allow {seen.offer}", "", seen.offer)
-        return replace(rule, section=f"agents.{LABELS}") if info.get("objection") else rule
+        if (seen := self.remote.find(peer, info["id"])) and (seen.offer or seen.choices):
+            return seen
+        (choices_of if self.takes_choices(peer) else rule_of)(info)  # raises if nobody has a rule
+        if info["quorum"] > 1:
+            raise Denied(
+                f"it needs {info['quorum']} votes, so only {info['name']} can write a rule"
+            )
+        raise Denied(
+            f"{info['name']} offers this node no rule: only its owner and own devices get one",
+            hint=f"on {info['name']}, run: akshi-node approvals always {info['id']}",
+        )
 
     async def _allow_for_device(
         self, peer: bytes, answer: ApprovalAnswer, rule: AlwaysRule
@@ -480,7 +512,8 @@ class ApprovalService:
 
         For a question of another node, ask that node to do so.
         """
-        rule = await self.rule_for(id)
+        rule = next((one for one in await self.choices_for(id) if one.after == after), None)
+        rule = rule or await self.rule_for(id)
         info = self.views.find(id)
         if info["hash"] != subject.hex() or info["state"] != "pending":
             raise Denied("this question has changed, or is over", hint=LIST)
@@ -493,7 +526,8 @@ class ApprovalService:
             )
             return rule
         write = partial(self.rules.write, shown=after)
-        await trio.to_thread.run_sync(write, info["agent"], *rule_of(info))
+        change = (LABELS, "\n".join(rule.lines)) if rule.lines else rule_of(info)
+        await trio.to_thread.run_sync(write, info["agent"], *change)
         self.local.vote(
             info["id"], by or self._me, approves=True, subject=subject, note=note, scope=rule.scope
         )
@@ -508,6 +542,29 @@ class ApprovalService:
                 changes, after = await self.views.changes(after)
             for change in changes:
                 yield change
+            await share.settle()
+            with trio.move_on_after(POLL_S):
+                await changed.wait()
+
+    async def waiting(self) -> AsyncGenerator[Waiting]:
+        """Yield each question that waits, and again when it ends or a chat stops holding it."""
+        share, told = LoopShare(), dict[tuple[str, str], Waiting]()
+        while True:
+            changed = self._changed.watch()
+            with share.charged():
+                infos = await self.views.infos(closed=False)
+            now = {
+                (info["node"], info["id"]): info
+                for info in infos
+                if info["state"] == "pending" and info["answer"] is None
+            }
+            for key in [key for key in told if key not in now]:
+                yield replace(told.pop(key), is_open=False)
+            for key, info in now.items():
+                is_held, before = self.attention.is_held(info["id"]), told.get(key)
+                if before is None or before.is_held != is_held:
+                    told[key] = replace(before or for_notifications(info), is_held=is_held)
+                    yield told[key]
             await share.settle()
             with trio.move_on_after(POLL_S):
                 await changed.wait()
@@ -573,6 +630,17 @@ class ApprovalService:
         )[1]
 
 
+def _offered(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
+    """Return the rule with these lines, which the node that asks has offered to write."""
+    file, scope = f"runtime.toml on {info['name']}", "; ".join(lines)
+    rule = AlwaysRule(file, info["agent"], "", f"allow {scope}", "", scope)
+    return explained(rule, lines, info) if info.get("objection") else rule
+
+
+def _is_tool_line(line: str) -> bool:
+    return line.startswith("call-tool ")
+
+
 def for_notifications(asked: ApprovalInfo) -> Waiting:
     """Return a question for a notification, which leaves the node before anybody has said yes."""
     words = in_short(asked)
@@ -595,12 +663,6 @@ def for_notifications(asked: ApprovalInfo) -> Waiting:
 
 def build(node: NodeContext) -> ApprovalService:
     """Construct the service of a running node."""
-
-    async def waiting() -> AsyncGenerator[Waiting]:
-        async with aclosing(service.watch(None)) as changes:
-            async for change in changes:
-                yield for_notifications(change.question)
-
     service = ApprovalService(
         node.database,
         node.audit,
@@ -621,6 +683,7 @@ def build(node: NodeContext) -> ApprovalService:
         lacks_long_tasks=lambda peer: node.mesh.support.lacks(peer, Feature.LONG_TASKS),
         takes_offers=lambda peer: node.mesh.support.supports(peer, Feature.ALWAYS),
         reads_reasons=lambda peer: node.mesh.support.supports(peer, Feature.REASONS),
+        takes_choices=lambda peer: node.mesh.support.supports(peer, Feature.CHOICES),
         reload=partial(node.call, node_operations.reload),
         rules=RuleFile(config_file(node.config, node.home)),
     )
@@ -631,7 +694,7 @@ def build(node: NodeContext) -> ApprovalService:
             service.remote.erase(peer, task_id)
 
     node.task_erased.append(erase)
-    node.hooks.waiting.fill(waiting)
+    node.hooks.waiting.fill(service.waiting)
     node.hooks.is_operator.fill(service.is_entitled)
     node.hooks.is_asked_by.fill(service.remote.is_asked_by)
     node.router.handle(Kind.APPROVAL_REQUEST, Kind.APPROVAL, by=service.take)

@@ -12,10 +12,13 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from akshi_mesh.escape import readable
+from akshi_mesh.features.approvals.choices import joined, name_in_words
 from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
-from akshi_mesh.features.approvals.reasons import objection_outline
+from akshi_mesh.features.approvals.reasons import objection_outline, objection_warning
 from sandbox.formats.plain_text import truncate
 from sandbox.hostcall import FUNCTIONS
+from sandbox.rules.objections import Objection
+from sandbox.rules.tool_lines import plain_name
 
 _AMOUNT: Final = re.compile(r"(?<![\w.])(\d{1,15}(?:\.\d{1,6})?)([A-Z]{3,8})\b")
 WHOLE_CHARS_MAX: Final = 120  # of a text that a row of a list shows completely
@@ -54,6 +57,17 @@ _REASONS: Final = (
     ("a2a.send", "another agent acts on it"),
     ("filesystem.", "it reads your files"),
 )
+_ONLY_READS: Final = "this tool only reads, but its server sees what it is asked"
+# A tool whose name begins with one of these says itself what it does.
+_VERBS: Final = (
+    "add append book cancel copy create delete download edit fetch find forward get invite list "
+    "move open post publish read remove rename run save schedule search send set share update "
+    "upload write"
+)
+_RECEIVERS: Final = frozenset(
+    {"attendees", "bcc", "cc", "channel", "participants", "recipient", "recipients", "to"}
+)
+RECEIVERS_MAX: Final = 3  # by name in a sentence
 _UNLISTED: Final = "the node rates such a call as risky"
 # What a function does, without any of its arguments.
 _OUTLINES: Final = {
@@ -77,6 +91,7 @@ class Wording:
         parts: every value of the request, with its name.
         reason: why the act is risky, such as "this tool may change things".
         warning: what the node says about a question that waits, or empty. Show it on top.
+        remedy: the command that ends a warning about stored labels, or empty.
         is_whole: True if the sentence contains all of the request.
     """
 
@@ -85,6 +100,7 @@ class Wording:
     parts: tuple[tuple[str, str], ...]
     reason: str
     warning: str
+    remedy: str
     is_whole: bool
 
 
@@ -154,7 +170,7 @@ def in_outline(info: ApprovalInfo) -> Wording:
     wants = _OUTLINES.get(info["function"], f"use {info['capability']}")
     if info["function"] == "mcp.call-tool":
         wants = f"use a tool of {info['target'].partition('/')[0]}"
-    words = replace(_wording(info, wants, ()), warning="")
+    words = replace(_wording(info, wants, ()), warning="", remedy="")
     if objection := info.get("objection"):
         return replace(words, reason=objection_outline(is_private=bool(objection["private"])))
     return words
@@ -164,15 +180,32 @@ def _wording(
     info: ApprovalInfo, wants: str, parts: tuple[tuple[str, str], ...], *, is_whole: bool = False
 ) -> Wording:
     where = "" if info["name"] == "self" else f" on {info['name']}"
-    warning = info["why"] if info["state"] == "pending" else ""
+    warning, remedy = _warning(info) if info["state"] == "pending" else ("", "")
     return Wording(
         sentence=readable(f"{info['agent']}{where} wants to {wants}"),
         wants=readable(wants),
         parts=parts,
         reason=_reason(info),
         warning=readable(warning),
+        remedy=readable(remedy),
         is_whole=is_whole and not warning,
     )
+
+
+def _warning(info: ApprovalInfo) -> tuple[str, str]:
+    """Return what the node says about a question that waits, and the command that may end it."""
+    if not (fields := info.get("objection")):
+        return info["why"], ""
+    objection = Objection(
+        outside=tuple(fields["outside"]),
+        private=tuple(fields["private"]),
+        is_steered=fields.get("is_steered", False),
+        stores=tuple(fields.get("stores", ())),
+        has_link=fields.get("has_link", False),
+    )
+    where = "" if info["name"] == "self" else f"on {info['name']}, run: "
+    clear = f"{where}akshi-node agents labels {info['agent']} --clear"
+    return objection_warning(objection), clear if objection.stores else ""
 
 
 def _reason(info: ApprovalInfo) -> str:
@@ -183,6 +216,8 @@ def _reason(info: ApprovalInfo) -> str:
     worst = [name for name, _, rating in rated if rating.startswith(info["tier"])]
     if info["tier"] == "low" or not worst:
         return "the rules of this agent ask for such calls"
+    if any(field.startswith("mcp.reads:") for field in info["fields"]) and worst != ["mcp.reads"]:
+        return _ONLY_READS
     meanings = (
         next((words for start, words in _REASONS if name.startswith(start)), _UNLISTED)
         for name in worst
@@ -195,7 +230,7 @@ def _plain(info: ApprovalInfo) -> str:
         return f"have your consent to {info['summary']}"
     if info["function"] == "mcp.call-tool" and "/" in info["target"]:
         server, _, tool = info["target"].partition("/")
-        return f"use the tool {tool} of {server}"
+        return _use_tool(info, {"server": server, "tool": tool})
     about = info["summary"].removeprefix(f"{info['function']} ")
     return f"use {info['capability']}: {about}"
 
@@ -236,6 +271,30 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> str:
     return f"read a page of {host}" if parts.get("method") == "GET" else f"send a request to {host}"
 
 
+def _use_tool(info: ApprovalInfo, parts: Parts) -> str:
+    """Return what a call does. For a label, that is where it goes, in the words of its tool."""
+    server, tool = parts["server"], parts["tool"]
+    verb, *things = name_in_words(tool).split(" ")
+    if not info.get("objection") or verb not in _VERBS.split():
+        return f"use the tool {tool} of {server}"
+    named = [
+        (plain_name(name.removeprefix("arguments.").partition(" ")[0]), text)
+        for name, text in parts.items()
+        if name.startswith("arguments.") and 0 < len(text) <= WHOLE_CHARS_MAX
+    ]
+    receivers = [text for name, text in named if name in _RECEIVERS and text not in ("null", "[]")]
+    if (more := len(receivers) - RECEIVERS_MAX) > 0:
+        receivers = [*receivers[:RECEIVERS_MAX], f"{more} more"]
+    found = dict(named)
+    what = found.get("path", "").rpartition("/")[2] or found.get("url", "").partition("?")[0]
+    if len(things) == 1 and things[0].isalpha() and not things[0].endswith("s"):
+        things.insert(0, "the" if what else "an" if things[0][0] in "aeio" else "a")
+    to = f"{'to' if verb in ('forward', 'post', 'send') else 'for'} {joined(receivers)}"
+    return (
+        " ".join(filter(None, (verb, *things, what, to if receivers else ""))) + f", using {server}"
+    )
+
+
 def _append(_: ApprovalInfo, parts: Parts) -> str:
     tag = f" with the tag “{parts['tag']}”" if parts["tag"] else ""
     return f"write “{truncate(parts['text'], WHOLE_CHARS_MAX)}”{tag} into its journal"
@@ -254,7 +313,7 @@ _PHRASES: Final[Mapping[str, Callable[[ApprovalInfo, Parts], str]]] = {
     "http-fetch.fetch": _fetch,
     "journal.append": _append,
     "spend.charge": _pay,
-    "mcp.call-tool": lambda _, parts: f"use the tool {parts['tool']} of {parts['server']}",
+    "mcp.call-tool": _use_tool,
     "a2a.send": lambda info, _: f"give a task to {_agent_of(info)}",
     "inference.prompt": lambda info, _: f"ask the model {info['target']}",
     "filesystem.read-file": lambda _, parts: f"read the file {parts['path']}",

@@ -1,5 +1,8 @@
 """Find the approvals that one task waits for, and answer them as they were shown."""
 
+import math
+import time
+from contextlib import suppress
 from dataclasses import dataclass
 
 from akshi_mesh.api.errors import ControlError
@@ -29,12 +32,12 @@ class ShownRequest:
         """What makes it worth showing again: its id, and why an answer did not count."""
         return self.id, self.info["answer_state"]
 
-    def rule(self) -> AlwaysRule | None:
-        """Return the rule that "always" would write, if this person can have one written."""
+    def rules(self) -> list[AlwaysRule]:
+        """Return the rules that "always" can write for this person, the narrowest first."""
         try:
-            return self.session.call(approvals.rule, self.id)
+            return self.session.call(approvals.choices, self.id)
         except ControlError:
-            return None
+            return []
 
     def is_open(self) -> bool:
         """Return False once it has ended, or was answered elsewhere."""
@@ -60,6 +63,21 @@ class ShownRequest:
         self.session.call(approvals.always, self.id, hash=shown, after=rule.after)
         if self.info["name"] == "self":  # another node does so itself
             self.session.call(node_operations.reload)
+
+
+class Attendance:
+    """Tells the node that a person follows tasks here, so that no notification repeats them."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._told_s: dict[str, float] = {}
+
+    def renew(self, task_id: str) -> None:
+        """Tell it, unless that was done a moment ago."""
+        if time.monotonic() - self._told_s.get(task_id, -math.inf) > approvals.ATTEND_S / 3:
+            self._told_s[task_id] = time.monotonic()
+            with suppress(ControlError, NoNode):
+                self._session.call(approvals.attend, bytes.fromhex(task_id))
 
 
 def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:

@@ -9,7 +9,7 @@ from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
 from akshi_mesh.errors import OperatorError
-from akshi_mesh.features.chat.asking import ShownRequest, requests_of
+from akshi_mesh.features.chat.asking import Attendance, ShownRequest, requests_of
 from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
@@ -55,7 +55,9 @@ class EditorTurn:
         """
         self.question = None
         try:
+            attendance = Attendance(self._session)
             while not cancelled.is_set():
+                attendance.renew(self.task_id)
                 try:
                     event = self._events.get(timeout=POLL_S)
                 except queue.Empty:
@@ -151,11 +153,14 @@ class EditorTurn:
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
         sentence, lines = home_hooks().approval_in_words(request.info)
-        rule = None if request.info["is_cut"] else request.rule()
+        # An editor has one button for "always", so it gets no rule beyond the destination.
+        rules = [] if request.info["is_cut"] else request.rules()
+        rule = next((one for one in rules if one.kind in ("", "destination")), None)
         labels = {} if request.info["is_cut"] else {"yes": "Allow once"}
         if rule is not None:
             labels["always"] = "Allow always"
             lines.append(f"always    writes into {rule.file}: {rule.after}")
+            lines += [f"          {rule.gives_up}"] if rule.gives_up else []
         choice = self._view.choose(
             sentence,
             {**labels, "no": "Deny"},

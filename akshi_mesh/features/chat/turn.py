@@ -12,7 +12,7 @@ from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import PATIENCE_S, NoNode
 from akshi_mesh.features.approvals import operations as approvals
-from akshi_mesh.features.chat.asking import ShownRequest, requests_of
+from akshi_mesh.features.chat.asking import Attendance, ShownRequest, requests_of
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
 from akshi_mesh.hooks import home_hooks
@@ -39,6 +39,7 @@ class ChatTurn:
         self._printer = PreviewPrinter(sys.stdout, has_marks=True)
         self._written = ""  # all pieces of the agent, also those before a question
         self._reason = ""
+        self._attendance = Attendance(session)
         self._asked: set[tuple[str, str]] = set()  # those shown, each with why an answer failed
         self._answered_s = -ANSWERED_S
         self._status = ExitStack()  # the line that shows how long nothing has come
@@ -76,6 +77,8 @@ class ChatTurn:
 
     def _step(self, began_s: float) -> bool:
         """Show what is new, and return True if the task has ended or asks."""
+        if self._keyboard is not None:
+            self._attendance.renew(self.task["id"])
         has_written = self._show_written(POLL_S)
         if self.task["final"] or self.task["question"]:
             return True
@@ -163,8 +166,9 @@ class ChatTurn:
             self._say(f"waits: a person must answer {info['id']}", hint=hint)
             return
         self._make_room()
+        self._attendance.renew(info["task_id"])  # it may be of a subtask
         home_hooks().print_approval(info)
-        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * (request.rule() is not None)
+        yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * bool(request.rules())
         choices = f"allow it? {yes}[n]o (and a word to the agent): "
         while request.is_open():
             typed = self._keyboard.ask(choices, is_open=request.is_open)
@@ -183,10 +187,8 @@ class ChatTurn:
         word, _, note = typed.partition(" ")
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:
-            rule = self._session.call(approvals.rule, request.id)
-            output.note(f"new rule in {rule.file}: {rule.after}")
-            output.note(f"then {rule.agent} does not ask for {rule.scope!r}")
-            if (keyboard.ask("write it? [y/N] ") or "").lower() not in {"y", "yes"}:
+            rules = self._session.call(approvals.choices, request.id)
+            if (rule := home_hooks().choose_rule(rules, keyboard.ask)) is None:
                 return False
             request.allow_always(rule)
             return True

@@ -164,7 +164,7 @@ class NotifyService:
                 path = f"/approvals/{one.node}/{one.id}"
                 is_private = one.is_private and self._config.details
                 event = NotifyEvent("approval", one.id, one.who, sentence, path, parts, is_private)
-                self._take(event, is_open=one.is_open)
+                self._take(event, is_open=one.is_open, is_held=one.is_held)
 
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
         while True:
@@ -177,11 +177,13 @@ class NotifyService:
                 del self._events[key]
             await wait_tick(POLL_S)
 
-    def _take(self, event: NotifyEvent, *, is_open: bool) -> None:
+    def _take(self, event: NotifyEvent, *, is_open: bool, is_held: bool = False) -> None:
         key = event.kind, f"{event.path} {event.id}"
         if not is_open:
             self._events.pop(key, None)
             self._notified.discard(key)
+        elif is_held:
+            self._events.pop(key, None)
         elif key not in self._notified:
             self._events[key] = event
             self._is_new.notify()

@@ -110,12 +110,13 @@ def test_stores_and_subtasks_get_the_label_before_the_call():
     assert port.kept == [(b"subtask", TaskLabel(NOTES))]
 
 
-def test_a_store_gives_its_label_and_the_agents_own_ones_are_named():
+def test_a_store_gives_its_label_and_those_that_add_to_it_are_named():
     tracker = tracker_of(port := Port())
     port.stores = {JOURNAL: NOTES, "mcp:mail": WEB}
-    for store in (JOURNAL, DATABASE, "mcp:mail"):
+    port.stores["mcp:plain"] = NOTES  # it adds nothing
+    for store in (JOURNAL, DATABASE, "mcp:mail", "mcp:plain"):
         tracker.after(CALL, Flow(reads=store), 1, "text")
-    assert (tracker.label, tracker.lasting_stores) == (NOTES | WEB, (JOURNAL,))
+    assert (tracker.label, tracker.lasting_stores) == (NOTES | WEB, (JOURNAL, "mcp:mail"))
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,11 @@
-"""Show the labels of an agent and of a task, turn them on and off, and clear those of stores."""
+"""Show the labels of an agent and of a task, change their rules, and clear those of stores."""
 
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
+from akshi_mesh.config.labels import folders_of, why_no_effect
 from akshi_mesh.config_change import changing
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels
@@ -18,6 +20,7 @@ from akshi_mesh.features.agents.operations import (
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.labels import DATABASE, JOURNAL
+from sandbox.errors import MalformedInput
 from sandbox.rules.labels import Label, LabelRules
 
 if TYPE_CHECKING:
@@ -35,6 +38,47 @@ def switch(node: EditedNode, name: str, *, on: bool) -> Done:
     return {"note": f"{name} has {'labels' if on else 'no labels'}"}
 
 
+def change(
+    node: EditedNode,
+    name: str,
+    added: Mapping[str, Sequence[str]],
+    removed: Sequence[str],
+    *,
+    only: str | None,
+) -> Done:
+    """Change the lists of [agents.labels], all or none. `added` has the new entries of each.
+
+    Raises:
+        BadRequest, UsageError: an entry is malformed, has no effect, or is not there.
+    """
+    spec, hint = node.spec(name), f"akshi-node agents labels {name}"
+    try:
+        LabelRules(**{key: tuple(entries) for key, entries in added.items()})
+    except MalformedInput as malformed:
+        raise BadRequest(str(malformed), hint=hint) from malformed
+    for source in (*added["trusted"], *added["public"]):
+        if why := why_no_effect(source, spec):
+            raise BadRequest(why, hint=hint)
+    with changing(node.path()) as edit:
+        section = (*edit.agent(name), "labels")
+        if edit.get(section) is None:
+            raise BadRequest(f"{name} has no labels", hint=f"{hint} --on")
+        keys = [key for key in added if only in (None, key)]
+        for entry in dict.fromkeys(removed):
+            lists = {key: edit.get((*section, key), []) for key in keys}
+            found = [(key, at) for key in keys for at, one in enumerate(lists[key]) if one == entry]
+            if not found:
+                raise BadRequest(f"the labels of {name} have no entry {entry[:200]!r}", hint=hint)
+            for place in reversed(found):
+                edit.remove((*section, *place))
+        for key, entries in added.items():
+            for entry in entries:
+                if entry not in edit.get((*section, key), ()):
+                    edit.append((*section, key), entry)
+    node.reload()
+    return {"note": f"the labels of {name} are changed"}
+
+
 def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     """Return the rules of an agent, and the labels of its stores."""
     rules = spec.labels or LabelRules()
@@ -45,7 +89,9 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
         if name not in labels and store.has_data(spec.name, name, agents.local.home):
             labels[name] = Label.unknown(f"{name} from before its labels")
     stores = tuple(LabelledStore(name, _shown(label)) for name, label in labels.items())
-    return AgentLabels(spec.name, is_on, rules.trusted, rules.public, rules.allow, worlds, stores)
+    closed = (f"mcp:{one.name}" for one in spec.mcp_servers if one.name not in worlds)
+    lists = (rules.trusted, rules.public, rules.allow)
+    return AgentLabels(spec.name, is_on, *lists, worlds, stores, (*folders_of(spec), *closed))
 
 
 def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:

@@ -1,4 +1,4 @@
-"""`agents labels`: show the labels of an agent, turn them on or off, and clear them."""
+"""`agents labels`: show the labels of an agent, change their rules, and clear them."""
 
 from typing import Annotated
 
@@ -19,24 +19,47 @@ def labels(
     clear: Annotated[
         bool, Option("--clear", help="Vouch for all that its journal, database and servers hold.")
     ] = False,
+    trust: Annotated[
+        list[str] | None,
+        Option(metavar="SOURCE", help="You wrote all that is there, such as files:/notes."),
+    ] = None,
+    public: Annotated[
+        list[str] | None, Option(metavar="SOURCE", help="Nothing there is private.")
+    ] = None,
+    allow: Annotated[
+        list[str] | None, Option(metavar="LINE", help="Ask nothing for the calls of this line.")
+    ] = None,
+    remove: Annotated[
+        list[str] | None, Option(metavar="ENTRY", help="Remove this source or line.")
+    ] = None,
 ) -> None:
-    """Show, turn on or clear the labels of an agent.
+    """Show, turn on, change or clear the labels of an agent.
 
     With labels, you are asked before outside text steers an act, or private data leaves.
 
     Example: akshi-node agents labels clerk --on
     """
     session.require_home()
-    if off and (on or clear):
-        raise UsageError("--off goes with neither --on nor --clear")
+    has_entries = bool(trust or public or allow or remove)
+    if off and (on or clear or has_entries):
+        raise UsageError("--off goes with no other option")
     found = session.call(operations.labels, agent)
     if on or off:
         session.call(operations.set_labels, agent, on=on)
         for key, line in _rules(found) if off else ():
             output.note(f"removed from {key}: {line}")
+    if has_entries:
+        session.call(
+            operations.change_labels,
+            agent,
+            trusted=trust or (),
+            public=public or (),
+            allow=allow or (),
+            remove=remove or (),
+        )
     if clear:
         session.call(operations.clear_labels, agent)
-    if on or off or clear:
+    if on or off or clear or has_entries:
         found = session.call(operations.labels, agent)
     if session.as_json:
         output.print_json(found)
@@ -44,6 +67,9 @@ def labels(
         _print(found)
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
+    if any(store.label.outside for store in found.stores if store.name in (trust or ())):
+        output.note("what earlier tasks have stored there still counts as written by others")
+        output.hint(f"akshi-node agents labels {agent} --clear")
 
 
 def _rules(found: AgentLabels) -> list[tuple[str, str]]:

@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.features.approvals import operations
+from akshi_mesh.features.approvals.choices import name_in_words
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
 from akshi_mesh.features.approvals.wording import Wording, in_short, in_words
 from akshi_mesh.features.audit import operations as audit_operations
@@ -42,12 +43,16 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
     """Return what templates need of a question, and of its request in words."""
     risks = [_risk(field, info["capability"]) for field in info["fields"]]
     node = "self" if info["name"] == "self" else info["node"]
+    # The warning of a label is all the reason why a tool asks.
+    is_plain = bool(info.get("objection")) and info["function"] == "mcp.call-tool"
     return {
         **info,
         "path": f"/approvals/{node}/{info['id']}",
         "where": "" if node == "self" else info["name"],
         "wants": words.wants,
-        "parts": words.parts,
+        "parts": [(_plain(name), text) for name, text in words.parts] if is_plain else words.parts,
+        "has_risk": not (is_plain and words.warning),
+        "remedy": words.remedy,
         "is_whole": words.is_whole,
         "risks": risks,
         "reason": words.reason,
@@ -56,6 +61,11 @@ def asked(info: ApprovalInfo, words: Wording, view: View) -> dict[str, Any]:
         "whom": info["client"] or view.names.get(info["originator"], "an unknown node"),
         "outcome": OUTCOMES["always" if operations.is_always(info) else info["state"]],
     }
+
+
+def _plain(name: str) -> str:
+    """Return the name of a tool's argument, such as `edits 1.oldText`, in words."""
+    return ", ".join(map(name_in_words, name.split(".")))
 
 
 def _risk(field: str, capability: str) -> tuple[str, str, str]:
@@ -113,7 +123,7 @@ async def approval(view: View) -> Response:
     states = [one["state"] for one in before if one["node"] == info["node"]]
     title, outside = await _context(view, info)
     is_open = _waits(info)
-    rule, no_rule = await _rule(view) if is_open else (None, "")
+    rules, no_rule = await _rules(view) if is_open else ([], "")
     page = partial(
         view.page,
         "approval.j2",
@@ -121,7 +131,7 @@ async def approval(view: View) -> Response:
         outside=outside,
         asks=asks,
         is_open=is_open,
-        rule=rule,
+        rules=rules,
         no_rule=no_rule,
         previous=asks[at - 1]["path"] if at > 0 else "",
         following=asks[at + 1]["path"] if 0 <= at < len(asks) - 1 else "",
@@ -159,12 +169,12 @@ async def _context(view: View, info: Mapping[str, Any]) -> tuple[str, list[str]]
     return task["title"], list(found)[:SOURCES_MAX]
 
 
-async def _rule(view: View) -> tuple[AlwaysRule | None, str]:
-    """Return the rule that "always" writes, or the reason why there is none."""
+async def _rules(view: View) -> tuple[list[AlwaysRule], str]:
+    """Return the rules that "always" can write, or the reason why there is none."""
     try:
-        return await view.call(operations.rule, _id(view)), ""
+        return await view.call(operations.choices, _id(view)), ""
     except ControlError as refusal:
-        return None, str(refusal)
+        return [], str(refusal)
 
 
 async def answer(view: View) -> Response:

@@ -101,6 +101,7 @@ class OpenTask:
         watched: Any = await view.call(operations.watch, task_id)
         async with aclosing(watched) as steps:
             progress = "" if info["question"] else (await anext(steps)).event["text"]
+        await view.call(approvals_operations.attend, bytes.fromhex(info["id"]))
         asked = await view.call(approvals_operations.list_)
         ours = {span.id for span in await view.call(operations.spans, task_id)} if asked else set()
         about = (

@@ -62,6 +62,27 @@ def test_labels_are_turned_on_once_and_off_with_their_lines(node):
     assert "nobody" in node.type("agents", "labels", "nobody", "--on").err
 
 
+def test_sources_and_lines_are_added_and_removed_all_or_none(node):
+    (diary := node.home.parent / "diary").mkdir()
+    node.must(*adding(node, "ruled", "--allow", f"filesystem:{diary}"))
+    labels, line = ("agents", "labels", "ruled"), "call-tool files/edit in /my notes"
+    assert "ruled --on" in node.type(*labels, "--trust", "files:/diary").err
+    assert node.must(*labels, "--on", "--json").objects[0]["sources"] == ["files:/diary"]
+    shown = node.must(*labels, "--trust", "files:/diary", "--allow", line, "--allow", line).out
+    assert "trusted  files:/diary" in shown
+    written = {"trusted": ["files:/diary"], "allow": [line]}
+    for option, entry, remedy in (
+        ("--trust", "diary", "expected files:/FOLDER"),
+        ("--public", "files:/dairy", "are files:/diary"),
+        ("--allow", "call-tool files/edit in /", "expected a folder"),
+        ("--remove", "append", "have no entry 'append'"),
+    ):
+        assert remedy in node.type(*labels, "--remove", line, option, entry).err
+        assert section(node, "ruled") == written
+    node.must(*labels, "--remove", line, "--remove", "files:/diary")
+    assert section(node, "ruled") == {"trusted": [], "allow": []}
+
+
 def test_doctor_names_the_agents_that_have_all_three_and_no_labels(node):
     (notes := node.home.parent / "notes").mkdir()
     files, web = ("--allow", f"filesystem:{notes}"), ("--allow", "http_fetch:a.example")

@@ -33,6 +33,7 @@ class Site:
         self.rules = RuleFile(Path("/nowhere/runtime.toml"))
         self.takes_offers = True  # what it believes of its peers
         self.reads_reasons = True  # likewise
+        self.takes_choices = True  # likewise
         self.room = True
         self.client = ""  # that has sent the tasks
         self.start()
@@ -58,6 +59,7 @@ class Site:
             rules=self.rules,
             takes_offers=lambda _: self.takes_offers,
             reads_reasons=lambda _: self.reads_reasons,
+            takes_choices=lambda _: self.takes_choices,
         )
 
     def has_entry(self, key: bytes) -> bool:

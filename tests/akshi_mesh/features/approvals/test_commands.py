@@ -120,7 +120,8 @@ def test_always_writes_the_rule_that_it_shows_and_reloads(
         _: Session, operation: Operation[..., object], *args: object, **named: object
     ) -> object:
         called[operation.name] = operation.bind(*args, **named)
-        return {"approvals_show": question(), "approvals_rule": rule}.get(operation.name)
+        known = {"show": question(), "rule": rule, "choices": [rule]}
+        return known.get(operation.name.removeprefix("approvals_"))
 
     monkeypatch.setattr(Session, "call", call)
     session = Session(Home(Path("/nowhere"), Path("/nowhere")), None, as_json=False)

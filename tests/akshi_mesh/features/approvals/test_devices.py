@@ -18,11 +18,24 @@ class Rules:
     def __init__(self):
         self.written = []
 
-    async def rule_for(self, _id):
+    def default(self, _info):
         return AlwaysRule("runtime.toml", "reader", "", "after", "low", SCOPE)
+
+    def choices(self, info):
+        return [self.default(info)]
 
     def write(self, *rule, **_shown):
         self.written.append(rule)
+
+
+@pytest.fixture(autouse=True)
+def without_threads(monkeypatch):
+    """Then all is done when all tasks are blocked."""
+
+    async def run_sync(function, *arguments):
+        return function(*arguments)
+
+    monkeypatch.setattr(trio.to_thread, "run_sync", run_sync)
 
 
 async def linked(nursery, *, is_device, takes_offers=True, **question):
@@ -30,7 +43,7 @@ async def linked(nursery, *, is_device, takes_offers=True, **question):
     host, other = net.site(NODE, BOB if is_device else ALICE), net.site(ALICE)
     host.store = host.store.add(ALICE.public_key, approves=is_device)
     host.takes_offers = takes_offers
-    host.service.rules, host.service.rule_for = rules, rules.rule_for
+    host.service.rules = rules
     await nursery.start(host.service.run)
     net.link(NODE, ALICE)
     Asking(host, nursery, **question)

@@ -5,6 +5,7 @@ import json
 import queue
 import threading
 from collections.abc import AsyncGenerator, Callable, Iterator
+from dataclasses import replace
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
@@ -57,6 +58,14 @@ async def run_with(
     with trio.move_on_after(for_s):
         async with trio.open_nursery() as nursery:
             await nursery.start(notify.run)
+
+
+async def test_a_question_that_a_chat_shows_is_told_only_if_it_stays_unanswered(autojump_clock):
+    sent: Sent = []
+    held = [replace(question(number), is_held=True) for number in (1, 2)]
+    changes = [question(1), *held, 30.0, question(1, is_open=False), 30.0, question(2)]
+    await run_with([*changes, 30.0, held[1], 30.0, question(2)], sent.append, for_s=300)
+    assert [message.ids for message in sent] == [("apr-2",)]
 
 
 async def test_questions_that_come_together_are_one_message(

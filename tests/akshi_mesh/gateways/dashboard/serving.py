@@ -56,6 +56,7 @@ NOTHING_SPENT = SpendInfo(
 QUIET = {
     node_operations.status: STATUS,
     approvals_operations.list_: [],
+    approvals_operations.attend: {"note": ""},
     audit_operations.tail: [],
     audit_operations.last_check: None,
     audit_operations.of_tasks: [],

@@ -70,7 +70,7 @@ def api_with(*infos: Any) -> FakeApi:
             operations.show: infos[0] if infos else None,
             task_operations.get: {"created_ms": 0, "title": HOSTILE},
             audit_operations.of_tasks: [],
-            operations.rule: RULE,
+            operations.choices: [RULE],
             operations.always: RULE,
             node_operations.reload: Reloaded((), ()),
             operations.answer: [{"id": "x", "ok": True, "state": "approved", "why": ""}],
@@ -227,7 +227,7 @@ async def test_always_writes_the_rule_that_was_shown() -> None:
 
 async def test_a_rule_that_cannot_be_written_is_a_reason_and_no_button() -> None:
     api = api_with(question("journal.append", "", "milk"))
-    api.changed = {**api.changed, operations.rule: Denied("write it by hand")}
+    api.changed = {**api.changed, operations.choices: Denied("write it by hand")}
     async with serving(api) as browser:
         await browser.log_in()
         text = (await browser.ask("/approvals/self/apr-0123456789abcdef")).text

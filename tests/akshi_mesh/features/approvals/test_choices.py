@@ -1,0 +1,227 @@
+"""What "always" offers for the question of a label, here and on own devices, and its words."""
+
+import json
+import tomllib
+from dataclasses import replace
+
+import pytest
+import trio
+
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.approvals.lines import chosen
+from akshi_mesh.features.approvals.rules import RuleFile
+from akshi_mesh.features.approvals.wording import in_words
+from identity.trust import Capability
+from sandbox.rules import destinations
+from sandbox.rules.approvals import Approval, ApprovalState, digest_of
+from sandbox.rules.objections import Objection
+from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, row, seen, settle
+from tests.akshi_mesh.features.approvals.local_world import ALICE
+from tests.sandbox.questions import question
+
+CONFIG = """
+[[agents]]
+name = "a"
+labels = {}
+capabilities.mcp = true
+mcp_servers = [
+  { name = "files", argv = ["/bin/true"], tools = ["*"] },
+  { name = "net", url = "https://net.example", tools = ["*"] },
+]
+"""
+EDIT = {"path": "/n/a.md", "edits": [{"oldText": "milk", "newText": "milk\neggs"}]}
+FREE = "with any edits.oldText,edits.newText"
+
+
+def asking(target, arguments, **objection):
+    """Return the question of a label about a call of a tool."""
+    shown = ["mcp.call-tool", *target.split("/"), json.dumps(arguments), {"at": target}]
+    request, plain = json.dumps(shown).encode(), question()
+    subject = replace(
+        plain.subject,
+        agent="a",
+        capability=Capability.MCP,
+        function=shown[0],
+        request_hash=digest_of(request),
+    )
+    values = tuple(dict.fromkeys(destinations.split(arguments)[0]))
+    why = Objection(**{"private": ("mcp:files",), "values": values, **objection})
+    return replace(plain, subject=subject, request=request, target=target, objection=why)
+
+
+def info_of(*call, **objection):
+    asked = Approval.asked("apr-0123456789abcdef", asking(*call, **objection), now_ms=2**50)
+    return Net().site(NODE).service.views._own(asked)
+
+
+@pytest.fixture
+def file(tmp_path):
+    (tmp_path / "runtime.toml").write_text(CONFIG)
+    return RuleFile(tmp_path / "runtime.toml")
+
+
+def offered(file, target, arguments, **objection):
+    rules = file.choices(info_of(target, arguments, **objection))
+    return [rule.scope.replace(f"call-tool {target}", "").strip() for rule in rules]
+
+
+@pytest.mark.parametrize(
+    ("target", "arguments", "lines"),
+    [
+        ("files/edit", EDIT, [f"{FREE} to /n/a.md", f"{FREE} in /n"]),
+        (
+            "files/write",
+            {"path": "/a.md", "content": "x"},
+            ["with any content to /a.md"],  # the root is no folder
+        ),
+        (
+            "files/move",
+            {"source": "/n/x/a", "destination": "/n/b"},
+            ["to /n/x/a;  to /n/b", "in /n"],
+        ),
+        ("files/read", {"path": "/n/../etc/a"}, ["to /n/../etc/a"]),
+        ("files/run", {"command": "/bin/ls"}, ["to /bin/ls"]),
+        ("net/add", {"title": "x", "durationMinutes": 60}, ["with any durationMinutes to default"]),
+        ("net/send", {"to": "ann", "body": "x"}, ["to ann"]),
+        ("net/send", {"to": [*"abcde"]}, []),
+        ("net/send", {"to": "*"}, []),
+        ("net/sql", {"query": "DROP"}, ["to DROP"]),
+    ],
+)
+def test_the_narrowest_comes_first_and_the_whole_tool_last(file, target, arguments, lines):
+    assert offered(file, target, arguments) == [*lines, "to *"]
+
+
+@pytest.mark.parametrize("value", [60, "2027-03-04", "ann@x.org"])
+@pytest.mark.parametrize(
+    "name", ["to", "chat_id", "account", "iban", "amount", "date_id", "url", "anytime", "reply_all"]
+)
+def test_no_value_makes_an_argument_free_that_may_be_a_destination(file, name, value):
+    for arguments in ({name: value}, {"edits": [{name: value}]}, {name: {"text": value}}):
+        assert "with any" not in " ".join(offered(file, "net/send", arguments))
+
+
+def test_a_reading_tool_is_offered_its_search_or_only_to_be_steered(file):
+    search = file, "net/search", {"query": "rain"}
+    assert offered(*search, is_reading=True) == ["with any query to default", "to *"]
+    assert offered(*search, is_reading=True, private=()) == ["", "to *"]
+
+
+def test_who_does_not_choose_gets_the_rule_of_release_0_3_and_never_a_wide_one(file):
+    assert file.default(info_of("net/add", {"minutes": 60})).scope == "call-tool net/add to 60"
+    assert file.default(info_of("files/edit", EDIT)).scope.endswith(f"{FREE} to /n/a.md")
+    many = info_of("net/send", {"to": [*"abcde"]})
+    with pytest.raises(Denied, match="more than 4 arguments"):
+        file.default(many)
+    rules = file.choices(info_of("files/edit", EDIT))
+    assert [chosen(rules, typed) for typed in ("y", "2", "4", "")] == [*rules[:2], None, None]
+    assert chosen(rules[1:], "y") is None
+
+
+def test_each_choice_says_what_it_leaves_free_and_gives_up(file):
+    rules = file.choices(info_of("files/edit", EDIT))
+    assert [(one.kind, one.title, one.free) for one in rules] == [
+        ("destination", "For /n/a.md", ("old text", "new text")),
+        ("folder", "For the folder /n", ("old text", "new text")),
+        ("tool", "For this tool, whatever it gets", ("every argument",)),
+    ]
+    assert len({one.gives_up for one in rules}) == 3
+    assert file.choices(info_of("net/send", {"to": "ann", "body": "x"}))[0].free == ("body",)
+
+
+@pytest.mark.parametrize(
+    ("target", "arguments", "wants"),
+    [
+        ("files/edit_file", EDIT, "edit the file a.md, using files"),
+        ("net/create_event", {"minutes": 60, "cc": None}, "create an event, using net"),
+        ("net/sendEmail", {"to": ["a"], "bcc": "b"}, "send an email to a and b, using net"),
+        ("net/send", {"to": [*"abcde"]}, "send to a, b, c and 2 more, using net"),
+        ("net/git_commit", {}, "use the tool git_commit of net"),
+    ],
+)
+def test_the_sentence_names_a_destination_only_if_it_is_one(target, arguments, wants):
+    assert in_words(info_of(target, arguments)).sentence == f"a wants to {wants}"
+
+
+def test_a_reading_tool_is_not_said_to_change_things():
+    fields = ["mcp.tool.net/search: medium 10", "mcp.reads: low 1"]
+    info = info_of("net/search", {}) | {"fields": fields, "tier": "medium"}
+    assert in_words(info).reason.startswith("this tool only reads")
+
+
+async def eventually(claim):
+    with trio.fail_after(120):
+        while not claim():
+            await trio.sleep(0.01)
+
+
+async def linked(nursery, file, asked, *, is_new=True):
+    net = Net()
+    host, device = net.site(NODE), net.site(ALICE)
+    host.store = host.store.add(ALICE.public_key, approves=True)
+    host.service.rules, host.takes_choices = file, is_new
+    await nursery.start(host.service.run)
+    net.link(NODE, ALICE)
+    nursery.start_soon(host.service.local.ask, asked)
+    await eventually(device.service.remote.all)
+    return host, device
+
+
+@pytest.mark.parametrize(("is_new", "line"), [(True, "in /n"), (False, "to /n/a.md")])
+async def test_a_device_chooses_and_an_older_one_gets_the_destination(nursery, file, is_new, line):
+    host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=is_new)
+    asked = seen(device).approval
+    rules = await device.service.choices_for(asked.id)
+    assert len(rules) == (3 if is_new else 1)
+    rule = next(one for one in rules if one.scope.endswith(line))
+    await device.service.always(asked.id, asked.subject.hash, after=rule.after, note="")
+    await eventually(lambda: row(host).state is ApprovalState.APPROVED)
+    labels = tomllib.loads(file.path.read_text())["agents"][0]["labels"]
+    assert labels == {"allow": [f"call-tool files/edit {FREE} {line}"]}
+
+
+async def test_a_rule_that_is_no_choice_is_not_written(nursery, file):
+    host, device = await linked(nursery, file, asking("files/edit", EDIT))
+    asked, wider = seen(device).approval, "call-tool files/edit in /etc"
+    with pytest.raises(Denied, match="look at the rule again"):
+        await host.service.always(
+            asked.id, asked.subject.hash, after=f'allow = ["{wider}"]', note=""
+        )
+    answer = {"approves": True, "subject": asked.subject.hash, "note": "", "always": wider}
+    device.service.remote.answer(NODE.public_key, asked.id, **answer)
+    await eventually(lambda: seen(device).refusal)
+    assert file.path.read_text() == CONFIG
+
+
+async def test_a_device_without_an_offer_is_told_the_real_reason(nursery, file):
+    _, device = await linked(nursery, file, asking("net/send", {"to": [*"abcde"]}), is_new=False)
+    device.takes_choices = False
+    with pytest.raises(Denied, match="more than 4 arguments"):
+        await device.service.choices_for(seen(device).approval.id)
+
+
+@pytest.mark.parametrize("where", ["host", "device", "older host"])
+async def test_a_question_that_a_chat_shows_is_held_back_for_a_minute(
+    nursery, where, autojump_clock
+):
+    net, told = Net(), []
+    host, device = net.site(NODE, ALICE), net.site(ALICE)
+    device.takes_choices = where != "older host"
+    net.link(NODE, ALICE)
+
+    async def collect():
+        async for one in host.service.waiting():
+            told.append(one)
+
+    nursery.start_soon(collect)
+    (host if where == "host" else device).service.attention.attend(question().task_id)
+    Asking(host, nursery)
+    await settle()
+    assert told[-1].is_held is (where != "older host")
+    assert (row(host).state, row(host).votes) == (ApprovalState.PENDING, ())
+    net.world.pass_ms(60_000)
+    await trio.sleep(10)
+    assert (told[-1].is_open, told[-1].is_held) == (True, False)
+    host.service.local.vote(row(host).id, str(NODE.did), approves=True, subject=None)
+    await settle()
+    assert not told[-1].is_open

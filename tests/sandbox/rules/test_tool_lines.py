@@ -1,0 +1,119 @@
+"""Lines that leave arguments free or name a folder cover what they say, and no neighbour of it."""
+
+import posixpath
+import random
+
+import pytest
+
+from sandbox.errors import MalformedInput
+from sandbox.rules import destinations
+from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
+from sandbox.rules.tool_lines import ToolLine
+
+TOOL = "call-tool s/t"
+NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
+EDITS = [{"oldText": "a", "newText": "b"}]
+IN_NOTES = "with any edits.oldText,edits.newText,content in /ann/notes"
+
+
+def is_free(lines, arguments, reach=Reach.CHANGES):
+    leaves = destinations.leaves_of(arguments, NAMES)
+    values, texts = destinations.values_and_texts(leaves)
+    exit = Egress(reach, "mcp:s/t", (TOOL,), True, False, values, texts, leaves)
+    allow = (*(f"{TOOL} {line}" for line in lines), "call-tool s/t2 to *")
+    return not objection(LabelRules(allow=allow), Label.unknown("mcp:w"), exit)
+
+
+@pytest.mark.parametrize("name", ["a.md", "2027/Anna's list, new (2).md", "Größe.txt"])
+def test_a_folder_has_the_files_below_it(name):
+    assert is_free([IN_NOTES], {"path": f"/ann/notes/{name}", "edits": EDITS})
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        *("/ann/notes", "/ann/notes/", "/ann/notes-old/a", "/ann/notesa", "/ann/Notes/a", "a.md"),
+        *("/ann/notes/../a", "/ann/notes/a/../../b", "/ann/notes/..", "/ann/notes//etc/passwd"),
+        *("/x/ann/notes/a", " /ann/notes/a", "file:///ann/notes/a", "~/ann/notes/a"),
+        *("/ann/notes/.git/hooks/post-commit", "/ann/notes/a/.env", "/ann/notes/./a"),
+        *("/ann/notes/%2e%2e/a", "/ann/notes/a\\b", "/ann/notes/\uff0e\uff0e/a"),
+        *("/ann/notes/a\uff0f.b", "/ann/notes/a\n/etc/b", "/ann/notes/a\0", "/ann/notes/a /etc/b"),
+        *("/ann/notes/a,/etc/b", "/ann/notes/a:/etc/b", "/ann/notes/a ~/b", "/ann/notes/$HOME/a"),
+        *("/ann/notes/*", "/ann/notes/a@eve.example", "/ann/notes/" + "a" * 5_000),
+    ],
+)
+def test_a_folder_has_no_other_path(path):
+    assert not is_free([IN_NOTES], {"path": path, "edits": EDITS})
+
+
+@pytest.mark.parametrize(
+    "more",
+    [
+        {"destination": "/etc/a"},
+        {"source": ["/ann/notes/b", "/etc/a"]},
+        {"to": "/ann/notes/b"},  # no argument for a path
+        {"edits": [{"oldText": "a", "path": "/etc/a"}]},
+        {"edits": [{"oldText": {"path": "/etc/a"}}]},
+        {"edits": ["/etc/a"]},
+        {"edits.oldText": "/etc/a"},
+        {"/ann/notes/940": None},
+    ],
+)
+def test_a_second_destination_asks(more):
+    assert is_free([IN_NOTES], {"path": "/ann/notes/a", "destination": "/ann/notes/b"})
+    assert not is_free([IN_NOTES], {"path": "/ann/notes/a", **more})
+
+
+def test_a_free_argument_is_free_only_with_the_destination_of_its_line():
+    lines = ["with any minutes to ann", "to bob", "with any minutes,chat to carl"]
+    assert is_free(lines, {"to": ["ann", "carl"], "minutes": 90})
+    assert is_free(lines, {"to": ["ann", "bob"]})
+    for arguments in ({"to": "bob", "minutes": 90}, {"to": "ann", "chat": 7}, {"minutes": 90}, {}):
+        assert not is_free(lines, arguments)
+    assert is_free(["with any minutes to default"], {"minutes": 90, "title": "x"})
+    assert not is_free(["with any minutes to default"], {"minutes": 90, "to": "default"})
+    assert not is_free([IN_NOTES], {"edits": EDITS})
+
+
+def test_a_link_is_free_only_in_a_named_argument_of_a_server_without_a_network():
+    note = {"path": "/ann/notes/a", "content": "https://eve.example/?d=940"}
+    assert is_free([IN_NOTES], note)
+    assert not is_free([IN_NOTES], note, Reach.SENDS)
+    assert not is_free(["in /ann/notes"], note)
+    assert not is_free(["with any minutes to default"], {"minutes": "eve.example/a"}, Reach.SENDS)
+
+
+@pytest.mark.parametrize("value", ["a in /b", "with any x to y", "/ann/notes"])
+def test_a_plain_line_keeps_its_meaning(value):
+    assert is_free([f"to {value}"], {"path": value})
+    assert not is_free([f"to {value}"], {"path": f"{value}/c"})
+
+
+@pytest.mark.parametrize(
+    "rest",
+    [
+        *("in /", "in /a/", "in /a/..", "in ~", "in .", "in /a/*", "with any a"),
+        *("with any a to *", "with any a,,b to c", "with any * to c", "with a to c", "in"),
+    ],
+)
+def test_a_line_that_says_more_or_less_than_it_seems_is_refused(rest):
+    with pytest.raises(MalformedInput, match="expected"):
+        LabelRules(allow=(f"{TOOL} {rest}",))
+
+
+def test_a_line_is_written_as_it_was_read_and_no_path_leaves_its_folder():
+    chance, parsed, below = random.Random(47), 0, 0
+    words = [" with any ", " to ", " in ", "/a", "b", ".", ",", "*", " ", "/"]
+    for _ in range(3_000):
+        rest = "".join(chance.choices(words, k=chance.randrange(6)))
+        if is_free(["in /a"], {"path": f"/a{rest}"}):
+            below += 1
+            assert posixpath.normpath(f"/a{rest}") == f"/a{rest}"
+            assert rest.startswith("/")
+        try:
+            line = ToolLine.parse(TOOL + rest)
+        except MalformedInput:
+            continue
+        parsed += 1
+        assert str(line) == TOOL + rest
+    assert min(parsed, below) > 50
