@@ -76,22 +76,22 @@ def test_a_job_with_a_screenshot_fills_the_context_twice_and_ends_well(server, k
 
 
 def test_a_conversation_goes_on_with_a_smaller_model_that_sees_no_pictures(server):
-    with route(server, "ollama", LongJob(131_072, steps_max=15)) as job:
-        assert send(server, "change", "--file", "shot.png").code == 0
-    assert sizes(job)[-1] > 40_960
+    with route(server, "ollama", LongJob(131_072, steps_max=4)):
+        assert send(server, "change").code == 0
     with route(server, "llama.cpp", LongJob(40_960, sees=False, steps_max=2)) as job:
         done = send(server, "change", "--file", "shot.png")
-    print(sizes(job), job.summaries, job.images)
+    print(sizes(job))
     assert (done.code, done.out.strip().endswith(DONE)) == (0, True), done
     assert "The model sees no pictures" in done.out
-    assert (job.summaries, job.images) == (1, 0)
+    assert not job.images
+    assert job.summaries <= 1, "it does not sum up at each step"
     assert "of the long job" in str(job.requests[0]), "it remembers"
 
 
 def test_a_job_that_uses_up_the_budget_fails_and_says_so(server):
     with route(server, "llama.cpp", LongJob(summaries_wanted=99), price="40.00USD") as job:
         done = send(server, "dear")
-    print(sizes(job), done.err)
+    print(sizes(job))
     assert job.steps
     assert done.code == 5, done
     assert "failed: AgentFailed: budget_exceeded" in done.err

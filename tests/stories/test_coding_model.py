@@ -10,6 +10,7 @@ from tests.sandbox.runtimes.native_world import needs_jail
 pytestmark = [pytest.mark.slow, needs_jail]
 
 TEMPLATE = "$model $context_tokens $answer_tokens $prompt_tokens $images $modalities $HOME"
+TEMPLATE += " $coarse_context_tokens"
 ASK = """import json, sys, urllib.request
 for size in sys.argv[1:]:
     body = {"model": "default", "messages": [{"role": "user", "content": "x" * int(size)}]}
@@ -49,12 +50,12 @@ def test_its_settings_follow_the_route_within_a_conversation(server, tmp_path):
     with serving("llama.cpp", LongJob()) as url:
         use(server, "llama.cpp", url)
         told = send(server, "sh cat ~/settings", "--file", str(shot)).out
-        assert told == 'I run it.\n\ndefault 32768 8192 24576 true ["text", "image"] $HOME\n'
+        assert told == 'I run it.\n\ndefault 32768 8192 24576 true ["text", "image"] $HOME 32768\n'
         assert '"began": "new"' in send(server, "recall").out, "the agent goes on"
     with serving("ollama", LongJob(sees=False)) as url:
-        use(server, "ollama", url, "--num-ctx", "16000", "--max-tokens", "1000")
+        use(server, "ollama", url, "--num-ctx", "40000", "--max-tokens", "1000")
         told = send(server, "sh cat ~/settings", "--file", str(shot)).out
-        assert 'default 16000 1000 15000 false ["text"]' in told
+        assert 'default 40000 1000 39000 false ["text"] $HOME 32768' in told
         assert told.startswith("The model sees no pictures")
         assert '"began": "resume"' in send(server, "recall").out, "it has started again"
 

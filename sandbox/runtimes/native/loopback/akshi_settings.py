@@ -20,6 +20,7 @@ from akshi_agent import HOST, RefusedByNode
 from akshi_parts import Json
 
 SUFFIX = ".akshi-template"
+_SMALL = 32_768  # tokens of a context; qwen.toml says why one just above it is rounded down
 
 
 class ModelSettings:
@@ -45,11 +46,13 @@ class ModelSettings:
         name = os.environ.get("OPENAI_MODEL") or "default"
         model = _model(name)
         self.takes_images = "image" in model["input_modalities"]
+        context = model["context_window"]
         values = {
             "model": name,
-            "context_tokens": model["context_window"],
+            "context_tokens": context,
+            "coarse_context_tokens": _SMALL if _SMALL < context < 2 * _SMALL else context,
             "answer_tokens": model["max_output_tokens"],
-            "prompt_tokens": model["context_window"] - model["max_output_tokens"],
+            "prompt_tokens": context - model["max_output_tokens"],
             "images": json.dumps(self.takes_images),
             "modalities": json.dumps(model["input_modalities"]),
         }

@@ -129,6 +129,7 @@ def test_a_recipe_pins_its_packages_and_names_the_model(name, tmp_path, monkeypa
     (template,) = (tmp_path / "home").glob(f".*/**/*{recipes.TEMPLATE_SUFFIX}")
     values = {"model": "large", "context_tokens": 32_768, "answer_tokens": 8_192}
     values |= {"prompt_tokens": 24_576, "images": "true", "modalities": '["text", "image"]'}
+    values |= {"coarse_context_tokens": 32_768}
     read = json.loads if template.stem.endswith(".json") else tomllib.loads
     settings = str(read(Template(template.read_text()).substitute(values)))
     assert all(one in settings for one in ("large", recipes.MODELS_URL, "32768", "image"))
