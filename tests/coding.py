@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib import import_module
 from pathlib import Path
 
 AGENT = Path(__file__).parent / "agents" / "acp_agent.py"
@@ -17,6 +18,13 @@ BROKEN = "def add(a, b):\n    return a - b\n"
 ALONE = {"GIT_CONFIG_GLOBAL": os.devnull, "GIT_CONFIG_NOSYSTEM": "1"}
 ALONE |= {f"GIT_{who}_NAME": "Ann" for who in ("AUTHOR", "COMMITTER")}
 ALONE |= {f"GIT_{who}_EMAIL": "ann@example.org" for who in ("AUTHOR", "COMMITTER")}
+
+
+def in_jail(name: str):
+    """Return a module of the client of ACP, which imports the others by their bare names."""
+    for one in ("akshi_git", "akshi_snapshot", name):
+        sys.modules[one] = import_module(f"sandbox.runtimes.native.loopback.{one}")
+    return sys.modules[name]
 
 
 def git(folder: Path, *argv: str, stdin: bytes = b"") -> str:

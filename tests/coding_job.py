@@ -184,7 +184,7 @@ def _do_the_job(recipe, index):
                 line = line.replace(written, str(other))
             printed.append((laptop if invitation else server).type(line, invitation))
             invitation = invitation or "".join(re.findall(r"(?m)^akshi:\S+", printed[-1]))
-        added, answer = printed[2], printed[-2]
+        added, answer = printed[2], printed[-3]
         assert "way out" in added
         assert "coder ready" in added, added
         for said in ("return a - b", "INSTALLED", "passed", "1 file changed", "/akshi/home"):

@@ -1,8 +1,10 @@
 """Send files with a task, and read its answer, for the commands that talk with agents."""
 
 import json
+import os
 import re
 from collections.abc import Mapping, Sequence
+from itertools import count
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +55,16 @@ def data_of(task: Mapping[str, Any]) -> str:
     return "\n".join(json.dumps(one, ensure_ascii=False) for one in data)
 
 
+def require_folder(folder: Path | None) -> None:
+    """Raise UsageError if files cannot be saved in `folder`, which need not exist yet."""
+    if folder is None:
+        return
+    there = next(one for one in (folder, *folder.absolute().parents) if os.path.lexists(one))
+    if not (there.is_dir() and os.access(there, os.W_OK | os.X_OK)):
+        why = "cannot be written" if there.is_dir() else "is no directory"
+        raise UsageError(f"--save {folder}: {there} {why}; nothing was sent")
+
+
 def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -> None:
     """Write the files and data of an answer into `folder`, or say how to."""
     from akshi_mesh.client import parts_of
@@ -64,6 +76,8 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
             what = "files" if has_files else "data"
             output.hint(f"the answer has {what}: akshi-node task get {task['id'][:8]} --save DIR")
         return
+    if not parts and task["state"] == TaskState.COMPLETED:
+        output.note("the answer has no file to save")
     names, failures = set[str](), list[OperatorError]()
     for number, part in enumerate(parts, start=1):
         name = part.get("filename", "")  # the agent chooses it
@@ -81,14 +95,27 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
 
 
 def _save(path: Path, data: bytes, task: Mapping[str, Any]) -> None:
+    """Write `data` to `path`; if that is another file, beside it with a number in its name."""
+    wanted, numbers = path, count(2)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open("xb") as file:
-            file.write(data)
+        while os.path.lexists(path) and not _has(path, data):
+            stem, dot, suffixes = wanted.name.partition(".")
+            path = wanted.with_name(f"{stem}-{next(numbers)}{dot}{suffixes}")
+        if not os.path.lexists(path):
+            with path.open("xb") as file:
+                file.write(data)
     except OSError as failure:
         hint = f"akshi-node task get {task['id'][:8]} --save DIR"
         raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
-    output.note(f"saved {path}")
+    output.note(f"saved {path}" + (f", since {wanted.name} exists" if path != wanted else ""))
+    if path != wanted and wanted.name == "changes.patch":
+        output.note("it has the earlier changes again; `task checkout` brings only what is new")
+
+
+def _has(path: Path, data: bytes) -> bool:
+    is_alike = path.is_file() and path.stat().st_size == len(data) and os.access(path, os.R_OK)
+    return is_alike and path.read_bytes() == data
 
 
 def ends_without_answer(turns: Sequence[Mapping[str, Any]]) -> list[str]:

@@ -7,6 +7,7 @@ such a task. The mark is its first stored call, and an attempt that finds it fai
 """
 
 import hashlib
+import json
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
@@ -25,6 +26,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptFailed, OpenWorkspace, Outcome
 from sandbox.rules.permissions import Use, refusal
+from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.last_prompt import KEPT
 
 PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
@@ -154,6 +156,7 @@ def _refusal(context: TaskContext) -> AttemptFailed | None:
             remedy = party.hint and f"; {party.hint} --cap {use}"
             why = f"{party.who} may not read the repository of {agent.name}{remedy}"
             return AttemptFailed(FaultCode.NOT_ALLOWED.value, why)
-    if agent.spend is not None and context.agent_context.host_context.spend_halted:
+    is_halted = agent.spend is not None and context.agent_context.host_context.spend_halted
+    if is_halted and not is_fetch(json.loads(context.task.message_json)):
         return AttemptFailed(FaultCode.NOT_ALLOWED.value, _HALTED)
     return None

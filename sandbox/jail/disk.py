@@ -28,7 +28,7 @@ _PAUSE_S_MIN: Final = 0.02  # between two polls; also how long one poll may coun
 _RECOUNT_S: Final = 10.0  # others may free as much as the program writes
 _RECOUNT_PAUSES: Final = 50  # times the duration of a count, so that idle programs cost little
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_REMEDY: Final = "raise its limit, or remove the workspace"
+_REMEDY: Final = "raise its limit, or remove the workspace; task checkout still gets its work"
 
 
 class Uncountable(Exception):
@@ -51,13 +51,13 @@ class Tally:
         self.bytes += state.st_blocks * _BLOCK_BYTES
 
 
-def files_in(place: int) -> Iterator[os.stat_result]:
+def files_in(place: int, names: Iterable[str] = WORK_DIRECTORIES) -> Iterator[os.stat_result]:
     """Yield the state of all that an agent can change in the directory `place`; follow no link.
 
     Raises:
         Uncountable: a directory is too deep, or cannot be read.
     """
-    for name in WORK_DIRECTORIES:
+    for name in names:
         yield from _files_below(place, name, 0)
 
 
@@ -143,7 +143,8 @@ class DiskWatch:
         self._began, self._tally = time.monotonic(), Tally()
         self._grown_bytes = self._grown_files = 0
         removed = (one for one in open_files if not one.st_nlink and one.st_dev == self._device)
-        self._counting = chain(files_in(self._place), removed)
+        names = ["tmp"] if self._policy.is_read_only else WORK_DIRECTORIES
+        self._counting = chain(files_in(self._place, names), removed)
 
     def _count(self, *, until: float) -> str:
         if self._counting is None:
@@ -159,7 +160,8 @@ class DiskWatch:
                 if time.monotonic() > until:
                     return ""
         except Uncountable as failure:
-            return f"its workspace cannot be measured: {failure}; remove the workspace"
+            remedy = "remove the workspace; task checkout still gets its work"
+            return f"its workspace cannot be measured: {failure}; {remedy}"
         self._counting, self._ended = None, time.monotonic()
         return ""
 

@@ -206,7 +206,9 @@ def _make_root(
     for number, (path, text) in enumerate(own_files(policy).items()):
         _place(of, path, text, kept_as=f"{_STAGE}/.file{number}")
     if policy.workspace:
-        workroot.add_directories(of, _STAGE, policy.workspace, "project", "home")
+        workroot.add_directories(
+            of, _STAGE, policy.workspace, "project", "home", is_read_only=policy.is_read_only
+        )
         with _step("proc"):
             workroot.add_proc(of, _STAGE)
         with _step("devpts"):

@@ -53,6 +53,7 @@ class JailPolicy(NamedTuple):
         workspace: a directory with `WORK_DIRECTORIES`, whose files an agent may change and
             execute. Then it has the wider jail, with /proc, terminals, sessions, unix sockets and
             inotify, and memory that it only reserves does not count.
+        is_read_only: the program can change only `tmp` of the workspace, and only that counts.
         disk_bytes: of the workspace.
         files_max: of the workspace.
         reserve_bytes: the program ends when the disk of its workspace has less free space.
@@ -86,6 +87,7 @@ class JailPolicy(NamedTuple):
     reserve_bytes: int = 1 << 30
     sees_routes: bool = False
     has_group: bool = False
+    is_read_only: bool = False
 
     def to_json(self) -> bytes:
         return json.dumps(self._asdict()).encode()

@@ -38,9 +38,11 @@ _LINKS: Final = {
 _TERMINALS: Final = b"newinstance,ptmxmode=0666,max=64"
 
 
-def add_directories(of: Table, stage: str, workspace: str, *names: str) -> None:
+def add_directories(
+    of: Table, stage: str, workspace: str, *names: str, is_read_only: bool = False
+) -> None:
     """Mount these directories of `workspace`, for changing and executing their files."""
-    packed = struct.pack("=4Q", _NOSUID | _NODEV, 0, 0, 0)
+    packed = struct.pack("=4Q", _NOSUID | _NODEV | (_RDONLY if is_read_only else 0), 0, 0, 0)
     for name in names:
         where = stage + WORK_DIRECTORIES[name]
         os.makedirs(where, exist_ok=True)

@@ -34,6 +34,7 @@ capabilities.http_fetch = true
 endpoints.allowed = ["private http://127.0.0.1:{port}"]
 labels = {{}}
 """
+FETCH = {"akshi.git": {"fetch": {"have": []}}}
 RIGHTS = ("--cap", "filesystem:shop", "--cap", "inference", "--spend", "5.00USD/day")
 
 
@@ -135,6 +136,37 @@ def test_the_work_comes_back_as_a_patch_that_git_applies(both):
     git(both.at / "mine", "am", stdin=second)
     assert (both.at / "mine" / "notes").read_text() == "b\n"
     assert (both.at / "mine" / "noise").stat().st_size == 400_000
+
+
+def test_each_turn_arrives_on_a_branch_and_the_owners_commit_goes_back(both, monkeypatch):
+    git(both.at, "clone", "-q", "--no-local", "shop", "laptops")
+    monkeypatch.chdir(mine := both.at / "laptops")
+    git(mine, "config", "core.hooksPath", ".husky")
+    talk, named = Talk(both.laptop, "turns"), ("server/coder", "--conversation", "turns")
+    assert "no conversation 'turns'" in both.laptop.type("task", "checkout", *named).err
+    hooks = "mkdir .husky; for h in reference-transaction post-checkout post-merge; do"
+    talk.sh(f"{hooks} echo 'touch {mine}/ran' > .husky/$h; done; chmod +x .husky/*")
+    quiet, asked = ("-c", "core.hooksPath=/dev/null"), len(both.sizes)
+    for turn in "123":
+        message = f"[SHOP-{turn}] Repair\n\n---\ndiff --git a/a b/a"
+        talk.sh(
+            f"sed -i '2s/return.*/return {turn}/' calc.py; git add -A; git commit -m '{message}'"
+        )
+        commit = talk.sh("git rev-parse HEAD").split()[0]
+        talk.ask("die" if turn == "2" else "stop refusal")
+        done = both.laptop.must("task", "checkout", *named)
+        assert f"{commit[:12]} [SHOP-{turn}] Repair" in done.out
+        assert "read it first: '.husky/post-merge'" in done.err
+        assert git(mine, "rev-parse", "coder/turns") == commit
+        assert git(mine, "status", "--short") == ""
+        git(mine, *quiet, "switch", "-q", "coder/turns")
+        (mine / "calc.py").write_text(f"# by Ann, {turn}\n    return 0\n")
+        git(mine, *quiet, "commit", "-qam", f"Comment {turn}")
+        git(mine, *quiet, "switch", "-q", "main")
+        assert f"Comment {turn}" in both.laptop.must("task", "push", *named).out
+    assert "The user has pushed commits" in talk.recall()["told"][-1][0]
+    assert "task checkout" not in str(talk.recall()["told"])
+    assert (len(both.sizes), (mine / "ran").exists()) == (asked, False)
 
 
 def test_files_questions_and_ends_of_a_turn_arrive(both):
@@ -239,11 +271,29 @@ def test_a_prompt_never_runs_twice_and_the_next_message_goes_on(both):
     assert talk.recall()["began"] == "load"
 
 
-def test_a_full_workspace_ends_its_task_and_no_other_conversation(both):
-    talk = Talk(both.laptop, "full", "server/loader")
-    for command in ("head -c 12M /dev/urandom > ~/large; sleep 600", "true"):
-        assert "its workspace has more than 8 MiB" in talk.ask(f"sh {command}")["why"]
-    assert Talk(both.laptop, "crash", "server/loader").sh("echo fine") == "fine"
+def test_a_full_workspace_ends_only_its_task_and_still_gives_its_work(both, monkeypatch):
+    git(both.at, "clone", "-q", "--no-local", "shop", "servers")
+    monkeypatch.chdir(mine := both.at / "servers")
+    trap = (
+        "git config filter.x.clean 'touch ~/ran ran; cat'; echo '* filter=x' > .git/info/attributes"
+    )
+    for name, fill, why in (
+        ("full", "head -c 12M /dev/urandom > ~/large", "has more than 8 MiB"),
+        ("deep", f"mkdir -p {'d/' * 210}; head -c 12M /dev/zero > {'d/' * 210}f", "than 200 deep"),
+    ):
+        talk, named = (
+            Talk(both.server, name, "self/loader"),
+            ("self/loader", "--conversation", name),
+        )
+        talk.ask(f"sh {trap}; head -c 99k /dev/urandom > work; {fill}; sleep 600")
+        assert "1 new commit" in both.server.must("task", "checkout", *named).out
+        assert git(mine, "cat-file", "-s", f"loader/{name}:work") == str(99 << 10)
+        assert not list(place_of(both.server, name).glob("*/ran")), "it can change nothing"
+        assert why in talk.ask("sh true")["why"]
+        both.server.must("workspace", "remove", name)
+        assert "has no workspace" in both.server.type("task", "checkout", *named).err
+    both.server.must("task", "push", *named, "--branch", "loader/deep")
+    assert (place_of(both.server, "deep") / "project/work").stat().st_size == 99 << 10
 
 
 def test_spend_kill_ends_a_working_agent_at_once(both):
@@ -256,6 +306,7 @@ def test_spend_kill_ends_a_working_agent_at_once(both):
         assert "payments are stopped" in talk.wait(task)["why"]
         assert not is_running("sleep 9877")
         assert "payments are stopped" in talk.ask("sh true")["why"]
+        assert "The work is at" in talk.ask("work", metadata=FETCH)["text"]
     finally:
         both.server.must("spend", "resume")
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import click
 
-from akshi_mesh.cli import output
+from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.conversations import Device, node_names, require_name
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
@@ -57,6 +57,7 @@ def chat(
 
     if resume and conversation is not None:
         raise UsageError("give either --continue or --conversation")
+    answers.require_folder(save)
     if device is not None:
         from akshi_mesh.features.task import operations as tasks
 

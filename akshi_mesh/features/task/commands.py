@@ -77,6 +77,7 @@ AtLeastOnce = Annotated[
     ),
 ]
 Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the answer in DIR.")]
+Conversation = Annotated[str, Option(metavar="NAME", help="Name of the conversation.")]
 
 
 def register(app: click.Group) -> None:
@@ -87,6 +88,8 @@ def register(app: click.Group) -> None:
     command(app, "watch")(watch)
     command(app, "conversations")(conversations)
     command(app, "turns")(turns)
+    command(app, "checkout")(checkout)
+    command(app, "push")(push)
     command(app, "forget")(forget)
     operation_command(app, operations.cancel, _print_cancelled)
     command(app, "resume")(resume)
@@ -128,6 +131,7 @@ def send(
         raise UsageError(f"--expires {expires}: at most 30d")
     if "/" not in target:
         raise _incomplete(session, target)
+    answers.require_folder(save)
     more: dict[str, Any] = {} if metadata is None else {"metadata": _json("--metadata", metadata)}
     if conversation is not None and expires is None:
         more["is_lasting"] = True
@@ -168,6 +172,7 @@ def reply(
     Example: akshi-node task reply 9b1c02de Paris
     """
     span_s(timeout)
+    answers.require_folder(save)
     parts = [*_message(session, text, file or ()), *map(_data_part, data or ())]
     earlier = session.call(operations.wait, task_id, wait_s=0.0, shown=0).get("piece", "")
     task = session.call(operations.reply, task_id, parts=parts)
@@ -222,6 +227,59 @@ def turns(
         output.print_quoted(turn["text"])
         if end:
             output.note(end)
+
+
+def checkout(
+    session: Session,
+    target: Target,
+    *,
+    conversation: Conversation,
+    device: Device = None,
+    branch: Annotated[
+        str | None, Option(metavar="NAME", help="The branch; by default AGENT/CONVERSATION.")
+    ] = None,
+    timeout: Timeout = "5m",
+) -> None:
+    """Fetch the work of a coding agent into a branch of this repository.
+
+    It changes no file, runs no hook, and never drops a commit of yours.
+
+    Example: akshi-node task checkout server/coder --conversation fix
+    """
+    from akshi_mesh.features.task import branch as branches
+
+    if "/" not in target:
+        raise _incomplete(session, target)
+    remote = branches.Remote(session, target, conversation, timeout, device)
+    branches.checkout(session, remote, branch)
+
+
+def push(
+    session: Session,
+    target: Target,
+    *,
+    conversation: Conversation,
+    device: Device = None,
+    branch: Annotated[
+        str | None,
+        Option(
+            metavar="NAME",
+            help="By default the conversation's if it has new commits, else the current one.",
+        ),
+    ] = None,
+    force: Annotated[bool, Option("--force", help="Replace work that your branch lacks.")] = False,
+    timeout: Timeout = "5m",
+) -> None:
+    """Send your new commits into a conversation with a coding agent.
+
+    Example: akshi-node task push server/coder --conversation fix
+    """
+    from akshi_mesh.features.task import branch as branches
+
+    if "/" not in target:
+        raise _incomplete(session, target)
+    remote = branches.Remote(session, target, conversation, timeout, device)
+    branches.push(session, remote, branch, is_forced=force)
 
 
 def forget(

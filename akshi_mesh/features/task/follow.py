@@ -85,6 +85,11 @@ def follow(
             task = _ask_person(session, task, save)
 
 
+def wait_ended(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
+    """Return a task once it has ended or asks, or after `wait_s`; say what it waits for."""
+    return _wait(session, task, wait_s=wait_s, outlasts=False)
+
+
 def _is_patient(save: Path | None) -> bool:
     """Return True if the command waits for files, and its user has not typed a time limit."""
     context = click.get_current_context(silent=True)
@@ -128,7 +133,12 @@ def _ask_person(session: Session, task: TaskInfo, save: Path | None) -> TaskInfo
 
 
 def _wait(
-    session: Session, task: TaskInfo, *, wait_s: float, preview: _Preview | None = None
+    session: Session,
+    task: TaskInfo,
+    *,
+    wait_s: float,
+    preview: _Preview | None = None,
+    outlasts: bool = True,
 ) -> TaskInfo:
     """Wait until the task ends or asks, and say once what it waits for.
 
@@ -165,8 +175,9 @@ def _wait(
     except KeyboardInterrupt:
         if preview is not None:
             preview.printer.end_line()
-        output.note(f"task {task['id'][:8]} goes on")
-        output.hint(f"to cancel it: akshi-node task cancel {task['id'][:8]}")
+        if outlasts:
+            output.note(f"task {task['id'][:8]} goes on")
+            output.hint(f"to cancel it: akshi-node task cancel {task['id'][:8]}")
         raise
     return task
 

@@ -14,13 +14,15 @@ from typing import Final
 import trio
 
 from sandbox.errors import FaultCode, PortRefused
+from sandbox.runtimes.native.loopback.akshi_git import BASE
 
-BASE: Final = "refs/akshi/base"  # the patch begins here; see `akshi_patch.py`
 # What tool chains leave behind is in no patch, even if the repository does not ignore it.
 _EXCLUDED: Final = "__pycache__/\n.pytest_cache/\n.venv/\nnode_modules/\n"
 # In place of the user's settings. The owner has named the repository, whichever user it belongs to.
 # The log of references would have its path.
 _SETTINGS: Final = "[safe]\ndirectory = *\n[core]\nlogAllRefUpdates = false\n"
+# This git command succeeds in a repository that was cloned with --filter.
+_IS_PARTIAL: Final = ("config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$")
 
 
 async def clone(repository: str, target: Path) -> None:
@@ -42,7 +44,14 @@ async def clone(repository: str, target: Path) -> None:
 
     # Not local: with hard links, the agent could change the owner's objects, and read all of them.
     options = ("--quiet", "--no-local", "--single-branch", "--template=")
-    await git("clone", *options, "--", repository, str(target))
+    try:
+        await git("clone", *options, "--", repository, str(target))
+    except PortRefused:
+        if await _why_failed(("-C", repository, *_IS_PARTIAL), settings):
+            raise
+        # A partial clone lacks old files, and has those of its last commit.
+        why = "it is a partial clone that lacks files of its last commit; make it a whole clone"
+        await git("clone", *options, "--depth=1", "--", repository, str(target), why=why)
     await git("-C", str(target), "update-ref", BASE, "HEAD", why="it has no commit yet")
     await git("-C", str(target), "remote", "remove", "origin")
     (target / ".git/info").mkdir(exist_ok=True)

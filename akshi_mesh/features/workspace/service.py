@@ -1,5 +1,6 @@
 """Make a workspace for each conversation, and remove it when it expires or its owner says so."""
 
+import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
@@ -27,6 +28,7 @@ from sandbox.agent_spec import KEEP_DAYS, AgentSpec
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.ticks import wait_tick
 from sandbox.runtimes.native import wider
+from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sync.clock import DAY_MS
 
 if TYPE_CHECKING:
@@ -144,6 +146,9 @@ class WorkspaceService:
         self._busy.add(directory)
         try:
             is_new = not directory.exists()
+            if is_new and is_fetch(json.loads(task.message_json)):
+                why = "this conversation has no workspace: it has expired, or was removed"
+                raise PortRefused(FaultCode.INVALID, why)
             if is_new:
                 await self.end_program(directory)  # somebody may have deleted its files by hand
                 await self._make_room(spec.name)

@@ -26,7 +26,8 @@ _CERTIFICATE: Final = f"{_OURS}/node.pem"
 _MODULE: Final = Path(_loopback.__file__).with_name("akshi_agent.py")
 # The client of ACP and its modules; the first one is the program.
 _ACP_CLIENT: Final = [
-    _MODULE.with_name(f"akshi_{name}.py") for name in ("acp", "parts", "patch", "settings", "steps")
+    _MODULE.with_name(f"akshi_{name}.py")
+    for name in ("acp", "parts", "patch", "settings", "steps", "git", "snapshot", "branch")
 ]
 _SYSTEM_PYTHON: Final = "/usr/bin/python3"
 # With these, every common client finds the node under every name, and trusts its certificates.
@@ -90,10 +91,12 @@ class NativeImage:
         memory_bytes: int,
         hidden: tuple[str, ...],
         directory: Path | None = None,
+        is_read_only: bool = False,
     ) -> JailPolicy:
         """Return the jail of one run; `loopback` is as in `JailPolicy`. This may block.
 
-        `directory` belongs to the conversation, for a program that speaks ACP.
+        `directory` belongs to the conversation, for a program that speaks ACP. If `is_read_only`,
+        the program can change only its `tmp`.
         """
         folder = str(self.folder.path)
         own = str(Path(self.argv[0]).parent)
@@ -125,6 +128,7 @@ class NativeImage:
             program = wider.widen(
                 program, directory, readable=self.readable, disk_bytes=self.disk_bytes
             )
+            program = wider.read_only(program) if is_read_only else program
         program = program._replace(env=tuple(dict((*program.env, *self.environment)).items()))
         if self.tier == 2:
             return program

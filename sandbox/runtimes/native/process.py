@@ -13,7 +13,8 @@ ones of the same originator, and takes further ones with the same rights while t
 standard output is a part of the log. It is ended after `IDLE_S` without a task, since it can
 compute in that time.
 
-With a workspace, the process has the tasks of one conversation, and no network between them.
+With a workspace, the process has the tasks of one conversation, and no network between them. One
+that starts for `task checkout` only reads the workspace, which may be full.
 
 A task that the node kills loses its calls at once. The process ends when no other task needs it.
 """
@@ -53,6 +54,7 @@ from sandbox.runtimes.native.load import is_crowded
 from sandbox.runtimes.native.loopback import conversation, tasks
 from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
+from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.naming import TaskFinder
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork
@@ -135,6 +137,7 @@ class ProgramProcess:
         self._share = LoopShare(takes_idle_time=lambda: len(self._table.tasks) > 1)
         self._network = ProgramNetwork(image.authority, self._respond, self._share)
         self._idle = trio.CancelScope()  # has a deadline between two tasks
+        self._is_read_only = False  # its workspace
         self._has_left = False  # the program has ended by itself
 
     @property
@@ -157,6 +160,8 @@ class ProgramProcess:
             return False
         is_ending = self.is_killed or self._has_left or self._idle.cancel_called
         if is_ending or self._finder.is_worn or not self._table.stays.is_set():
+            return False
+        if self._is_read_only and not is_fetch(task.facts["message"]):
             return False
         other = next(iter(self._table.tasks.values()), None)
         if other is None:
@@ -205,6 +210,7 @@ class ProgramProcess:
     async def run(self) -> list[ProgramTask]:
         """Run the program until it ends; return the later tasks that it has not taken."""
         first = next(iter(self._table.tasks.values()))
+        self._is_read_only = self.workspace is not None and is_fetch(first.facts["message"])
         outcome = None
         try:
             outcome = await self._run(first)
@@ -247,6 +253,7 @@ class ProgramProcess:
                     memory_bytes=self._memory_bytes,
                     hidden=self._jailer.hidden,
                     directory=self.workspace,
+                    is_read_only=self._is_read_only,
                 )
                 policy = await trio.to_thread.run_sync(make_policy)  # it follows hostile links
                 async with running(policy, "full", command=self._jailer.command) as program:

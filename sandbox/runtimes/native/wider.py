@@ -27,6 +27,7 @@ from sandbox.worker.confine import UNPRIVILEGED_ID
 PROJECT: Final = WORK_DIRECTORIES["project"]
 HOME: Final = WORK_DIRECTORIES["home"]
 FILES_MAX: Final = 500_000  # a large node_modules has 100,000, and npm's cache as many again
+SCRATCH_BYTES: Final = 512 << 20  # in `tmp` of a read-only workspace: uncommitted files, and a pack
 PROCESSES_MAX: Final = 512  # with threads
 _DESCRIPTORS_MAX: Final = 4_096  # of each process; installers open many files at once
 _ENVIRONMENT: Final = {
@@ -96,6 +97,11 @@ def widen(
         disk_bytes=disk_bytes,
         files_max=files_max,
     )
+
+
+def read_only(policy: JailPolicy) -> JailPolicy:
+    """Return the wider jail in which only `tmp` can change and counts, for a full workspace."""
+    return policy._replace(is_read_only=True, disk_bytes=SCRATCH_BYTES, file_bytes=SCRATCH_BYTES)
 
 
 def why_not_readable(path: str, hidden: Sequence[str]) -> str:

@@ -277,6 +277,8 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "chat self/assistant": "README.md",
     "--peer X@HOST:PORT": "tests/promises/test_waits_are_said.py",
     "task reply X TEXT": "tests/promises/test_conversations.py",
+    "task checkout X --conversation X": "tests/stories/test_coding_agent.py",
+    "task push X --conversation X": "tests/stories/test_coding_agent.py",
     "advisories list": "tests/akshi_mesh/features/advisories/test_commands.py",
     "advisories refresh": "tests/akshi_mesh/features/advisories/test_commands.py",
     "advisories refresh FILE": "tests/akshi_mesh/features/advisories/test_commands.py",

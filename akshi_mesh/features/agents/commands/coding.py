@@ -154,7 +154,23 @@ def _repository(typed: str) -> str:
         raise UsageError(f"--workspace: name the top of the repository, {top}")
     if found.returncode:
         raise UsageError(f"--workspace: {path} has no commit yet; the agent sees only commits")
+    _check_partial_clone(path)
     return path
+
+
+def _check_partial_clone(path: str) -> None:
+    """Say what the agent gets of a clone that lacks files. Raises UsageError if it gets none."""
+
+    def git(*argv: str) -> str:
+        command = ("git", "-c", "safe.directory=*", *argv)
+        return run_installer("git", command, folder=Path(path), timeout_s=_GIT_S).stdout
+
+    if not git("config", "--get-regexp", r"^remote\..*\.promisor$|\.partialclone$"):
+        return
+    if "\n?" in git("rev-list", "--objects", "--missing=print", "--no-walk", "HEAD"):
+        why = f"--workspace: {path} is a partial clone, and lacks files of its last commit"
+        raise UsageError(why, hint="clone it again, without --filter")
+    output.note("this is a partial clone: where it lacks old files, the agent gets no history")
 
 
 def _routes(session: Session, model: str | None) -> list[str]:

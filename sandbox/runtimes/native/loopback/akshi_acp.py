@@ -5,6 +5,7 @@
     a task ──▶ session/prompt                   text ──▶ task.write
     a cancel ──▶ session/cancel                 a tool call ──▶ task.progress, task.step
     the workspace ──▶ changes.patch             session/request_permission ──▶ task.ask
+    a fetch or a push ──▶ `akshi_branch.py`
 
 This runs in the jail, and has no right that the agent lacks. So the node trusts nothing here, and
 parses nothing new. Needs Python 3.8. Spec: docs/spec/acp.md.
@@ -26,7 +27,9 @@ from pathlib import Path
 from typing import Any
 
 from akshi_agent import RefusedByNode, Task, serve
-from akshi_parts import Json, answer_parts, prompt_blocks
+from akshi_branch import answer_request, take_news
+from akshi_git import KEY
+from akshi_parts import Json, answer_parts, bundle_in, git_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
 from akshi_settings import ModelSettings
 from akshi_steps import StepReporter
@@ -78,6 +81,9 @@ class _Session:
 
     def answer(self, task: Task) -> list[Json]:
         """Return the agent's text for `task`, and the patch if anything has changed."""
+        if KEY in task.metadata:  # of `task checkout` or `task push`
+            done = answer_request(self._project, task.metadata[KEY], bundle_in(task))
+            return list(git_parts(*done))
         turn, before = _Turn(task), ""
         task.progress("reads the message")  # so `task send --save` waits for the patch
         if self._settings.has_changed() and self._agent is not None:
@@ -85,7 +91,7 @@ class _Session:
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
         prompt = prompt_blocks(task, self._own / "attachments", self._taken(turn))
-        prompt[:0] = [{"type": "text", "text": before}] if before else []
+        prompt[:0] = [{"type": "text", "text": t} for t in (before, take_news(self._project)) if t]
         try:
             ended = self._agent.prompt(prompt, turn)
         except AgentFailed as failure:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Dict  # noqa: UP035 - of Python 3.8, too
 
 from akshi_agent import RefusedByNode, Task
+from akshi_git import BUNDLE_PART, KEY
 
 Json = Dict[str, Any]  # noqa: UP006 - likewise
 
@@ -49,15 +50,30 @@ def answer_parts(text: str, patch: bytes) -> list[Json]:
     """Return the parts of an answer; the text says so if the node refuses the patch."""
     files: list[Json] = []
     if patch:
-        content = {"raw": base64.b64encode(patch).decode()}
         try:
-            content = content if _fits(content) else {"url": _stored(patch)}
-            files.append({**content, "filename": "changes.patch", "mediaType": "text/x-diff"})
+            files.append({**_file(patch), "filename": "changes.patch", "mediaType": "text/x-diff"})
         except RefusedByNode as refused:
             text += f"\n\nThere is no changes.patch: {refused}"
     if _fits({"text": text}):
         return [{"text": text}, *files]
     return [{"url": _stored(text.encode()).replace("raw", "text", 1)}, *files]
+
+
+def bundle_in(task: Task) -> bytes:
+    """Return the bundle that comes with a push, or nothing."""
+    parts = (one for one in task.parts if one.get("mediaType") == BUNDLE_PART["mediaType"])
+    return next((_content(part)[1] for part in parts), b"")
+
+
+def git_parts(text: str, facts: Json, bundle: bytes) -> list[Json]:
+    """Return the parts of the answer to a fetch or a push."""
+    files = [{**_file(bundle), **BUNDLE_PART}] if bundle else []
+    return [{"text": text, "metadata": {KEY: facts}}, *files]
+
+
+def _file(data: bytes) -> Json:
+    content = {"raw": base64.b64encode(data).decode()}
+    return content if _fits(content) else {"url": _stored(data)}
 
 
 def _fits(part: Json) -> bool:

@@ -6,22 +6,25 @@ Its index, its branches and its files stay as they are.
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
-import tempfile
-from contextlib import suppress
+import re
 from pathlib import Path
 
-BASE = "refs/akshi/base"  # the node has set it to the commit that it cloned
+from akshi_git import ALL_CHANGES, Git, GitFailed, TooMuchOutput, is_run_unasked, listed
+from akshi_snapshot import Snapshot, snapshot_of
+
 PATCH_BYTES_MAX = 32 << 20  # of a blob
+MANY_FILES = 100  # from here on, the answer says how many a patch has
 # These undo the settings with which `git am` could not read the patch.
 _FORMAT = (
     *("format-patch", "--stdout", "--binary", "--no-signature", "--no-cover-letter", "--no-color"),
     *("--no-ext-diff", "--no-textconv", "--no-attach", "--no-relative", "-U3"),
     *("--src-prefix=a/", "--dst-prefix=b/"),
 )
+# For `git am`, such a line ends the message, or begins the next one.
+_ENDS_MESSAGE = re.compile(rb"^(?=---(?:\s|$)|diff -|Index: |From [0-9a-f]{40})", re.MULTILINE)
 _CARRIAGE_RETURNS = "Some lines end with CR LF, so apply changes.patch with: git am --keep-cr"
+_BRACKETS = "A subject begins with [, so apply changes.patch with: git am --keep-non-patch"
+_INDENTED = "In changes.patch, a space stands before each line that would end a commit's message."
 
 
 class NoPatch(Exception):
@@ -29,60 +32,61 @@ class NoPatch(Exception):
 
 
 def make_patch(project: Path) -> tuple[bytes, str]:
-    """Return the patch, which is empty if nothing has changed, and a remark for its reader.
+    """Return the patch, which is empty if nothing has changed, and remarks for its reader.
 
-    It has the commits since BASE, and one more with the rest. If they are no straight line from
-    BASE, it has one commit with all changes.
+    It has the commits since the base, and one more with the rest. If they are no straight line from
+    the base, or are too large, it has one commit with all changes.
     """
-    with tempfile.TemporaryDirectory() as folder:
-        git = _Git(project, Path(folder, "index"))
-        base, tree = git.word("rev-parse", "--verify", BASE), git.tree_of_files()
-        if tree == git.word("rev-parse", f"{base}^{{tree}}"):
-            return b"", ""
-        last, message = base, "Changes of the conversation"
-        with suppress(NoPatch):  # the branch has no commit
-            rewritten = git.word("rev-list", "-1", f"HEAD..{base}")
-            if not (rewritten or git.word("rev-list", "-1", "--merges", f"{base}..HEAD")):
-                last, message = "HEAD", "Uncommitted changes"
-        if tree != git.word("rev-parse", f"{last}^{{tree}}"):
-            last = git.word("commit-tree", "--no-gpg-sign", "-p", last, "-m", message, tree)
-        patch = git.run(*_FORMAT, f"--base={base}", f"{base}..{last}")
-    if len(patch) > PATCH_BYTES_MAX:
-        limit = PATCH_BYTES_MAX >> 20
-        raise NoPatch(f"it would have over {limit} MiB; let the agent remove large files")
-    return patch, _CARRIAGE_RETURNS if b"\r\n" in patch else ""
+    try:
+        with snapshot_of(project) as snapshot:
+            remarks = snapshot.remarks()
+            for tip, lacks in snapshot.versions(snapshot.base, PATCH_BYTES_MAX):
+                try:
+                    patch, advice = _patch_of(snapshot, tip)
+                except TooMuchOutput:
+                    continue
+                return patch, "\n".join((*lacks, *remarks, *advice))
+    except GitFailed as failure:
+        raise NoPatch(str(failure)) from None
+    raise NoPatch(f"it would have over {PATCH_BYTES_MAX >> 20} MiB; let the agent remove files")
 
 
-class _Git:
-    """Runs git in `project`, with an index of its own."""
+def _patch_of(snapshot: Snapshot, tip: str) -> tuple[bytes, list[str]]:
+    """Return the patch from the base to `tip`, and what its reader must know to apply it."""
+    git, base = snapshot.git, snapshot.base
+    paths = [path for path, _, _ in snapshot.changes(base, tip)]
+    if not paths:
+        return b"", []
+    is_line = git.is_ancestor(base, tip) and not git.word("rev-list", "--merges", f"{base}..{tip}")
+    if not (is_line and git.commit_of("HEAD")):
+        tree = f"{tip}^{{tree}}"
+        tip = git.word("commit-tree", "--no-gpg-sign", "-p", base, "-m", ALL_CHANGES, tree)
+    log = ("log", "-z", "--no-show-signature", f"{base}..{tip}")
+    messages = git.run(*log, "--format=%B").split(b"\0")
+    touched = git.names(*log, "--format=", "--name-only", "--no-renames")
+    advice = []
+    if any(_ENDS_MESSAGE.search(one.partition(b"\n")[2]) for one in messages):
+        tip = _with_indented_messages(git, base, tip)
+        advice.append(_INDENTED)
+    patch = git.run(*_FORMAT, f"--base={base}", f"{base}..{tip}", bytes_max=PATCH_BYTES_MAX)
+    if len(paths) >= MANY_FILES:
+        advice.append(f"changes.patch has {len(paths):,} files.")
+    if run := sorted(set(filter(is_run_unasked, touched))):
+        advice.append(
+            f"Git or an editor may run these, so read them first: {listed(run)}."
+            " This runs no hook: git -c core.hooksPath=/dev/null am"
+        )
+    advice += [_BRACKETS] * any(one.startswith(b"[") for one in messages)
+    return patch, advice + [_CARRIAGE_RETURNS] * (b"\r\n" in patch)
 
-    def __init__(self, project: Path, index: Path) -> None:
-        self._project = project
-        self._index = index
 
-    def tree_of_files(self) -> str:
-        """Store the files as they are, but not the ignored ones; return the id of their tree."""
-        with suppress(OSError):  # with the agent's index, git reads only the files that are newer
-            shutil.copy2(self._project / ".git/index", self._index)
-        self.run("add", "--all")
-        return self.word("write-tree")
-
-    def word(self, *words: str) -> str:
-        return self.run(*words).decode(errors="replace").strip()
-
-    def run(self, *words: str) -> bytes:
-        try:
-            done = subprocess.run(
-                ["git", *words],  # noqa: S607 - the one that the agent has used
-                cwd=self._project,
-                env={**os.environ, "GIT_INDEX_FILE": str(self._index)},
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                check=False,
-            )
-        except OSError as failure:
-            raise NoPatch(f"git does not start: {failure.strerror}") from None
-        if done.returncode:
-            said = " ".join(done.stderr.decode(errors="replace").split())
-            raise NoPatch(f"git {words[0]}: {said[-300:]}")
-        return done.stdout
+def _with_indented_messages(git: Git, base: str, tip: str) -> str:
+    """Return a copy of the line of commits up to `tip`, whose messages `git am` reads whole."""
+    last = base
+    for commit in git.word("rev-list", "--reverse", f"{base}..{tip}").split():
+        header, _, message = git.run("cat-file", "commit", commit).partition(b"\n\n")
+        tree, _, rest = header.split(b"\n", 2)
+        subject, _, body = message.partition(b"\n")
+        lines = (tree, f"parent {last}".encode(), rest, b"", subject, _ENDS_MESSAGE.sub(b" ", body))
+        last = git.word("hash-object", "-t", "commit", "-w", "--stdin", stdin=b"\n".join(lines))
+    return last

@@ -11,7 +11,7 @@ from akshi_mesh.api.errors import NotKnown
 from akshi_mesh.cli import answers
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode
-from akshi_mesh.errors import Unreachable
+from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.task import commands, follow, operations
 from akshi_mesh.features.task.operations import TaskInfo
 from akshi_mesh.process.home import Home
@@ -144,4 +144,11 @@ def test_one_file_of_an_answer_does_not_spoil_the_others(tmp_path: Path) -> None
     with pytest.raises(NotKnown):
         answers.save_files(session, task, tmp_path)
     saved = {path.name: path.read_text() for path in tmp_path.iterdir()}
-    assert saved == {"b": "one", "part-3": "two", "mine": "mine", "c": "four"}
+    assert saved == {"b": "one", "part-3": "two", "mine": "mine", "mine-2": "three", "c": "four"}
+
+
+def test_a_folder_that_cannot_be_used_is_refused_before_the_task_is_sent(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    answers.require_folder(tmp_path / "new/out")
+    with pytest.raises(UsageError, match="is no directory; nothing was sent"):
+        commands.send(None, "self/coder", "go", save=tmp_path / "file/out")

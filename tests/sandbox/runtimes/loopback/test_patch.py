@@ -1,16 +1,19 @@
 """Whatever an agent has done to its clone, `git am` of the patch gives its files."""
 
+import shutil
 import subprocess
 
 import pytest
 import trio
 
 from akshi_mesh.features.workspace.clone import clone
-from sandbox.runtimes.native.loopback import akshi_patch
-from sandbox.runtimes.native.loopback.akshi_patch import NoPatch, make_patch
-from tests.coding import ALONE, git, repository
+from sandbox.runtimes.native.loopback.akshi_git import BASE, UNCOMMITTED
+from tests.coding import ALONE, git, in_jail, repository
 
 pytestmark = pytest.mark.slow("processes")
+
+akshi_patch = in_jail("akshi_patch")
+NoPatch, make_patch = akshi_patch.NoPatch, akshi_patch.make_patch
 
 COMMIT = "git add -A && git commit -qm"
 SETTINGS = (
@@ -50,6 +53,7 @@ def work(tmp_path, monkeypatch):
             f"git switch -qc t; echo a > a; {COMMIT} A; git switch -q -; git merge -q --no-ff t",
             "Changes of the conversation",
         ),
+        ("git init -q demo; echo a > a; rm calc.py; mkdir calc.py; touch calc.py/b", UNCOMMITTED),
         (f"git commit -q --allow-empty -m E; echo a > a; {COMMIT} A", "A"),
         (
             "".join(f"git config {one}; " for one in SETTINGS) + "sed -i 1s/a,/c,/ calc.py",
@@ -61,6 +65,7 @@ def test_the_patch_gives_the_files_of_the_clone(work, tmp_path, script, subjects
     patch, remark = work(script)
     shop, project = tmp_path / "shop", tmp_path / "project"
     git(shop, "am", stdin=patch)
+    shutil.rmtree(project / "demo", ignore_errors=True)
     git(project, "add", "-A")
     assert git(shop, "rev-parse", "HEAD^{tree}") == git(project, "write-tree")
     assert git(shop, "log", "--format=%s").split("\n") == [*subjects.split(","), "Begin"]
@@ -68,7 +73,40 @@ def test_the_patch_gives_the_files_of_the_clone(work, tmp_path, script, subjects
 
 
 def test_what_tools_leave_behind_is_no_change(work):
-    assert work("mkdir .venv node_modules; touch .venv/a node_modules/b") == (b"", "")
+    script = "mkdir .venv node_modules env; touch .venv/a node_modules/b env/pyvenv.cfg env/c"
+    assert work(script) == (b"", "")
+
+
+def test_an_inner_repository_comes_as_files_and_the_rest_is_named(work, tmp_path):
+    patch, remark = work(
+        f"""git switch -qc fix; echo a > a; {COMMIT} A; git switch -q -
+        git init -q web; cd web; echo a > index.js; {COMMIT} Web; cd ..; {COMMIT} Scaffold
+        mkdir .husky; touch .husky/post-applypatch $(seq 100)"""
+    )
+    git(tmp_path / "shop", *remark.partition(": git ")[2].split(), stdin=patch)
+    assert (tmp_path / "shop/web/index.js").read_text() == "a\n"
+    assert remark.split("\n") == [
+        "Left out, other branches: fix.",
+        "changes.patch has 102 files.",
+        "Git or an editor may run these, so read them first: .husky/post-applypatch."
+        " This runs no hook: git -c core.hooksPath=/dev/null am",
+    ]
+
+
+def test_messages_arrive_whole(work, tmp_path):
+    body = "Before\n---\nAfter\ndiff --git a/x b/x\n--- a/x\n+++ b/x\n@@ -1 +1 @@\n-a\n+b"
+    patch, remark = work(f"echo a > a; {COMMIT} '[SHOP-12] Fix\n\n{body}'; echo b > b")
+    git(tmp_path / "shop", *remark.partition(": git ")[2].split(), stdin=patch)
+    message = git(tmp_path / "shop", "log", "-1", "--format=%B", "HEAD~")
+    assert message.replace("\n ", "\n") == f"[SHOP-12] Fix\n\n{body}"
+    assert "a space stands before each line" in remark
+
+
+def test_a_large_file_that_was_removed_again_costs_only_the_commits(work, monkeypatch):
+    monkeypatch.setattr(akshi_patch, "PATCH_BYTES_MAX", 5_000)
+    patch, remark = work(f"seq 5000 > large; {COMMIT} A; rm large; echo a > a; {COMMIT} B")
+    assert b"+++ b/a\n" in patch
+    assert remark == "The commits are too large, so one commit has all changes."
 
 
 def test_a_remark_says_how_carriage_returns_survive(work, tmp_path):
@@ -79,8 +117,8 @@ def test_a_remark_says_how_carriage_returns_survive(work, tmp_path):
 
 def test_a_patch_that_is_too_large_or_has_no_base_says_why(work, tmp_path, monkeypatch):
     monkeypatch.setattr(akshi_patch, "PATCH_BYTES_MAX", 100)
-    with pytest.raises(NoPatch, match="remove large files"):
+    with pytest.raises(NoPatch, match="remove files"):
         work("echo a > a")
-    git(tmp_path / "project", "update-ref", "-d", akshi_patch.BASE)
+    git(tmp_path / "project", "update-ref", "-d", BASE)
     with pytest.raises(NoPatch, match="git rev-parse"):
         make_patch(tmp_path / "project")

@@ -2,11 +2,13 @@
 
 import pytest
 
-from sandbox.runtimes.native.loopback import akshi_patch
-from sandbox.runtimes.native.loopback.akshi_patch import NoPatch, make_patch
-from tests.coding import ALONE, git, repository
+from sandbox.runtimes.native.loopback.akshi_git import BASE
+from tests.coding import ALONE, git, in_jail, repository
 
 pytestmark = pytest.mark.slow("processes")
+
+akshi_patch = in_jail("akshi_patch")
+make_patch = akshi_patch.make_patch
 
 
 @pytest.fixture
@@ -14,7 +16,7 @@ def project(tmp_path, monkeypatch):
     for name, value in ALONE.items():
         monkeypatch.setenv(name, value)
     path = repository(tmp_path / "shop")
-    git(path, "update-ref", akshi_patch.BASE, "HEAD")
+    git(path, "update-ref", BASE, "HEAD")
     (path / "new.txt").write_text("new\n")
     return path
 
@@ -29,10 +31,9 @@ def test_the_patch_names_the_commit_that_it_applies_to(project):
 def test_a_patch_may_be_as_large_as_its_limit(project, monkeypatch):
     monkeypatch.setattr(akshi_patch, "PATCH_BYTES_MAX", 1 << 20)
     (project / "new.txt").write_text("new\n" * (1 << 18))
-    with pytest.raises(NoPatch, match="over 1 MiB"):
-        make_patch(project)
+    patch, remark = make_patch(project)
+    assert (b"new.txt" in patch, remark) == (False, "Left out, files that are too large: new.txt.")
     (project / "new.txt").write_text("new\n")
-    monkeypatch.setenv("GIT_AUTHOR_DATE", "2026-01-01T10:00:00Z")  # its length changes with the day
     monkeypatch.setattr(akshi_patch, "PATCH_BYTES_MAX", size := len(make_patch(project)[0]))
     assert len(make_patch(project)[0]) == size
 

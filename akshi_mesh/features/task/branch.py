@@ -1,0 +1,275 @@
+"""`task checkout` and `task push`: a conversation with a coding agent as a branch.
+
+Each is a task of the conversation that the client in the jail answers itself (`akshi_branch.py`).
+Its scope has only the right to read the repository, so it can ask no model.
+Spec: docs/spec/acp.md.
+"""
+
+import hashlib
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from akshi_mesh.cli import answers, output
+from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.cli.session import Session
+from akshi_mesh.client import parts_of
+from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
+from akshi_mesh.features.task import operations
+from akshi_mesh.features.task.follow import wait_ended
+from akshi_mesh.features.task.repository import Commit, Repository
+from identity.trust import Capability
+from sandbox.runtimes.native.loopback.akshi_git import (
+    BUNDLE_BYTES_MAX,
+    BUNDLE_PART,
+    KEY,
+    GitFailed,
+    TooMuchOutput,
+    is_id,
+)
+from sync.tasks.states import TaskState
+
+SHOWN_MAX: Final = 20  # commits, and remarks of the agent's side
+_NAME_CHARS_MAX: Final = 60  # of one part of a ref
+Facts = dict[str, Any]
+
+
+class Remote:
+    """A conversation, which `device` or this node has begun, as the other end of git."""
+
+    def __init__(
+        self, session: Session, target: str, conversation: str, timeout: str, device: str | None
+    ) -> None:
+        self._session = session
+        self._target = target
+        self._conversation = conversation
+        self._context_id = conversation
+        self._timeout = timeout
+        node, _, agent = target.partition("/")
+        self.branch = f"{_ref_part(agent)}/{_ref_part(conversation)}"
+        self.tracking = f"akshi/{_ref_part(node)}/{self.branch}"  # below refs/remotes
+        target, conversation = shlex.quote(target), shlex.quote(conversation)
+        self.to_checkout = f"akshi-node task checkout {target} --conversation {conversation}"
+        self.to_push = f"akshi-node task push {target} --conversation {conversation}"
+        if device is not None:
+            self._context_id = session.call(operations.context_of, device, self._conversation)
+            self.tracking += f"@{_ref_part(device)}"
+            self.to_checkout += f" --device {shlex.quote(device)}"
+            self.to_push += f" --device {shlex.quote(device)}"
+
+    def require_known(self) -> None:
+        """Raise UsageError if the conversation has no message; a request would begin it."""
+        if not self._session.call(operations.turns, self._target, self._context_id, limit=1):
+            why = f"no conversation {self._conversation[:40]!r} with {self._target}"
+            raise UsageError(why, hint="akshi-node task conversations --all")
+
+    def ask(self, text: str, request: Facts, bundle: bytes = b"") -> tuple[Facts, bytes]:
+        """Send a request; return the facts of the answer, and its bundle."""
+        session, wait_s = self._session, span_s(self._timeout)
+        files = [session.node().upload(bundle) | BUNDLE_PART] if bundle else []
+        task = session.call(
+            operations.send,
+            self._target,
+            parts=[{"text": text}, *files],
+            context_id=self._context_id,
+            metadata={KEY: request},
+            scope=[Capability.FILESYSTEM.value],
+        )
+        try:
+            task = wait_ended(session, task, wait_s=wait_s)
+        finally:
+            if not task["final"]:  # nobody would take its answer, or expect its effect
+                with suppress(OperatorError):
+                    session.call(operations.cancel, task["id"])
+        if not task["final"]:
+            why = task["why"] or "an earlier task of the conversation may be at work"
+            raise Unreachable(f"no answer within {self._timeout}, so it is cancelled: {why}")
+        if task["state"] != TaskState.COMPLETED:
+            raise answers.failure_of(task)
+        first, *rest = parts_of(task) or [{}]
+        facts = (first.get("metadata") or {}).get(KEY)
+        if not isinstance(facts, dict):
+            raise BadNews(f"{self._target} is no coding agent, or its node is older than 0.4")
+        return facts, session.node().download(task["id"], rest[0]) if rest else b""
+
+
+def checkout(session: Session, remote: Remote, branch: str | None) -> None:
+    """Fetch the work of `remote`, move the branch if that is safe, and print what is new."""
+    with _repository(branch) as repository:
+        git, branch = repository.git, branch or remote.branch
+        tracking, ref = f"refs/remotes/{remote.tracking}", f"refs/heads/{branch}"
+        remote.require_known()
+        facts, bundle = _fetch(repository, remote, repository.offered([tracking, ref]))
+        tip, seen, old = facts["tip"], git.commit_of(tracking), git.commit_of(ref)
+        run = repository.run_unasked(repository.receive(bundle, tip, tracking))
+        new = repository.log(tip, seen, old, git.commit_of("HEAD"))
+        lost = repository.log(old, tip) if old else []
+        is_safe = _are_replaced(lost, _texts(facts.get("known")))
+        is_moved = old == tip or (is_safe and not repository.is_checked_out(branch))
+        if is_moved and old != tip:
+            repository.set_ref(ref, tip, old)
+        remarks = _texts(facts.get("remarks"))[:SHOWN_MAX]
+        result = {"branch": branch, "tracking": remote.tracking, "commit": tip}
+        result |= {"is_on_branch": is_moved, "new": [one.id for one in new]}
+        session.answer(
+            result | {"run_unasked": run, "remarks": remarks},
+            text=_lines(f"{branch if is_moved else remote.tracking}:", new, "new commit"),
+        )
+        if session.as_json:
+            return
+        for remark in remarks:
+            output.print_quoted(remark)
+        for path in run:
+            output.note(f"git or an editor may run this, so read it first: {path!r}")
+        program = "git -c core.hooksPath=/dev/null" if run else "git"
+        if not is_moved:
+            _say_why_not_moved(remote, branch, program, lost, is_safe, git.is_ancestor(tip, old))
+        elif new:
+            if any(not one.is_snapshot for one in lost):
+                output.note(f"the agent has rewritten its commits; {branch} was at {old[:12]}")
+            quoted = shlex.quote(branch)
+            output.hint(f"to read it: git diff ...{quoted}; to use it: {program} switch {quoted}")
+
+
+def push(session: Session, remote: Remote, branch: str | None, *, is_forced: bool) -> None:
+    """Send the commits that `remote` lacks, and print them."""
+    with _repository(branch) as repository:
+        git, tracking = repository.git, f"refs/remotes/{remote.tracking}"
+        on = git.commit_of(tracking)
+        branch, commit = _pushed(repository, remote, branch, on)
+        known = [on] if on and git.is_ancestor(on, commit) else []
+        on = on if known else ""
+        for _ in range(2):  # the second time, with the tip that the first answer has named
+            bundle = _bundle(repository, commit, known) if on else b""
+            request = {"push": {"commit": commit, "on": on}}
+            facts = remote.ask(f"task push {branch}", request, bundle)[0]
+            if (tip := _id_in(facts, "tip")) == commit:
+                break
+            on, known = tip, git.commits_among([tip, facts.get("base")])
+            if tip in known and git.is_ancestor(commit, tip) and not is_forced:
+                commit = tip
+                break
+            if not (is_forced or (tip in known and git.is_ancestor(tip, commit))):
+                raise _behind(remote, branch, is_fetched=tip == git.commit_of(tracking))
+        else:
+            raise _behind(remote, branch, is_fetched=False)
+        repository.set_ref(tracking, commit)
+        sent = repository.log(commit, *known) if known else []
+        result = {"branch": branch, "commit": commit, "new": [one.id for one in sent]}
+        session.answer(result, text=_lines(f"pushed {branch}:", sent, "commit"))
+
+
+@contextmanager
+def _repository(branch: str | None) -> Iterator[Repository]:
+    """Yield the repository in which the command is typed, and report the failures of git."""
+    repository = Repository(Path())
+    if branch is not None and (
+        branch.startswith("-")
+        or repository.git.word_or_none("check-ref-format", f"refs/heads/{branch}") is None
+    ):
+        raise UsageError(f"--branch {branch!r}: expected the name of a branch")
+    try:
+        yield repository
+    except GitFailed as failure:
+        raise BadNews(str(failure)) from failure
+
+
+def _fetch(repository: Repository, remote: Remote, have: list[str]) -> tuple[Facts, bytes]:
+    facts, bundle = remote.ask("task checkout", {"fetch": {"have": have}})
+    if "tip" not in facts:
+        base = _id_in(facts, "base")
+        if not repository.git.commits_among([base]):
+            why = f"this repository lacks commit {base[:12]}, on which the agent works"
+            raise UsageError(f"{why}; run this in a clone of its repository, after git fetch")
+        facts, bundle = remote.ask("task checkout", {"fetch": {"have": [base]}})
+    _id_in(facts, "tip")
+    return facts, bundle
+
+
+def _are_replaced(lost: Sequence[Commit], known: Sequence[str]) -> bool:
+    """Return whether the agent has made all of `lost`, and has itself put others in their place.
+
+    A new clone does not know the commits of the one before it, which may be only here.
+    """
+    made = [one for one in lost if not one.is_snapshot]
+    return all(one.is_of_agent for one in made) and (not made or made[0].id in known)
+
+
+def _say_why_not_moved(  # noqa: PLR0917 - private, and all differ
+    remote: Remote, branch: str, program: str, lost: list[Commit], is_safe: bool, is_ahead: bool
+) -> None:
+    if is_safe:
+        output.note(f"{branch} is checked out, so it stays with its files")
+        how = "reset --keep" if lost else "merge --ff-only"
+        output.hint(f"to move it: {program} {how} {remote.tracking}")
+        return
+    count = output.plural(sum(not one.is_snapshot for one in lost), "commit")
+    output.note(f"{branch} has {count} that the conversation lacks, so it stays")
+    if is_ahead:
+        output.hint(remote.to_push)
+        return
+    # A snapshot below the owner's commits is replaced, and would only conflict.
+    below = f"--onto {remote.tracking} {lost[-1].id[:12]}" if lost[-1].is_snapshot else ""
+    output.hint(f"to join both: {program} rebase {below or remote.tracking} {shlex.quote(branch)}")
+
+
+def _pushed(repository: Repository, remote: Remote, branch: str | None, on: str) -> tuple[str, str]:
+    """Return the name and the commit to push: the conversation's branch if that has new ones."""
+    git = repository.git
+    if branch is None:
+        own = git.commit_of(f"refs/heads/{remote.branch}")
+        if own and any(not one.is_snapshot for one in repository.log(own, on)):
+            return remote.branch, own
+        branch = git.word_or_none("symbolic-ref", "--short", "HEAD") or "HEAD"
+    if commit := git.commit_of("HEAD" if branch == "HEAD" else f"refs/heads/{branch}"):
+        return branch, commit
+    raise UsageError(f"no branch {branch!r} with a commit", hint="git branch")
+
+
+def _bundle(repository: Repository, commit: str, known: Sequence[str]) -> bytes:
+    try:
+        return repository.git.bundle(commit, known)
+    except TooMuchOutput as failure:
+        why = f"the commits have over {BUNDLE_BYTES_MAX >> 20} MiB; push fewer at a time, or bring"
+        raise UsageError(f"{why} them to the agent's repository and begin anew") from failure
+
+
+def _behind(remote: Remote, branch: str, *, is_fetched: bool) -> Refused:
+    why = f"nothing is pushed: the conversation has work that {branch} lacks; --force replaces it"
+    if is_fetched:
+        return Refused(why, hint=f"on {shlex.quote(branch)}, run: git merge {remote.tracking}")
+    return Refused(why, hint=remote.to_checkout)
+
+
+def _lines(title: str, commits: Sequence[Commit], noun: str) -> list[str]:
+    if not commits:
+        return [f"{title} nothing new"]
+    lines = [f"  {one.id[:12]} {one.subject[:200]}" for one in commits[:SHOWN_MAX]]
+    rest = [f"  and {len(commits) - SHOWN_MAX:,} more"] * (len(commits) > SHOWN_MAX)
+    return [f"{title} {output.plural(len(commits), noun)}", *lines, *rest]
+
+
+def _id_in(facts: Facts, key: str) -> str:
+    if not is_id(facts.get(key)):
+        raise BadNews(f"the agent's answer is refused: expected the id of a commit as its {key}")
+    return str(facts[key])
+
+
+def _texts(value: object) -> list[str]:
+    return [one for one in value if isinstance(one, str)] if isinstance(value, list) else []
+
+
+def _ref_part(name: str) -> str:
+    """Return `name` as one part of a ref; different names stay different.
+
+    >>> _ref_part("v1.2"), _ref_part("../a b")
+    ('v1.2', 'a-b-2c2c79')
+    """
+    plain = "".join(one if one.isalnum() or one in "_." else "-" for one in name).strip(".-")
+    is_refused = ".." in name or name.endswith(".lock")
+    if plain == name and 0 < len(name) <= _NAME_CHARS_MAX and not is_refused:
+        return name
+    digest = hashlib.sha256(name.encode(errors="replace")).hexdigest()[:6]
+    return f"{plain.replace('.', '-')[:_NAME_CHARS_MAX]}-{digest}".lstrip("-")

@@ -1,0 +1,263 @@
+"""Turn the files of a clone into commits, and name all that these leave out.
+
+This runs in the jail; see `akshi_acp.py`. It has an index and objects of its own, so the clone
+stays as it is, and may be read-only.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path, PurePosixPath
+
+from akshi_git import ALL_CHANGES, BASE, UNCOMMITTED, Git, GitFailed, listed
+
+READ_BYTES_MAX = 160 << 20  # of uncommitted files, which are copied; the largest ones stay behind
+DEPTH_MAX = 200  # of a path, as in a workspace that can be measured
+_POINTER_BYTES_MAX = 1_024  # of a file that stands for one in Git LFS
+_GITLINK = "160000"
+_PLACEHOLDER = ".akshi-placeholder"
+# What tools make again is left out, and not named.
+_OF_TOOLS = {"__pycache__", "node_modules", ".venv", ".tox", ".nox", ".gradle", ".DS_Store"}
+_OF_TOOLS |= {".pytest_cache", ".mypy_cache", ".ruff_cache", ".hypothesis", ".coverage"}
+_TOO_LARGE = "files that are too large"
+
+
+@contextmanager
+def snapshot_of(project: Path, *, keeps_objects: bool = False) -> Iterator[Snapshot]:
+    """Yield the files of `project` as they are. Raises GitFailed."""
+    with tempfile.TemporaryDirectory() as folder:
+        variables = {"GIT_INDEX_FILE": f"{folder}/index"}
+        if not keeps_objects:
+            Path(folder, "objects").mkdir()
+            variables["GIT_OBJECT_DIRECTORY"] = f"{folder}/objects"
+            variables["GIT_ALTERNATE_OBJECT_DIRECTORIES"] = str(project / ".git/objects")
+        with suppress(OSError):  # with the agent's index, git reads only the files that are newer
+            shutil.copy2(project / ".git/index", variables["GIT_INDEX_FILE"])
+        yield Snapshot(Git(project, variables, options=("-c", "core.splitIndex=false")))
+
+
+class Snapshot:
+    """The files of a clone as a tree.
+
+    Attributes:
+        base: the commit that was cloned, or pushed last.
+        head: the agent's last commit; `base` on a branch without one.
+        tree: the files, without the ignored ones.
+    """
+
+    def __init__(self, git: Git) -> None:
+        self.git = git
+        self.base = git.word("rev-parse", "--verify", BASE)
+        self.head = git.commit_of("HEAD") or self.base
+        self._left_out: dict[str, list[str]] = {}  # names, by what they are
+        self._environments: dict[PurePosixPath, bool] = {}  # whether a folder is in a virtual one
+        self._add_files(self._changed_paths())
+        self.tree = git.word("write-tree")
+
+    def versions(self, start: str, bytes_max: int) -> Iterator[tuple[str, list[str]]]:
+        """Yield commits with the files, each with remarks; later ones are smaller, and lack more.
+
+        The first ones follow `head`. The others follow `start`, without the agent's commits.
+        """
+        for parent, subject in ((self.head, UNCOMMITTED), (start, ALL_CHANGES)):
+            said = "The commits are too large, so one commit has all changes."
+            remarks = [said] if subject == ALL_CHANGES else []
+            yield self._commit(self.tree, parent, subject), remarks
+            tree, large = self._without_large_files(parent, bytes_max * 5 // 8)  # room for base 85
+            if large:
+                yield self._commit(tree, parent, subject), [*remarks, _left_out(_TOO_LARGE, large)]
+            if start == self.head:
+                return
+
+    def remarks(self) -> list[str]:
+        """Return a sentence for each kind of work that `tree` and `head` do not have."""
+        git = self.git
+        others = ("for-each-ref", "--format=%(refname:short)", "--no-merged", self.head)
+        stashes = git.word_or_none("log", "-g", "--format=%gs", "refs/stash", "--") or ""
+        found = {
+            **self._left_out,
+            "other branches": git.word(*others, "refs/heads").split(),
+            "stashes": stashes.splitlines() or ["stash"] * bool(git.commit_of("refs/stash")),
+            "ignored files": self._ignored(),
+        }
+        remarks = [_left_out(what, names) for what, names in found.items() if names]
+        if plain := self._not_in_lfs():
+            remarks.append(
+                f"Git LFS tracks these, and they come as plain files: {listed(plain)}."
+                " To mend that, run: git add --renormalize ."
+            )
+        return remarks
+
+    def changes(self, old: str, new: str) -> list[tuple[str, list[str], int]]:
+        """Return each path that differs, with the fields of git's raw format, and its new size."""
+        found = self.git.names("diff-tree", "-r", "-z", "--no-renames", old, new)
+        fields = [line[1:].split() for line in found[::2]]
+        asked = "".join(f"{one[3]}\n" for one in fields).encode()
+        sizes = self.git.word("cat-file", "--batch-check=%(objectsize)", stdin=asked).split("\n")
+        return [
+            (found[2 * at + 1], one, int(sizes[at]) if sizes[at].isdigit() else 0)
+            for at, one in enumerate(fields)
+        ]
+
+    def _commit(self, tree: str, parent: str, subject: str) -> str:
+        """Return a commit of `tree` after `parent`; the same files give the same commit."""
+        its_tree, date = self.git.word(
+            *("log", "-1", "--no-show-signature", "--date=raw", "--format=%T %cd", parent, "--")
+        ).split(" ", 1)
+        if tree == its_tree:
+            return str(parent)
+        self.git.variables.update(GIT_AUTHOR_DATE=f"@{date}", GIT_COMMITTER_DATE=f"@{date}")
+        return str(self.git.word("commit-tree", "--no-gpg-sign", "-p", parent, "-m", subject, tree))
+
+    def _without_large_files(self, parent: str, bytes_max: int) -> tuple[str, list[str]]:
+        """Return the tree with its largest changes since `parent` undone, and their paths."""
+        changes = self.changes(parent, self.tree)
+        large = _largest({path: size for path, _, size in changes}, bytes_max)
+        if not large:
+            return self.tree, []
+        old = {path: f"{fields[0]} {fields[2]}" for path, fields, _ in changes}
+        self.git.run("read-tree", self.tree)
+        self._update("--index-info", paths=(f"{old[path]}\t{path}" for path in large))
+        return self.git.word("write-tree"), large
+
+    def _changed_paths(self) -> list[str]:
+        """Return the paths that differ from the index, also those in inner repositories."""
+        git = self.git
+        entries = (line.split("\t", 1) for line in git.names("ls-files", "-z", "--stage"))
+        links = {path for fields, path in entries if fields.startswith(_GITLINK)}
+        apart = self._work_trees()
+        self._leave_out("work trees", sorted(apart))
+        submodules = self._submodules(links - apart)
+        used = (path for path in submodules if any(git.folder.joinpath(path).glob("*")))
+        self._leave_out("files in submodules", sorted(used))
+        inner = {path for path in links - submodules if any(git.folder.joinpath(path).glob("*"))}
+        self._update("--force-remove", "--stdin", paths=inner)
+        seen = set(apart)
+        while True:
+            new = git.names("ls-files", "-z", "--others", "--exclude-standard")
+            unread = git.warnings.partition("could not open directory ")[2]
+            inner = {path[:-1] for path in new if path.endswith("/")} - seen
+            if not inner:
+                break
+            # Git looks into an inner repository once the index has a file there.
+            empty = git.word("hash-object", "-w", "--stdin")
+            lines = (f"100644 {empty}\t{path}/{_PLACEHOLDER}" for path in inner)
+            self._update("--index-info", paths=lines)
+            seen |= inner
+        self._leave_out("folders that cannot be read", [unread] * bool(unread))
+        changed = git.names("ls-files", "-z", "--modified", "--deleted")
+        new = [path for path in new if not (path.endswith("/") or self._is_in_environment(path))]
+        return [path for path in dict.fromkeys((*changed, *new)) if path not in submodules]
+
+    def _add_files(self, paths: list[str]) -> None:
+        """Put `paths` into the index; no file that git would refuse costs the others."""
+        top = self.git.folder.resolve()
+        sizes, gone = {}, []
+        for path in paths:
+            file = top / path
+            if path.count("/") >= DEPTH_MAX:
+                self._leave_out("files in folders that are too deep", [path])
+            elif (size := _size_of(file)) is None:
+                gone.append(path)
+            elif file.is_symlink() or os.access(file, os.R_OK):
+                sizes[path] = size
+            else:
+                self._leave_out("files that cannot be read", [path])
+        self._leave_out(_TOO_LARGE, large := _largest(sizes, READ_BYTES_MAX))
+        self._update("--force-remove", "--stdin", paths=gone)
+        self._update("--add", "--remove", "--replace", "--stdin", paths=sizes.keys() - large)
+        if "Ignoring path" in self.git.warnings:
+            self._leave_out("names that git refuses", [self.git.warnings])
+
+    def _update(self, *options: str, paths: Iterable[str]) -> None:
+        self.git.warnings = ""
+        if given := "".join(f"{path}\0" for path in paths):
+            self.git.run("update-index", "-z", *options, stdin=os.fsencode(given))
+
+    def _leave_out(self, what: str, names: list[str]) -> None:
+        self._left_out.setdefault(what, []).extend(names)
+
+    def _work_trees(self) -> set[str]:
+        """Return the other work trees of the clone; those inside it by their paths there."""
+        lines = self.git.word("worktree", "list", "--porcelain").split("\n")
+        paths = [line.partition(" ")[2] for line in lines if line.startswith("worktree ")]
+        top = f"{self.git.folder.resolve()}/"
+        return {path[len(top) :] if path.startswith(top) else path for path in paths[1:]}
+
+    def _submodules(self, links: set[str]) -> set[str]:
+        """Return the links to commits that are meant as such, and are no inner repository."""
+        if not links:
+            return set()
+        declared = []
+        with suppress(GitFailed):
+            declared = self.git.names("config", "-z", "-f", ".gitmodules", "--get-regexp", "path$")
+        cloned = self.git.names("ls-tree", "-r", "-z", self.base)
+        known = {line.partition("\t")[2] for line in cloned if line.startswith(_GITLINK)}
+        return links & (known | {line.partition("\n")[2] for line in declared})
+
+    def _is_in_environment(self, path: str) -> bool:
+        """Return whether `path` is in a virtual environment of Python, whatever its name."""
+        for folder in reversed(list(PurePosixPath(path).parents)[:-1][-DEPTH_MAX:]):
+            if folder not in self._environments:
+                marker = self.git.folder / folder / "pyvenv.cfg"
+                self._environments[folder] = os.path.lexists(marker)
+            if self._environments[folder]:
+                return True
+        return False
+
+    def _ignored(self) -> list[str]:
+        """Return the new files and folders that git ignores, without those of tools."""
+        options = ("--others", "--ignored", "--exclude-standard", "--directory")
+        found = sorted(self.git.names("ls-files", "-z", *options))
+        return [
+            path
+            for at, path in enumerate(found)
+            if not (path.endswith("/") and "".join(found[at + 1 : at + 2]).startswith(path))
+            and _OF_TOOLS.isdisjoint(path.split("/"))
+            and not path.endswith((".pyc", ".egg-info/"))
+            and not self._is_in_environment(f"{path}x")
+            and not (path.endswith("/") and not any(self.git.folder.joinpath(path).glob("*")))
+        ]
+
+    def _not_in_lfs(self) -> list[str]:
+        """Return the changed files that belong in Git LFS, and are no pointers to it."""
+        changes = {path: (one[3], size) for path, one, size in self.changes(self.base, self.tree)}
+        asked = os.fsencode("".join(f"{path}\0" for path, (_, size) in changes.items() if size))
+        found = self.git.names("check-attr", "-z", "--stdin", "filter", stdin=asked)
+        paths = (found[at - 2] for at in range(2, len(found), 3) if found[at] == "lfs")
+        return [
+            path
+            for path in paths
+            if changes[path][1] > _POINTER_BYTES_MAX
+            or not self.git.run("cat-file", "blob", changes[path][0]).startswith(b"version https:")
+        ]
+
+
+def _size_of(file: Path) -> int | None:
+    """Return the size of a file or link that git can store, or None if there is none."""
+    with suppress(OSError):
+        state = file.lstat()
+        is_stored = stat.S_ISREG(state.st_mode) or stat.S_ISLNK(state.st_mode)
+        if is_stored and os.path.realpath(file.parent) == str(file.parent):
+            return state.st_size
+    return None
+
+
+def _largest(sizes: dict[str, int], bytes_max: int) -> list[str]:
+    """Return the fewest paths without which the others have at most `bytes_max`."""
+    total, found = sum(sizes.values()), []
+    for path in sorted(sizes, key=lambda path: (-sizes[path], path)):
+        if total <= bytes_max:
+            break
+        total -= sizes[path]
+        found.append(path)
+    return found
+
+
+def _left_out(what: str, names: list[str]) -> str:
+    return f"Left out, {what}: {listed(names)}."
