@@ -323,6 +323,7 @@ class AgentSpec:
     read: tuple[str, ...] = field(default=(), metadata=HASHED_IF_SET)
     disk_mb: int = field(default=DISK_MB, metadata=HASHED_IF_SET)
     keep_days: float = field(default=KEEP_DAYS, metadata=_NOT_HASHED)
+    resume: bool = field(default=False, metadata=_NOT_HASHED)  # its tasks, after an interruption
     url: str = ""  # of the A2A server that does the work; then the `source` is A2A_SERVER
     builtin: str = field(default="", metadata=HASHED_IF_SET)  # then `source` is in sandbox/builtin
     instructions: str = field(default="", metadata=HASHED_IF_SET)  # of the built-in assistant
@@ -474,6 +475,7 @@ class AgentSpec:
         if not self.workspace:
             given = {
                 "read": self.read,
+                "resume": self.resume,
                 "disk_mb": self.disk_mb != DISK_MB,
                 "keep_days": self.keep_days != KEEP_DAYS,
             }

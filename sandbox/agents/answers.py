@@ -10,11 +10,12 @@ sees a mark: a later attempt makes the call anew, and its answer replaces the ma
 import itertools
 import math
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final, Self
 
-from sandbox.errors import SandboxError
+from sandbox.agents.job_mark import ACTED, may_act
+from sandbox.errors import PortRefused, SandboxError
 from sandbox.gate import AGAIN, BEGUN, Kept, Request, read_kept, whole
 from sandbox.hostcall import STARTED_MAX, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
@@ -46,7 +47,8 @@ class AnswerMemory:
 
     Attributes:
         is_closed: the attempt was cut off, so the faults of its open calls are not their answers.
-        is_replayed: False if the task never runs again; then the texts of answers are not stored.
+        is_replayed: False for a task in a workspace. No attempt gets its answers again, so their
+            texts are not stored; its mark tells of its acts instead.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
@@ -103,18 +105,21 @@ class AnswerMemory:
         return found
 
     def earlier_calls(self) -> dict[int, bytes | None]:
-        """Return the hashes of the stored calls by number; None for one with an empty answer."""
+        """Return the hashes of the stored calls by number; None for one that is not repeated."""
         calls: dict[int, bytes | None] = {}
         number, last = 0, -1
         while number <= last + 1 + STARTED_MAX:  # only open calls leave gaps
             if (found := self._store.recall(self._task_id, number)) is not None:
-                calls[number] = None if found.answer == whole("") else found.request_hash
+                is_repeated = self.is_replayed and found.answer != whole("")
+                calls[number] = found.request_hash if is_repeated else None
                 last = number
             number += 1
         return calls
 
     def remember(self, request: Request, answer: bytes) -> None:
         """Keep the answer, and store it if a transaction is open."""
+        if not self.is_replayed and answer[:1] != b"f" and may_act(request):
+            self._mark_act()
         if self._transaction is None and self.is_closed:
             return
         answer = self._needed(answer)
@@ -122,6 +127,14 @@ class AnswerMemory:
         self.size_bytes += len(answer)
         if self._transaction is not None:
             self._write_unstored()
+
+    def _mark_act(self) -> None:
+        if self._transaction is not None:
+            self._store.conclude(self._task_id, 0, ACTED)
+            return
+        # These are staged rows, which nobody sees unless the task completes.
+        with suppress(PortRefused), self._store.transaction():
+            self._store.conclude(self._task_id, 0, ACTED)
 
     def conclude(self, request: Request, answer: bytes) -> None:
         """Replace the mark of a call that had begun by its answer."""

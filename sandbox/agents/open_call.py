@@ -67,7 +67,7 @@ class OpenHostCall:
         self._node = node = shared.agent_context.host_context
         self.me, self.resolve = node.me, node.resolve
         self.began_ms = node.wall_ms()
-        self._is_performed = False
+        self._is_performed = self._is_held_back = False
         self._woken: trio.Event | None = None
 
     async def perform(self, target: str) -> str:
@@ -113,14 +113,33 @@ class OpenHostCall:
     async def wait_admitted(self) -> None:
         """Keep an act outside from beginning while its agent or the node ends. Raises ActFailed."""
         acts, agent = self.ports.acts, self.task.agent
-        while self.request.function.effect is Effect.OUTSIDE and acts.is_draining(agent):
+        is_act = self.request.function.effect is Effect.OUTSIDE
+        while is_act and acts.is_draining(agent) and not self._keeps_job_going:
+            self._is_held_back = True
             await self.wait_with_clock_paused(self.waited(acts.wait_admitted(agent)))
+        self._is_held_back = False
+
+    @property
+    def _keeps_job_going(self) -> bool:
+        """True if a drain lets the call pass, so that its task in a workspace may end in time.
+
+        One that goes on afterwards is better interrupted before a prompt than within it.
+        """
+        if not self.agent.workspace or self.request.call.is_irreversible:
+            return False
+        return not (self.request.function.is_repeatable and self._shared.may_resume())
+
+    @property
+    def needs_others(self) -> bool:
+        """True while the call waits for a person, or for the end of a drain."""
+        return self._is_held_back or (self.waiting is not None and self.waiting.is_for_person)
 
     def _counted(self, target: str) -> AbstractContextManager[None]:
         """Let an orderly end wait for the block, if the call is an act outside."""
         if self.request.function.effect is not Effect.OUTSIDE:
             return nullcontext()
-        return self.ports.acts.act(self.task.agent, self.request.call.scope(target))
+        what, is_of_job = self.request.call.scope(target), bool(self.agent.workspace)
+        return self.ports.acts.act(self.task.agent, what, is_admitted=is_of_job)
 
     async def _refuse_leak(self) -> None:
         """Raise ActFailed if the guest's text contains a secret that would be stored or sent.

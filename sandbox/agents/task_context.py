@@ -33,6 +33,7 @@ import trio
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, fingerprint
 from sandbox.agents.answers import AnswerMemory, WaitMark
+from sandbox.agents.job_mark import RESUMES_MAX, resumes_in
 from sandbox.agents.labelling import LabelTracker
 from sandbox.agents.mounts import Mount
 from sandbox.agents.open_call import OpenHostCall
@@ -391,6 +392,15 @@ class TaskContext:
         """Return the context of a new call; the caller removes it from `calls`."""
         call = self.calls[request.number] = OpenHostCall(self, request, is_started=is_started)
         return call
+
+    def may_resume(self) -> bool:
+        """Return whether a task in a workspace would go on after an interruption now."""
+        try:
+            mark = self.ports.memory.recall(self.task.id, 0) if self.agent.resume else None
+        except PortRefused:
+            return False
+        resumes = None if mark is None else resumes_in(mark.answer)
+        return resumes is not None and resumes < RESUMES_MAX
 
     def use_rules(self, name: str) -> None:
         """Go on by the rules of an earlier attempt, so that its question to a person holds."""

@@ -1,12 +1,12 @@
-"""Run a task in the workspace of its conversation: in its turn, with the right, and only once.
+"""Run a task in the workspace of its conversation: in its turn, and with the right.
 
     its turn ─▶ may the sender read the repository? ─▶ the clone ─▶ label ─▶ mark ─▶ the prompt
 
 The node remembers host calls, but not what a program has done to its files, so it cannot replay
-such a task. The mark is its first stored call, and an attempt that finds it fails.
+such a task. An attempt that finds the mark goes on in the same files if `job_mark.py` allows that
+and the agent has `resume`; else it fails.
 """
 
-import hashlib
 import json
 from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
@@ -17,10 +17,10 @@ import trio
 
 from identity.trust import Capability
 from sandbox.agents.attempt import Attempt, Ending, WorkerBroken, WorkerSession
+from sandbox.agents.job_mark import ACTED, PROMPTED, RESUMES_MAX, STOPPED, mark_of, resumes_in
 from sandbox.agents.task_context import TaskContext
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
-from sandbox.gate import whole
 from sandbox.hostcall import AttemptLimits
 from sandbox.pacing import alarm
 from sandbox.pacing.signal import Signal
@@ -29,9 +29,13 @@ from sandbox.rules.permissions import Use, refusal
 from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.last_prompt import KEPT
 
-PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
 POLL_S: Final = 1.0  # between two polls of the rights of a running task; their end rings no alarm
-_INTERRUPTED: Final = f"it was interrupted, and a prompt never runs twice; {KEPT}"
+_ONLY_ONCE: Final = "it was interrupted, and a prompt never runs twice"
+_INTERRUPTED: Final = {
+    ACTED: "it was interrupted after a call that may have acted outside, which must not repeat",
+    STOPPED: "it was interrupted when its node was stopped or restored",
+    mark_of(RESUMES_MAX): f"it was interrupted {RESUMES_MAX + 1} times",
+}
 _HALTED: Final = "payments are stopped; to go on, on its node, run: akshi-node spend resume"
 
 
@@ -87,8 +91,13 @@ async def outcome_in_workspace(
     port = context.ports.workspaces
     if port is None or not directory:
         return AttemptFailed("agent-stopped", "the agent had no workspace for it; send it again")
-    if context.ports.memory.recall(context.task.id, 0) is not None:
-        return AttemptFailed("interrupted", _INTERRUPTED)
+    resumes = 0
+    if (found := context.ports.memory.recall(context.task.id, 0)) is not None:
+        is_wanted, before = context.agent.resume, resumes_in(found.answer)
+        if not is_wanted or before is None or before >= RESUMES_MAX:
+            why = _INTERRUPTED.get(found.answer, _ONLY_ONCE) if is_wanted else _ONLY_ONCE
+            return AttemptFailed("interrupted", f"{why}; {KEPT}")
+        resumes = before + 1
     if refused := _refusal(context):
         _record(context, AuditEvent.AGENT, "workspace-refused", refused.why)
         return refused
@@ -97,46 +106,73 @@ async def outcome_in_workspace(
             with context.clock_paused():
                 opening = stack.enter_async_context(port.open(context.task, context.agent))
                 workspace = await context.waited(opening)
+                if context.ports.acts.is_draining(context.agent.name):  # it would be cut off
+                    await context.waited(context.ports.acts.wait_admitted(context.agent.name))
         except PortRefused:
             if not context.is_abandoned:
                 raise
         if context.is_abandoned:
             session.end(Ending.CANCELLED if context.is_cancelled else Ending.TIMEOUT)
             return await session.outcome(limits)  # it tells the first reason
-        _begin(context, workspace)
+        _begin(context, workspace, resumes)
+        if resumes:
+            _note_resumed(context, resumes)
         await context.ports.memory.flushed()
         return await _while_allowed(session, limits)
 
 
-def _begin(context: TaskContext, workspace: OpenWorkspace) -> None:
+def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None:
     """Store the label and the mark, which must outlast a power cut. Raises PortRefused."""
     if (tracker := context.tracker) is not None:
         tracker.join_workspace(workspace)
     elif workspace.label is not None:
         workspace.keep_label(None)
-    with context.ports.memory.transaction(durable=True):
-        context.ports.memory.remember(context.task.id, 0, PROMPTED, whole(""))
+    memory, task_id = context.ports.memory, context.task.id
+    with memory.transaction(durable=True):
+        if resumes:
+            memory.conclude(task_id, 0, mark_of(resumes))
+        else:
+            memory.remember(task_id, 0, PROMPTED, mark_of(0))
     context.answers.is_replayed = False
+
+
+def _note_resumed(context: TaskContext, resumes: int) -> None:
+    """Take back what the last attempt has asked, and say that the task goes on."""
+    ports, task = context.ports, context.task
+    if ports.approvals is not None:
+        with suppress(AuditUnavailable):  # then the request expires; no call waits for it
+            ports.approvals.withdraw(task.id, "the task was interrupted")
+    if ports.conversations is not None:
+        ports.conversations.withdraw(task.id, None)
+    why = f"after an interruption ({resumes} of at most {RESUMES_MAX})"
+    _record(context, AuditEvent.AGENT, "resumed", why)
+    if ports.steps is not None:
+        ports.steps.note_resumed(task, why)
 
 
 async def _while_allowed(
     session: WorkerSession[Attempt], limits: AttemptLimits
 ) -> Outcome | WorkerBroken:
-    """Run the task, and kill it when it loses a right: such agents work on after a refusal."""
+    """Run the task, and kill it when it loses a right: such agents work on after a refusal.
+
+    An orderly end waits for it, unless it can do nothing by itself.
+    """
     context, refused = session.attempt.context, None
 
-    async def watch() -> None:
+    async def watch(set_idle: Callable[[bool], None]) -> None:
         nonlocal refused
         while (refused := _refusal(context)) is None:
+            set_idle(any(call.needs_others for call in context.calls.values()))
             with trio.move_on_after(POLL_S):
                 await alarm.wait()
         session.end(Ending.AGENT_STOPPED)
         _record(context, AuditEvent.KILLED, refused.code, refused.why)
 
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        outcome = await session.outcome(limits)
-        nursery.cancel_scope.cancel()
+    with context.ports.acts.job(context.agent.name, f"task {context.task.id.hex()[:8]}") as idle:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch, idle)
+            outcome = await session.outcome(limits)
+            nursery.cancel_scope.cancel()
     return outcome if refused is None else AttemptFailed(refused.code, f"{refused.why}; {KEPT}")
 
 

@@ -5,10 +5,12 @@
 
 A drain waits for the acts that are under way, for at most DRAIN_S. Whoever drains ends the agents
 before the drain is over; the queued acts then begin in the next attempts of their tasks.
+
+A task in a workspace cannot be replayed, so a drain waits for all of it: it is a job.
 """
 
 from collections import Counter
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -30,6 +32,8 @@ class _Act:
     agent: str
     what: str
     is_queued: bool = False
+    is_admitted: bool = False  # also while a drain lasts
+    is_job: bool = False
 
 
 _current: ContextVar[_Act | None] = ContextVar("act", default=None)
@@ -47,9 +51,9 @@ class OpenActs:
         self._changed = Signal()
 
     @contextmanager
-    def act(self, agent: str, what: str) -> Iterator[None]:
+    def act(self, agent: str, what: str, *, is_admitted: bool = False) -> Iterator[None]:
         """Count the block as an act that is under way. `what` names it for people."""
-        act = _Act(self, agent, what)
+        act = _Act(self, agent, what, is_admitted=is_admitted)
         self._acts.add(act)
         token = _current.set(act)
         try:
@@ -57,6 +61,23 @@ class OpenActs:
         finally:
             _current.reset(token)
             self._acts.remove(act)
+            self._changed.notify()
+
+    @contextmanager
+    def job(self, agent: str, what: str) -> Iterator[Callable[[bool], None]]:
+        """Count the block as a job. Yield a function that says if waiting for it is in vain."""
+        job = _Act(self, agent, what, is_job=True)
+
+        def set_idle(is_idle: bool) -> None:
+            if job.is_queued != is_idle:
+                job.is_queued = is_idle
+                self._changed.notify()
+
+        self._acts.add(job)
+        try:
+            yield set_idle
+        finally:
+            self._acts.remove(job)
             self._changed.notify()
 
     def is_draining(self, agent: str) -> bool:
@@ -95,8 +116,9 @@ class OpenActs:
             await self._changed.wait()
 
     def describe(self, agent: str | None = None) -> str:
-        """Return the acts that are under way in words; empty if there are none."""
-        kinds = Counter(f"{act.what} of {act.agent}" for act in self._under_way(agent))
+        """Return the jobs and the acts that are under way in words; empty if there are none."""
+        named = (act for act in self._acts if act.is_job or not act.is_queued)
+        kinds = Counter(f"{act.what} of {act.agent}" for act in named if agent in (None, act.agent))
         words = [
             kind if count == 1 else f"{kind} ({count} times)"
             for kind, count in sorted(kinds.items())[:KINDS_SHOWN_MAX]
@@ -118,8 +140,8 @@ async def queued_for(limiter: trio.CapacityLimiter) -> AsyncIterator[None]:
     act.is_queued = True
     act.owner._changed.notify()
     await limiter.acquire()
-    while act.owner.is_draining(act.agent):  # other agents may use the token meanwhile
-        limiter.release()
+    while act.owner.is_draining(act.agent) and not act.is_admitted:
+        limiter.release()  # other agents may use the token meanwhile
         await act.owner.wait_admitted(act.agent)
         await limiter.acquire()
     act.is_queued = False

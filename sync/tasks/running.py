@@ -133,6 +133,7 @@ class RunningTasks:
             self._db.execute("UPDATE tasks_running SET is_running = 0 WHERE is_running")
             if by_owner:
                 self._db.execute("UPDATE tasks_running SET held = ? WHERE held = ''", (STOPPED,))
+                self._stop_jobs()
             for task_id in not_begun:
                 self._db.execute(
                     "UPDATE tasks_running SET held = '' WHERE task_id = ? AND held = ?",
@@ -148,7 +149,16 @@ class RunningTasks:
                 " ON CONFLICT DO UPDATE SET is_running = 0, held = excluded.held",
                 (why,),
             )
+            self._stop_jobs()
         return len(self.waiting())
+
+    def _stop_jobs(self) -> None:
+        """Let no task in a workspace go on, whatever it waits for: sandbox/agents/job_mark.py."""
+        self._db.execute(
+            "UPDATE task_calls SET answer = CAST('s' AS BLOB)"
+            " WHERE number = 0 AND substr(answer, 1, 1) = CAST('r' AS BLOB)"
+            " AND task_id IN (SELECT id FROM tasks_received WHERE finished_ms IS NULL)"
+        )
 
     def began(self, task_id: bytes) -> None:
         """Record that a task starts to run."""

@@ -2,6 +2,7 @@
 
 import base64
 import json
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -43,7 +44,7 @@ def both():
     with directory() as at, model() as (route, sizes):
         at.chmod(0o755)
         shop, port = repository(at / "shop"), route.split("127.0.0.1:")[1].split("/")[0]
-        agents = coder(at, settings=PAYS) + coder(at, "loader", SMALL)
+        agents = coder(at, settings="resume = true\n" + PAYS) + coder(at, "loader", SMALL)
         agents += coder(at, "careful", LABELLED.format(port=port))
         server, laptop = node(at, "server", route + agents), node(at, "laptop")
         before = state_of(shop)
@@ -294,6 +295,41 @@ def test_a_full_workspace_ends_only_its_task_and_still_gives_its_work(both, monk
         assert "has no workspace" in both.server.type("task", "checkout", *named).err
     both.server.must("task", "push", *named, "--branch", "loader/deep")
     assert (place_of(both.server, "deep") / "project/work").stat().st_size == 99 << 10
+
+
+def test_a_job_goes_on_after_a_crash_but_not_after_the_kill_switch(both):
+    talk, server = Talk(both.laptop, "outlast"), both.server
+    task = talk.working("sh echo once >> ran; [ $(wc -l < ran) = 2 ] || sleep 9857")
+    wait_until(lambda: is_running("sleep 9857"), "command")
+    wait_until((place_of(server, "outlast") / "project" / "ran").exists, "first line")
+    server.process.kill()
+    server.start(listen=server.address)
+    assert talk.wait(task)["state"] == "TASK_STATE_COMPLETED"
+    wait_until(lambda: len(talk.call(tasks.steps, task["id"])) == 3, "steps")
+    steps = [(one.kind, one.outcome) for one in talk.call(tasks.steps, task["id"])]
+    assert steps == [("execute", "unfinished"), ("resume", ""), ("execute", "exit code 0")]
+    recalled = talk.recall()
+    assert (recalled["began"], "was interrupted" in recalled["told"][1][0]) == ("resume", True)
+
+    task = talk.ask("ask a thing")
+    server.must("stop")
+    server.start(listen=server.address)
+    wait_until(lambda: talk.call(tasks.get, task["id"])["final"], "end")
+    turns = both.laptop.must("task", "turns", "server/coder", "outlast")
+    assert "failed" in turns.err
+    assert "when its node was stopped" in turns.err
+
+
+def test_a_restart_names_a_job_and_lets_it_end(both):
+    talk, server = Talk(both.laptop, "patient", "server/loader"), both.server
+    task = talk.working("sh until [ -e ~/go ]; do sleep 0.05; done; echo ended")
+    go = place_of(server, "patient") / "home" / "go"
+    with ThreadPoolExecutor() as pool:
+        typed = pool.submit(server.must, "agents", "restart", "loader")
+        server.wait_event("agent.draining", agent="loader")
+        go.touch()
+        assert f"task {task['id'][:8]} of loader" in typed.result().err
+    assert talk.wait(task)["text"].endswith("ended")
 
 
 def test_spend_kill_ends_a_working_agent_at_once(both):

@@ -243,6 +243,7 @@ class NativeStart:
     workspace: str = ""
     environment: dict[str, str] = field(default_factory=dict)
     unasked: tuple[str, ...] = ()
+    resume: bool = False
 
     @property
     def settings(self) -> dict[str, Any]:
@@ -253,6 +254,7 @@ class NativeStart:
             "tier": self.tier,
             "command": self.command,
             **given,
+            "resume": self.resume,
             "environment": self.environment,
         }
         return {key: value for key, value in keys.items() if value or key in {"tier", "command"}}

@@ -244,6 +244,8 @@ def stop(session: Session) -> None:
 def restart(session: Session) -> None:
     """Start the running node again, with its runtime.toml as it is. Running tasks go on then.
 
+    A coding agent's task gets up to 30 s to end. It goes on only if its agent has `resume`.
+
     Example: akshi-node restart
     """
     from importlib import metadata

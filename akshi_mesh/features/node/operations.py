@@ -83,6 +83,7 @@ async def stop(node: "NodeService") -> Done:
 async def restart(node: "NodeService") -> Done:
     """End the node, and start it again with its runtime.toml as it is. Running tasks go on then.
 
+    A coding agent's task gets up to 30 s to end. It goes on only if its agent has `resume`.
     Open prompts, requests and tools get up to 30 s to arrive first.
     """
     return await node.restart()

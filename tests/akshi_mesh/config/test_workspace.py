@@ -34,6 +34,7 @@ def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
         (PROGRAM + 'workspace = ""', "is empty"),
         (PROGRAM + 'read = ["/opt/go"]', "only an agent with a workspace"),
         (PROGRAM + "limits.disk_mb = 5", "only an agent with a workspace"),
+        (PROGRAM + "resume = true", "only an agent with a workspace"),
         (PROGRAM + "limits.keep_days = 5", "only an agent with a workspace"),
         (CODER.replace("tier = 2", "tier = 3"), "tier = 2"),
         (CODER + "share_originators = true", "cannot have this"),

@@ -97,6 +97,7 @@ class Choices:
     model: str | None = None
     has_python: bool = False
     has_indexes: bool | None = None
+    resumes: bool = False
     defaults: Defaults | None = None
 
 

@@ -59,6 +59,13 @@ IndexesOption = Annotated[
     bool | None,
     Option("--indexes/--no-indexes", help="Let a coding agent use your package indexes."),
 ]
+ResumeOption = Annotated[
+    bool | None,
+    Option(
+        "--resume/--no-resume",
+        help="Let a coding agent's task go on after a restart; by default at a terminal.",
+    ),
+]
 PythonOption = Annotated[
     bool, Option("--python", help="For assistant: its model may run Python, without any right.")
 ]
@@ -166,6 +173,7 @@ def add(
     python: PythonOption = False,
     workspace: WorkspaceOption = None,
     indexes: IndexesOption = None,
+    resume: ResumeOption = None,
     defaults: DefaultsOption = None,
 ) -> None:
     """Add an agent to runtime.toml, and start it if the node runs.
@@ -200,9 +208,11 @@ def add(
     if workspace is not None:
         from akshi_mesh.features.agents.commands.coding import missing_packages, write_coding_agent
 
-        choices = replace(choices, model=model)
+        choices = replace(choices, model=model, resumes=is_person if resume is None else resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
+    elif resume is not None:
+        raise UsageError("--resume is for an agent with a --workspace; other tasks always go on")
     else:
         done, missing = _add_other(session, file, choices, command), ""
     _print_added(session, done, notes_labels=is_person and labels is None, missing=missing)

@@ -58,7 +58,7 @@ def write_coding_agent(
         else:
             folder, start = _from_folder(session, word, choices, command)
             choices = replace(choices, name=choices.name or folder.name)
-        start = replace(start, workspace=repository)
+        start = replace(start, workspace=repository, resume=choices.resumes)
         cid = ProgramFolder(folder).cid(start.command)
         if choices.has_trial:
             edit = ConfigEdit(config_path(session))

@@ -41,8 +41,8 @@ from identity.keys import Did, SigningKey
 from identity.trust import Scope
 from sandbox import ports
 from sandbox.agents.databases import Databases
+from sandbox.agents.job_mark import PROMPTED
 from sandbox.agents.supervisor import Supervisor
-from sandbox.agents.workspace import PROMPTED
 from sandbox.capabilities.a2a import AgentAddress
 from sandbox.capabilities.journal import FindEntries
 from sandbox.errors import (
@@ -247,7 +247,7 @@ class Attempts:
         """Hold the tasks that crashed the node repeatedly or were interrupted by the owner."""
         for task_id, why in self.running.load().items():
             first = self.running.recall(task_id, 0)
-            if first is not None and first.request_hash == PROMPTED:  # it fails without running
+            if first is not None and first.request_hash == PROMPTED:  # its mark decides
                 with self.mesh.transaction():
                     self.running.release(task_id)
                 continue

@@ -51,6 +51,10 @@ _NO_IMAGES = (
     " If it does see them, write `images = true` into its route."
 )
 _CAN = {"session": {"notices": {}}}  # without this, Codex says its warnings as a part of the answer
+_RESUMED = (
+    "Your work on the next message was interrupted, and the commands that were running were killed."
+    " The files are as you left them. Check what is done, and finish the rest."
+)
 
 
 class AgentFailed(Exception):
@@ -91,7 +95,8 @@ class _Session:
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
         prompt = prompt_blocks(task, self._own / "attachments", self._taken(turn))
-        prompt[:0] = [{"type": "text", "text": t} for t in (before, take_news(self._project)) if t]
+        notes = (before, _RESUMED * self._has_begun(task), take_news(self._project))
+        prompt[:0] = [{"type": "text", "text": text} for text in notes if text]
         try:
             ended = self._agent.prompt(prompt, turn)
         except AgentFailed as failure:
@@ -115,6 +120,18 @@ class _Session:
         if any(part.get("mediaType", "").startswith("image/") for part in turn.task.parts):
             turn.note(_NO_IMAGES)
         return {**self._takes, "image": False}
+
+    def _has_begun(self, task: Task) -> bool:
+        """Return whether the agent has got `task` before; note that it gets it now."""
+        with suppress(OSError), (self._own / "task").open("a+b") as file:
+            file.seek(0)
+            if file.read() == task.id.encode():
+                return True
+            file.truncate(0)
+            file.write(task.id.encode())
+            file.flush()
+            os.fsync(file.fileno())
+        return False
 
     def _start(self, turn: _Turn) -> tuple[_AgentProcess, str]:
         """Start the agent; return it, and what it must be told of the conversation so far."""

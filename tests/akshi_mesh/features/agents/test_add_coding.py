@@ -82,6 +82,12 @@ def test_another_agent_is_tried_and_gets_the_indexes_that_its_owner_takes(node, 
 def test_a_script_gets_no_index_unasked(node):
     assert "add it with --indexes" in node.must(*adding("./agent dies", "--no-trial")).err
     assert agents_of(node)[0]["capabilities"] == {"inference": True}
+    assert "resume" not in agents_of(node)[0]
+
+
+def test_a_flag_lets_its_tasks_go_on_after_a_restart(node):
+    node.must(*adding("./agent dies", "--no-trial", "--resume"))
+    assert agents_of(node)[0]["resume"] is True
 
 
 @pytest.mark.parametrize(
@@ -92,6 +98,7 @@ def test_a_script_gets_no_index_unasked(node):
         (adding("./agent 'x"), "--command: no closing quotation"),
         (("agents", "add", "program", "--workspace", "shop"), "one of codex, opencode, qwen"),
         (("agents", "add", "opencode"), "agents add opencode --workspace DIR"),
+        (("agents", "add", "assistant", "--resume"), "is for an agent with a --workspace"),
         (("agents", "add", "assistant", "--indexes"), "is for an agent with a --workspace"),
         (("agents", "add", "codex", "--workspace", "nowhere"), "there is no folder"),
         (("agents", "add", "codex", "--workspace", "program"), "is no git repository"),

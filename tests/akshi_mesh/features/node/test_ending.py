@@ -28,3 +28,19 @@ async def test_a_call_that_never_arrives_is_cut_off(autojump_clock, stop_s, kill
 
 def test_the_unit_waits_longer_than_the_node():
     assert int(UNIT.partition("TimeoutStopSec=")[2].split()[0]) >= DRAIN_S + 10
+
+
+@pytest.mark.parametrize("is_idle", [False, True])
+async def test_a_job_is_named_and_waited_for_until_it_ends_or_is_idle(autojump_clock, is_idle):
+    killed = []
+    supervisor = Mock(acts=OpenActs(), wait_stopped=AsyncMock())
+    supervisor.stop_now = lambda: killed.append(trio.current_time())
+    ending = NodeEnding(supervisor, interrupt_tasks=Mock(), stopping=Mock(), stopped_s=0.5)
+    async with trio.open_nursery() as nursery:
+        with supervisor.acts.job("coder", "task 9b1c02de") as set_idle:
+            nursery.start_soon(ending.in_order)
+            await trio.sleep(5)
+            assert "task 9b1c02de of coder" in next(ending.warnings())
+            set_idle(is_idle)
+            await trio.sleep(5)
+    assert int(killed[0]) == (5 if is_idle else 10)

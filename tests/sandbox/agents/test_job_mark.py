@@ -1,0 +1,123 @@
+"""A task in a workspace goes on after an interruption only if the stored mark allows it."""
+
+import json
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from sandbox.agents import job_mark, workspace
+from sandbox.agents.attempt import Attempt
+from sandbox.errors import Fault
+from sandbox.gate import whole
+from sandbox.hostcall import Call
+from sandbox.ports import RememberedAnswer
+from sandbox.rules.endpoint import EndpointRule
+from sync.storage.database import MEMORY, Database
+from sync.tasks.running import RunningTasks
+from sync.tasks.schema import SCHEMA
+from tests.sandbox.fakes import PARTS, FakeNode, spec, task
+from tests.sync.tasks.test_running import ONE, ROW
+
+CODER = {"tier": 2, "command": ("coder",), "protocol": "acp", "workspace": "/srv/shop"}
+CODER |= {"wasm_path": "", "source": "/opt/coder"}
+RAN = "it ran"
+
+
+def fetch(method, host="shop.example"):
+    return "http-fetch.fetch", json.dumps({"url": f"https://{host}/", "method": method})
+
+
+class Job:
+    """The attempts at one task; each is interrupted, and only what was committed stays."""
+
+    def __init__(self, monkeypatch):
+        self.node, self.sent, self.notes = FakeNode(), [], []
+        self.answers = []
+        monkeypatch.setattr(workspace, "_refusal", lambda _: None)
+
+    def mark(self):
+        return self.node.state.calls[task().id, 0].answer
+
+    async def fetch(self, _request):
+        self.sent.append(self.mark())
+        return "{}"
+
+    async def attempt(self, *calls, resume=True, before=lambda _: None):
+        host = self.node.host_context(
+            workspaces=SimpleNamespace(open=lambda *_: nullcontext(SimpleNamespace(label=None))),
+            http=self,
+            steps=SimpleNamespace(note_resumed=lambda _, why: self.notes.append(why)),
+        )
+        rules = tuple(EndpointRule.parse(f"{one} shop.example") for one in ("GET", "POST"))
+        attempt = Attempt(host.agent_context(spec(**CODER, resume=resume, endpoints=rules)), task())
+        self.answers = []
+
+        async def outcome(_limits):
+            before(host.ports.acts)
+            earlier = attempt.context.answers.earlier_calls()
+            assert not any(earlier.values()), "no call has to be repeated"
+            for number, (function, *arguments) in enumerate(calls, start=max(earlier) + 1):
+                self.answers.append(
+                    await attempt.answer(Call.of_guest(number, function, arguments))
+                )
+            return RAN
+
+        session = SimpleNamespace(attempt=attempt, outcome=outcome)
+        return await workspace.outcome_in_workspace(session, None, "directory")
+
+
+@pytest.fixture
+def job(monkeypatch):
+    return Job(monkeypatch)
+
+
+async def test_it_goes_on_three_times_after_reads_and_refusals(job):
+    for _ in range(4):
+        assert await job.attempt(fetch("POST", "other.example"), fetch("GET")) == RAN
+        assert [isinstance(one, Fault) for one in job.answers] == [True, False]
+    assert job.notes[-1] == "after an interruption (3 of at most 3)"
+    failed = await job.attempt()
+    assert (failed.code, "4 times" in failed.why) == ("interrupted", True)
+
+
+@pytest.mark.parametrize(
+    "call", [fetch("POST"), ("a2a.send", "friend/reader", PARTS), ("journal.append", "tag", "text")]
+)
+async def test_it_does_not_go_on_after_a_call_that_may_act_outside(job, call):
+    await job.attempt(call)
+    assert set(job.sent) <= {job_mark.ACTED}, "the mark is stored before the request leaves"
+    assert "may have acted outside" in (await job.attempt()).why
+
+
+async def test_it_does_not_go_on_without_the_setting_or_with_a_mark_of_an_older_release(job):
+    await job.attempt(resume=False)
+    assert "never runs twice" in (await job.attempt(resume=False)).why
+    job.node.state.calls[task().id, 0] = RememberedAnswer(job_mark.PROMPTED, whole(""))
+    assert "never runs twice" in (await job.attempt()).why
+
+
+async def test_a_drain_lets_a_download_pass_and_holds_back_an_act(job, autojump_clock):
+    with trio.move_on_after(5):
+        await job.attempt(fetch("GET"), fetch("POST"), before=lambda acts: acts.close())
+    assert job.sent == [job_mark.mark_of(0)]
+
+
+@pytest.mark.parametrize(
+    ("end", "mark"),
+    [
+        (lambda running: running.interrupt(by_owner=False), job_mark.mark_of(1)),
+        (lambda running: running.interrupt(by_owner=True, not_begun=[ONE]), job_mark.STOPPED),
+        (lambda running: running.hold_unfinished("restored"), job_mark.STOPPED),
+    ],
+)
+def test_the_kill_switch_and_a_restore_end_a_job_that_only_waits(end, mark):
+    database = Database.open(MEMORY, schemas=SCHEMA)
+    running = RunningTasks(database)
+    with database.transaction():
+        database.execute(ROW, (ONE,))
+        running.remember(ONE, 0, job_mark.PROMPTED, job_mark.mark_of(1))
+        running.rest(ONE, is_for_person=True)
+    end(running)
+    assert running.recall(ONE, 0).answer == mark
