@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 import threading
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -14,7 +15,7 @@ from pathlib import Path
 import trio
 
 from tests import coding
-from tests.howto.page import Page, Step
+from tests.howto.page import Page
 from tests.promises import world
 from tests.promises.world import ROOT
 from tests.sandbox.runtimes.package_index import package_index
@@ -30,6 +31,11 @@ exec {npm} "$@"
 INSTALL = "python3 -m venv .venv && .venv/bin/pip -q install big"
 INSTALL += " && .venv/bin/python -c 'import big; print(big.SAYS.upper())'"
 CALC = "/akshi/project/calc.py"
+HOOK = ".githooks/post-checkout"
+RECALL = "What was the job?"
+# By turn: the line of calc.py, and a message that `git am` would cut.
+SUMS = ("a + b", "int(a) + int(b)", "float(a) + float(b)")
+MESSAGES = ("Repair add", "[calc] Accept texts\n\n# Why\n---\nForms send them.  \n", "Keep 1½\n")
 
 
 def call_of(tools, names, **values):
@@ -60,21 +66,50 @@ def steps(tools):
     return [*files, *(shell(tools, line) for line in lines)]
 
 
-def next_message(request):
-    """Take the next step; after the last one, say what the tools have answered."""
+def second_steps(tools):
+    hook = f"mkdir -p .githooks && printf '#!/bin/sh\\ntouch ran\\n' > {HOOK} && chmod +x {HOOK}"
+    return [shell(tools, line) for line in (f"{returning(SUMS[1])} && {hook}", *_end_of(1))]
+
+
+def third_steps(tools):
+    return [shell(tools, line) for line in (returning(SUMS[2]), *_end_of(2))]
+
+
+def returning(expression):
+    return f"sed -i 's/^    return .*/    return {expression}/' calc.py"
+
+
+def _end_of(turn):
+    commit = f"git commit -q --cleanup=verbatim -m {shlex.quote(MESSAGES[turn])}"
+    return "./run_tests.sh", f"git add -A && {commit} && git rev-parse HEAD"
+
+
+TURNS = {"Repair add": steps, "Accept texts": second_steps, "Keep fractions": third_steps}
+
+
+def next_message(request, before_step):
+    """Take the next step of the latest turn; after the last one, say what the tools answered."""
     functions = [one["function"] for one in request.get("tools", ())]
     tools = {one["name"]: one.get("parameters", {}) for one in functions}
-    messages = request["messages"]
-    results = [json.dumps(one["content"]) for one in messages if one["role"] == "tool"]
     if not tools:
         return {"content": "ready"}
-    if "What was the job" in json.dumps(messages):
-        return {"content": f"I remember {len(results)} steps."}
-    if len(results) == len(calls := steps(tools)):
-        return {"content": "\n".join(results)}
+    turn, results, count = "", [], 0
+    for one in request["messages"]:
+        said = json.dumps(one.get("content"))
+        if one["role"] == "tool":
+            results, count = [*results, said], count + 1
+        elif one["role"] == "user":  # after an interruption, the same message comes again
+            asked = next((text for text in (*TURNS, RECALL) if text in said), turn)
+            turn, results = asked, results if asked == turn else []
+    if turn == RECALL:
+        return {"content": f"I remember {count} steps."}
+    calls = TURNS.get(turn, steps)(tools)
+    if len(results) >= len(calls):
+        return {"content": "\n\n".join((*results, f"That makes **{count} steps**."))}
+    before_step(turn, len(results))
     name, arguments = calls[len(results)]
     function = {"name": name, "arguments": json.dumps(arguments)}
-    call = {"index": 0, "id": f"call-{len(results)}", "type": "function", "function": function}
+    call = {"index": 0, "id": f"call-{count}", "type": "function", "function": function}
     return {"tool_calls": [call]}
 
 
@@ -86,7 +121,7 @@ class Model(BaseHTTPRequestHandler):
 
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["content-length"])))
-        message = {"role": "assistant", **next_message(request)}
+        message = {"role": "assistant", **next_message(request, self.server.before_step)}
         end = {"index": 0, "finish_reason": "tool_calls" if "tool_calls" in message else "stop"}
         head = {
             "id": "1",
@@ -115,9 +150,11 @@ class Model(BaseHTTPRequestHandler):
 @contextmanager
 def model():
     with ThreadingHTTPServer(("127.0.0.1", 0), Model) as server:
+        server.before_step = lambda _turn, _done: None
+        server.handle_error = lambda *_: None  # a node that is killed takes no answer
         threading.Thread(target=server.serve_forever, daemon=True).start()
         try:
-            yield server.server_port
+            yield server
         finally:
             server.shutdown()
 
@@ -160,41 +197,80 @@ class Machine:
         return done.stdout + done.stderr
 
 
-async def do_the_job(recipe):
-    async with package_index() as index:
-        await trio.to_thread.run_sync(_do_the_job, recipe, index.url)
+@contextmanager
+def index_in_thread():
+    """Serve a package index, and yield its URL. Playwright needs the main thread."""
+    url, is_over = Future(), threading.Event()
+
+    async def serve():
+        async with package_index() as index:
+            url.set_result(index.url)
+            await trio.to_thread.run_sync(is_over.wait)
+
+    with ThreadPoolExecutor() as pool:
+        served = pool.submit(trio.run, serve)
+        try:
+            yield url.result(world.WAIT_S)
+        finally:
+            is_over.set()
+            served.result()
 
 
-def _do_the_job(recipe, index):
-    lines = [step.typed for step in PAGE.steps if isinstance(step, Step)]
-    assert len(lines) <= 9
-    with ExitStack() as stack:
-        at = stack.enter_context(world.directory())
+class Job:
+    """Two machines, on which the commands of the how-to are typed in their order."""
+
+    def __init__(self, stack, recipe):
+        at, index = stack.enter_context(world.directory()), stack.enter_context(index_in_thread())
         port = stack.enter_context(reserved_port()).getsockname()[1]
-        server, laptop = Machine(at / "server", index), Machine(at / "laptop", index)
-        shutil.copytree(coding.repository(server.shop), laptop.shop)
-        before = coding.state_of(server.shop)
-        real = {"0.0.0.0:4820": f"127.0.0.1:{port}", "8080": stack.enter_context(model())}
-        for machine in (server, laptop):
+        self.server, self.laptop = Machine(at / "server", index), Machine(at / "laptop", index)
+        shutil.copytree(coding.repository(self.server.shop), self.laptop.shop)
+        self.model = stack.enter_context(model())
+        self.lines = [step.typed for step in PAGE.commands]
+        self._real = {"0.0.0.0:4820": f"127.0.0.1:{port}", "8080": self.model.server_port}
+        self._real["opencode"] = recipe
+        self._invitation = ""
+        for machine in (self.server, self.laptop):
             stack.callback(machine.type, "akshi-node stop")
-        printed, invitation = [], ""
-        for step in lines:
-            line = step
-            for written, other in {**real, "opencode": recipe}.items():
+
+    def type_through(self, words):
+        """Type the next commands, up to the one with `words`; return what that one prints."""
+        while True:
+            line = step = self.lines.pop(0)
+            for written, other in self._real.items():
                 line = line.replace(written, str(other))
-            printed.append((laptop if invitation else server).type(line, invitation))
-            invitation = invitation or "".join(re.findall(r"(?m)^akshi:\S+", printed[-1]))
-        added, answer = printed[2], printed[-3]
+            machine = self.laptop if self._invitation else self.server
+            printed = machine.type(line, self._invitation)
+            self._invitation = self._invitation or "".join(re.findall(r"(?m)^akshi:\S+", printed))
+            if words in step:
+                return printed
+
+    def first_turn(self):
+        """Go from two empty homes to a branch with the repair."""
+        added = self.type_through("agents add")
         assert "way out" in added
         assert "coder ready" in added, added
+        answer = self.type_through("task send")
         for said in ("return a - b", "INSTALLED", "passed", "1 file changed", "/akshi/home"):
             assert said in answer
         assert "of-the-owner" not in answer
-        assert coding.git(laptop.shop, "log", "-1", "--format=%an: %s") == "coder: Repair add"
-        assert "passed" in laptop.type("./run_tests.sh")
-        assert coding.state_of(server.shop) == before
-        server.type("akshi-node restart")
-        again = "akshi-node task send server/coder 'What was the job?' --conversation fix"
-        assert "I remember 6 steps." in laptop.type(f"{again} --timeout 5m")
-        server.type("akshi-node agents remove coder --purge --yes")
-        assert not list(Path(server.env["XDG_DATA_HOME"]).glob("*/*"))
+        assert "Repair add" in self.type_through("task checkout")
+        assert "+    return a + b" in self.type_through("git diff")
+        commit, subject = self.git("log", "-1", "--format=%h %an: %s", "coder/fix").split(" ", 1)
+        assert (commit in answer, subject) == (True, "coder: Repair add")
+
+    def git(self, *argv):
+        return coding.git(self.laptop.shop, *argv)
+
+    def remove_agent(self):
+        self.server.type("akshi-node agents remove coder --purge --yes")
+        assert not list(Path(self.server.env["XDG_DATA_HOME"]).glob("*/*"))
+
+
+@contextmanager
+def job(recipe):
+    """Yield the machines of the how-to. The server's repository must not change."""
+    with ExitStack() as stack:
+        made = Job(stack, recipe)
+        before = coding.state_of(made.server.shop)
+        yield made
+        assert coding.state_of(made.server.shop) == before

@@ -1,12 +1,124 @@
-"""From two empty homes to an applied patch: `agents add opencode`, and the rest of its how-to."""
+"""The how-to of coding agents: three turns with opencode, a crash of the server, and a phone."""
+
+import json
+import os
+import signal
+import subprocess
+import threading
+from pathlib import Path
 
 import pytest
+from playwright.sync_api import expect
 
-from tests.coding_job import NODE_BIN, do_the_job
+from tests.coding_job import HOOK, MESSAGES, NODE_BIN, SUMS, job
+from tests.promises.world import WAIT_S, wait_until
+from tests.stories.test_phone import (
+    HOST,
+    TOPIC,
+    caddy,
+    chromium,  # noqa: F401 - a fixture
+    messages,
+    new_phone,  # noqa: F401 - a fixture
+    ntfy,
+    ports,  # noqa: F401 - a fixture
+    sees,
+    tap_link,
+)
 
-pytestmark = pytest.mark.slow(first=True)
+pytestmark = [pytest.mark.slow(first=True), pytest.mark.timeout(1_800)]
+
+# ruff: noqa: F811 - fixtures of another file
+
+TURN_S = 5 * WAIT_S  # opencode takes long to start on a busy machine
+
+
+def pair(server, phone, ports):
+    """Pair the phone for chat only, and tell it of each task's end."""
+    pages, proxy, push = ports
+    with Path(server.env["AKSHI_HOME_DIR"], "runtime.toml").open("a") as file:
+        file.write(f"\n[dashboard]\nport = {pages}\n[notify]\nlong_task_secs = 1\n")
+    server.type(f"akshi-node notify set --ntfy http://127.0.0.1:{push}/{TOPIC} --name server")
+    printed = server.type(f"akshi-node dashboard pair --url https://{HOST}:{proxy} --limited")
+    phone.goto(printed.split()[0])
+    sees(phone, "from laptop")
+
+
+def second_turn_with_a_crash(work):
+    """Kill the server when the agent has changed the line, and has not yet committed it."""
+    has_edited, is_killed = threading.Event(), threading.Event()
+
+    def hold(_turn, done):
+        if done:
+            has_edited.set()
+            is_killed.wait(TURN_S)
+
+    work.model.before_step = hold
+    pid = json.loads(work.server.type("akshi-node status --json"))["pid"]
+    task_id = work.type_through("task send").split()[0]
+    assert has_edited.wait(TURN_S)
+    os.kill(pid, signal.SIGKILL)
+    wait_until(lambda: not os.access(f"/proc/{pid}/exe", os.F_OK), "the end of the node")
+    is_killed.set()
+    work.server.type("akshi-node run --detach")  # as its service would
+    return task_id
+
+
+def arrived(work, turn, page):
+    """Assert that the branch ends with the commit that the agent has made in this turn."""
+    assert f"return {SUMS[turn]}" in work.git("show", "coder/fix:calc.py")
+    expect(page.locator(".prose").last).to_contain_text(work.git("rev-parse", "coder/fix"))
+    argv = ["git", "cat-file", "commit", "coder/fix"]
+    commit = subprocess.check_output(argv, cwd=work.laptop.shop)
+    assert commit.partition(b"\n\n")[2] == MESSAGES[turn].encode()
 
 
 @pytest.mark.skipif(not (NODE_BIN / "npm").exists(), reason="needs npm: make agents")
-async def test_opencode_repairs_installs_tests_and_commits_for_a_second_node():
-    await do_the_job("opencode")
+def test_a_job_goes_on_after_a_crash_and_from_the_phone(ports, new_phone, tmp_path):
+    pages, proxy, push = ports
+    with (
+        job("opencode") as work,
+        caddy(tmp_path, proxy, f"127.0.0.1:{pages}"),
+        ntfy(tmp_path, push),
+    ):
+        shop, phone = work.laptop.shop, new_phone()
+        work.git("config", "core.hooksPath", ".githooks")
+        work.first_turn()
+        work.type_through("git switch coder/fix")
+        assert "passed" in work.laptop.type("./run_tests.sh")
+        (shop / "calc.py").write_text('"""Sums."""\n' + (shop / "calc.py").read_text())
+        assert "Describe calc" in work.type_through("task push")
+        pair(work.server, phone, ports)
+        task_id = second_turn_with_a_crash(work)
+
+        def told():
+            return [one for one in messages(push) if "Accept texts" in one["message"]]
+
+        work.laptop.type(f"akshi-node task watch {task_id}")
+        wait_until(told, "the notification")
+        assert told()[0]["message"] == "server: coder has finished “Accept texts”"
+        tap_link(phone, told()[0]["click"], f"http://127.0.0.1:{push}/v1/health")
+        sees(phone, "Begun on laptop, as fix")
+        expect(phone.locator(".prose strong").last).to_have_text("9 steps")  # the session went on
+        tests = phone.locator(".step summary", has_text="./run_tests.sh")
+        expect(tests.last).to_contain_text("exit code 0")
+        expect(phone.locator(".step summary", has_text="resume")).to_have_count(1)
+        expect(phone.locator(".diff ins", has_text=SUMS[1])).to_be_visible()
+        phone.screenshot(path=tmp_path / "phone.png", full_page=True)
+
+        checkout = work.lines[-1]
+        assert f"read it first: {HOOK!r}" in work.laptop.type(checkout)
+        arrived(work, 1, phone)
+        phone.get_by_label("Message").fill("Keep fractions")
+        phone.get_by_role("button", name="Send").tap()
+        third = phone.locator(".diff ins", has_text=SUMS[2])
+        expect(third).to_be_visible(timeout=TURN_S * 1_000)
+        work.type_through("task checkout")
+        arrived(work, 2, phone)
+
+        assert not work.lines
+        authors = work.git("log", "--format=%an", "coder/fix").split()
+        assert authors == ["coder", "coder", "Ann", "coder", "Ann"]
+        assert not (shop / "ran").exists()
+        work.git("switch", "-q", "coder/fix")
+        assert (shop / "ran").exists(), "the hook is one that git runs"
+        work.remove_agent()
