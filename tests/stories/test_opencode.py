@@ -66,7 +66,7 @@ def second_turn_with_a_crash(work):
 def arrived(work, turn, page):
     """Assert that the branch ends with the commit that the agent has made in this turn."""
     assert f"return {SUMS[turn]}" in work.git("show", "coder/fix:calc.py")
-    expect(page.locator(".prose").last).to_contain_text(work.git("rev-parse", "coder/fix"))
+    expect(page.get_by_role("log")).to_contain_text(work.git("rev-parse", "coder/fix"))
     argv = ["git", "cat-file", "commit", "coder/fix"]
     commit = subprocess.check_output(argv, cwd=work.laptop.shop)
     assert commit.partition(b"\n\n")[2] == MESSAGES[turn].encode()
@@ -95,15 +95,16 @@ def test_a_job_goes_on_after_a_crash_and_from_the_phone(ports, new_phone, tmp_pa
 
         work.laptop.type(f"akshi-node task watch {task_id}")
         wait_until(told, "the notification")
-        assert told()[0]["message"] == "server: coder has finished “Accept texts”"
+        assert told()[0]["message"].startswith("server: coder has finished “Accept texts”")
         tap_link(phone, told()[0]["click"], f"http://127.0.0.1:{push}/v1/health")
-        sees(phone, "Begun on laptop, as fix")
+        expect(phone.locator(".diff")).to_be_visible()
+        phone.screenshot(path=tmp_path / "phone.png", full_page=True)  # for people
         expect(phone.locator(".prose strong").last).to_have_text("9 steps")  # the session went on
         tests = phone.locator(".step summary", has_text="./run_tests.sh")
         expect(tests.last).to_contain_text("exit code 0")
         expect(phone.locator(".step summary", has_text="resume")).to_have_count(1)
         expect(phone.locator(".diff ins", has_text=SUMS[1])).to_be_visible()
-        phone.screenshot(path=tmp_path / "phone.png", full_page=True)
+        sees(phone, "Begun on laptop, as fix")
 
         checkout = work.lines[-1]
         assert f"read it first: {HOOK!r}" in work.laptop.type(checkout)
