@@ -73,7 +73,7 @@ CAPTURE = """table inet capture {
 }"""
 
 
-def seal():
+def seal() -> None:
     """Make sure that this process has namespaces of its own, and give it an empty network."""
     assert os.getpid() == 2, "only in namespaces of its own, whose processes end with this one"
     assert socket.if_nameindex() == [(1, "lo")], "only in a network without a way out"
@@ -89,7 +89,7 @@ def ip(*lines, at=""):
     subprocess.run(command, input="\n".join(lines), text=True, check=True)
 
 
-def inside(space, *command):
+def inside(space: str, *command: str) -> tuple[str, ...]:
     return ("nsenter", f"--net=/run/netns/{space}", *command)
 
 
@@ -129,8 +129,9 @@ def bytes_from(name):
 class Household:
     """A machine with the namespace `name`, its router and its provider."""
 
-    def __init__(self, name, number):
-        self.name, self.kind, self.names_asked = name, "plain", set()
+    def __init__(self, name: str, number: int) -> None:
+        self.name, self.kind = name, "plain"
+        self.names_asked: set[str] = set()
         self.machine, self.gateway = f"10.{number}.0.2", f"10.{number}.0.1"
         self._router, self._provider = f"{name}-router", f"{name}-provider"
         self.block = [f"198.51.100.{16 * number + at}" for at in range(16)]
@@ -168,7 +169,7 @@ class Household:
         plain = NAT.format(ports="", passing="", drop=DROP, unasked=DROP)
         nft(self._provider, plain * (kind == "double"))
 
-    def forward(self, port):
+    def forward(self, port: int) -> str:
         """Open a TCP port of the router for the machine, and return its public address."""
         chain = "type nat hook prerouting priority dstnat"
         rule = f"iifname wan tcp dport {port} dnat to {self.machine}"

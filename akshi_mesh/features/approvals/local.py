@@ -301,9 +301,9 @@ class LocalApprovals:
         self._waiting: dict[str, trio.Event] = {}
         self._queued: dict[bytes, trio.Event] = {}  # by nonce
         self._changed = Signal()
-        self._listeners: list[Callable[[Approval], None]] = []
+        self._listeners: list[Callable[[Approval], object]] = []
 
-    def listen(self, listener: Callable[[Approval], None]) -> None:
+    def listen(self, listener: Callable[[Approval], object]) -> None:
         """Call `listener` after each committed change except the use of an approval.
 
         The listener must not raise.

@@ -106,8 +106,7 @@ class DiscoveryService:
     async def run(self) -> None:
         """Look for peers until cancelled, while [discovery] wants it."""
         while True:
-            while not self.is_on:
-                await self._changed.wait()
+            await self._wait_on()
             with contained("discovery.bug", exc_info=True):
                 try:
                     while self.is_on:
@@ -116,6 +115,10 @@ class DiscoveryService:
                 except OSError as failure:  # no network yet, or another program keeps the port
                     log.warning("discovery.failed", why=str(failure), again_s=POLL_S)
             await wait_tick(POLL_S)
+
+    async def _wait_on(self) -> None:
+        while not self.is_on:
+            await self._changed.wait()
 
     async def _poll(self) -> None:
         """Announce the present addresses, and look for peers until the addresses change."""

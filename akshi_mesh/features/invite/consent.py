@@ -75,7 +75,7 @@ def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
     try:
         require_iroh()
     except BrokerLost as missing:
-        raise UsageError(str(missing), hint=missing.hint) from missing
+        raise UsageError(str(missing), hint=missing.hint or "") from missing
     if url not in agreed and not _ask([url], yes=yes, without_terminal="to agree, add --yes"):
         raise click.Abort
     session.call(operations.use_relay, str(url))

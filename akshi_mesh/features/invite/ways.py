@@ -37,7 +37,7 @@ class Ways:
             relay = self.node.links.brokers.relays[url]
             await relay.tried.wait()
             if relay.error is not None:
-                raise Denied(str(relay.error), hint=relay.error.hint)
+                raise Denied(str(relay.error), hint=relay.error.hint or "")
 
     @contextmanager
     def adding(self, brokers: Sequence[BrokerUrl]) -> Iterator[None]:

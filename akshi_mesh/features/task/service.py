@@ -682,15 +682,18 @@ def build(
     )
     node.mesh.tasks.receiver.devices.is_own.fill(node.trust.is_own_device)
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
+    _set_ports(node)
+    node.client_removed.insert(0, service.release)
+    return service
+
+
+def _set_ports(node: NodeContext) -> None:
     node.ports.conversations = ConversationAdapter(
         node.mesh, node.secrets.redactor, now, node.hooks.label_bits
     )
-    known = node.secrets.known
     node.ports.steps = StepAdapter(
-        node.mesh, cleaned=known.cleaned, cleaned_for_others=known.cleaned_for_others, clock=now
+        node.mesh, cleaned=node.cleaned, cleaned_for_others=node.cleaned_for_others, clock=now
     )
-    node.client_removed.insert(0, service.release)
-    return service
 
 
 def _forgetting(node: NodeContext) -> ForgetService:

@@ -10,7 +10,7 @@ from akshi_mesh.api.readiness import FAILING, UNABLE, in_words
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
-from akshi_mesh.gateways.dashboard.pages.chat import path_of
+from akshi_mesh.gateways.dashboard.messages import path_of
 from akshi_mesh.gateways.dashboard.pages.deployments import deployments
 from akshi_mesh.gateways.dashboard.view import Get, View
 

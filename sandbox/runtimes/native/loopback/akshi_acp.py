@@ -50,7 +50,8 @@ _NO_IMAGES = (
     "The model sees no pictures, so the agent gets only the file."
     " If it does see them, write `images = true` into its route."
 )
-_CAN = {"session": {"notices": {}}}  # without this, Codex says its warnings as a part of the answer
+# Without this, Codex says its warnings as a part of the answer.
+_CAN: Json = {"session": {"notices": {}}}
 _RESUMED = (
     "Your work on the next message was interrupted, and the commands that were running were killed."
     " The files are as you left them. Check what is done, and finish the rest."

@@ -37,7 +37,7 @@ class ModelSettings:
             for path in source.rglob(f"?*{SUFFIX}")
             if path.is_file()
         }
-        self._values: Json = {}
+        self._values: dict[str, object] = {}
 
     def has_changed(self) -> bool:
         """Ask the node for the model; return True if the files must be written again."""
@@ -47,7 +47,7 @@ class ModelSettings:
         model = _model(name)
         self.takes_images = "image" in model["input_modalities"]
         context = model["context_window"]
-        values = {
+        values: dict[str, object] = {
             "model": name,
             "context_tokens": context,
             "coarse_context_tokens": _SMALL if _SMALL < context < 2 * _SMALL else context,
