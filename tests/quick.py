@@ -19,6 +19,9 @@ FILES_A_PROCESS = 4  # with fewer, a further process costs more than it saves
 # It also finds the imports of the programs that a test has as text.
 IMPORT = re.compile(r"(?m)^ *(?:from ([\w.]+) import (\([^)]*\)|.*)|import ([\w.]+))")
 
+IN_JAIL = re.compile(r'\bin_jail\("(\w+)"\)')  # imports a module of LOOPBACK as a jail does
+LOOPBACK = "sandbox.runtimes.native.loopback"
+
 
 def changed(base):
     def git(*argv):
@@ -80,6 +83,8 @@ def _importers_by_module():
             below = (f"{package}.{name}" for name in re.findall(r"\w+", names))
             for name in {package or module, *below}:
                 found.setdefault(name, []).append(file)
+        for name in IN_JAIL.findall(text):
+            found.setdefault(f"{LOOPBACK}.{name}", []).append(file)
     return found
 
 

@@ -25,6 +25,11 @@ def test_a_changed_test_runs_alone_and_a_page_runs_none():
 
 
 def test_a_module_that_is_imported_from_its_package_has_that_test():
+    files = quick.tests_of("akshi_mesh/features/task/operations.py")
+    assert Path("tests/akshi_mesh/api/test_server.py") in files
+
+
+def test_a_module_that_is_imported_as_in_a_jail_has_that_test():
     files = quick.tests_of("sandbox/runtimes/native/loopback/akshi_patch.py")
     assert Path("tests/sandbox/runtimes/loopback/test_patch.py") in files
 

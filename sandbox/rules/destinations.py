@@ -49,7 +49,7 @@ class LeafKind(Enum):
     KEY = auto()  # of a table, or an argument that the schema lacks; it counts as a value
 
 
-class Leaf(NamedTuple):
+class ArgumentLeaf(NamedTuple):
     """One word that the arguments of a tool carry."""
 
     path: KeyPath
@@ -59,24 +59,24 @@ class Leaf(NamedTuple):
 
 def leaves_of(
     arguments: Mapping[str, object], names: Collection[str] | None = None
-) -> tuple[Leaf, ...]:
+) -> tuple[ArgumentLeaf, ...]:
     """Return all that the arguments of a tool carry. `names` are those that its schema has."""
-    found: list[Leaf] = []
+    found: list[ArgumentLeaf] = []
     for key, value in arguments.items():
         if names is not None and key not in names:
-            found.append(Leaf((key,), key, LeafKind.KEY))
+            found.append(ArgumentLeaf((key,), key, LeafKind.KEY))
         if key in TEXT_ARGUMENTS and isinstance(value, str):
-            found.append(Leaf((key,), value, LeafKind.TEXT))
+            found.append(ArgumentLeaf((key,), value, LeafKind.TEXT))
         elif value not in _EMPTY:
             _add_leaves((key,), value, found)
     return tuple(found)
 
 
-def _add_leaves(path: KeyPath, value: object, found: list[Leaf]) -> None:
+def _add_leaves(path: KeyPath, value: object, found: list[ArgumentLeaf]) -> None:
     if isinstance(value, dict) and value:
         for key, below in value.items():
             # A table of recipients may have them as its keys.
-            found.append(Leaf((*path, key), key, LeafKind.KEY))
+            found.append(ArgumentLeaf((*path, key), key, LeafKind.KEY))
             if below not in _EMPTY:
                 _add_leaves((*path, key), below, found)
     elif isinstance(value, list) and value:
@@ -84,10 +84,10 @@ def _add_leaves(path: KeyPath, value: object, found: list[Leaf]) -> None:
             _add_leaves(path, below, found)
     else:
         text = value if isinstance(value, str) and value else json.dumps(value)
-        found.append(Leaf(path, text, LeafKind.VALUE))
+        found.append(ArgumentLeaf(path, text, LeafKind.VALUE))
 
 
-def values_and_texts(leaves: Sequence[Leaf]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def values_and_texts(leaves: Sequence[ArgumentLeaf]) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the words that may be destinations, and the texts."""
     return (
         tuple(one.text for one in leaves if one.kind is not LeafKind.TEXT),

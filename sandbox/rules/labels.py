@@ -194,7 +194,7 @@ class Egress:
     is_reading: bool = False
     values: tuple[str, ...] = ()
     texts: tuple[str, ...] = ()
-    leaves: tuple[destinations.Leaf, ...] = ()
+    leaves: tuple[destinations.ArgumentLeaf, ...] = ()
 
     @property
     def only_word(self) -> str:

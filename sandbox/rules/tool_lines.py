@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations
-from sandbox.rules.destinations import ANY, DEFAULT, TO, KeyPath, Leaf, LeafKind
+from sandbox.rules.destinations import ANY, DEFAULT, TO, ArgumentLeaf, KeyPath, LeafKind
 
 WITH_ANY: Final = " with any "
 IN: Final = " in "
@@ -76,7 +76,7 @@ def is_folder(text: str) -> bool:
     )
 
 
-def is_below(leaf: Leaf, folder: str) -> bool:
+def is_below(leaf: ArgumentLeaf, folder: str) -> bool:
     """Return whether `leaf` is a path below `folder`, however a server may read it.
 
     A hidden file is not: it may be the configuration of another program, such as a hook of git.
@@ -92,7 +92,7 @@ def is_below(leaf: Leaf, folder: str) -> bool:
     return all(name == name.strip(" ,&'~") != "" and name[0] != "." for name in rest.split("/"))
 
 
-def is_path(leaf: Leaf) -> bool:
+def is_path(leaf: ArgumentLeaf) -> bool:
     """Return whether `leaf` is the value of an argument that has the name of a path."""
     return leaf.kind is LeafKind.VALUE and plain_name(leaf.path[-1]) in PATH_ARGUMENTS
 
@@ -107,7 +107,12 @@ def plain_name(key: str) -> str:
 
 
 def covers(
-    allow: tuple[str, ...], scope: str, leaves: Sequence[Leaf], *, typed: str, has_network: bool
+    allow: tuple[str, ...],
+    scope: str,
+    leaves: Sequence[ArgumentLeaf],
+    *,
+    typed: str,
+    has_network: bool,
 ) -> bool:
     """Return whether lines with `with any` or `in` let a call of the tool of `scope` get anything.
 
@@ -129,7 +134,7 @@ def _lines_of(allow: tuple[str, ...], scope: str) -> tuple[ToolLine, ...]:
 
 def _covers(
     lines: Sequence[ToolLine],
-    leaves: Sequence[Leaf],
+    leaves: Sequence[ArgumentLeaf],
     free: frozenset[KeyPath],
     typed: str,
     has_network: bool,
@@ -152,7 +157,7 @@ def _covers(
     return not destinations.has_untyped_link(texts, typed)
 
 
-def bound(leaves: Iterable[Leaf], free: Iterable[KeyPath]) -> list[Leaf]:
+def bound(leaves: Iterable[ArgumentLeaf], free: Iterable[KeyPath]) -> list[ArgumentLeaf]:
     """Return `leaves` without the `free` arguments and the keys that lead to them."""
     paths = set(free)
     keys = {path[: end + 1] for path in paths for end in range(len(path))}

@@ -18,7 +18,7 @@ from typing import Final, Literal, NamedTuple
 from akshi_mesh.escape import readable
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations, tool_lines
-from sandbox.rules.destinations import ANY, DEFAULT, KeyPath, Leaf, LeafKind
+from sandbox.rules.destinations import ANY, DEFAULT, ArgumentLeaf, KeyPath, LeafKind
 from sandbox.rules.tool_lines import ToolLine, plain_name
 
 Lines = tuple[str, ...]
@@ -82,7 +82,7 @@ def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
     return _TABLES.issuperset(tables) and (is_free or last_word in _FREE_LAST_WORDS)
 
 
-def _folder_of(values: Sequence[Leaf]) -> str:
+def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
     """Return the folder that has all `values`, if each is a path; else an empty text."""
     try:
         folder = posixpath.commonpath([posixpath.dirname(one.text) for one in values])

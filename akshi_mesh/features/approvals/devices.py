@@ -18,7 +18,7 @@ from akshi_mesh.api.errors import Denied
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.features.approvals.local import LocalApprovals
 from akshi_mesh.features.approvals.operations import AlwaysRule
-from akshi_mesh.features.approvals.remote import SCOPE_BYTES_MAX, ApprovalAnswer, Offer
+from akshi_mesh.features.approvals.remote import SCOPE_BYTES_MAX, AlwaysOffer, ApprovalAnswer
 from akshi_mesh.process.containment import contained
 from identity.errors import AkshiError
 from sandbox.pacing.signal import Signal
@@ -42,20 +42,20 @@ class DeviceRules:
     refuse: Callable[[bytes, str, str], None]  # tells a peer why its answer to an id did not count
 
     def __post_init__(self) -> None:
-        self._offers: dict[str, Offer | None] = {}  # of pending questions; None until known
+        self._offers: dict[str, AlwaysOffer | None] = {}  # of pending questions; None until known
         self._answers: dict[tuple[bytes, str], ApprovalAnswer] = {}  # for these questions only
         self._has_work = Signal()
         self.approvals.listen(self._changed)
 
-    def offer(self, peer: bytes, row: Approval) -> Offer | None:
+    def offer(self, peer: bytes, row: Approval) -> AlwaysOffer | None:
         """Return what `peer` may allow always; None if that is not known yet."""
         # One device must not end the need for several votes.
         if row.state is not ApprovalState.PENDING or row.quorum > 1 or not self.may_write(peer):
-            return Offer()
+            return AlwaysOffer()
         if (offer := self._offers.setdefault(row.id, None)) is None:
             self._has_work.notify()
             return None
-        return offer if self.may_choose(peer) else Offer(offer.scope)
+        return offer if self.may_choose(peer) else AlwaysOffer(offer.scope)
 
     def take(self, peer: bytes, row: Approval, answer: ApprovalAnswer) -> None:
         """Queue an answer with a scope to the pending question `row`.
@@ -63,7 +63,7 @@ class DeviceRules:
         Raises:
             Denied: the peer is not offered a rule.
         """
-        if self.offer(peer, row) == Offer():
+        if self.offer(peer, row) == AlwaysOffer():
             raise Denied(NOT_OFFERED)
         self._answers[peer, row.id] = answer
         self._has_work.notify()
@@ -92,7 +92,7 @@ class DeviceRules:
                 choices = [one for one in await self.choices_for(id) if one.lines]
         if id in self._offers:
             texts = tuple("\n".join(one.lines) for one in choices if _fits(one.scope))
-            self._offers[id] = Offer(scope if _fits(scope) else "", texts)
+            self._offers[id] = AlwaysOffer(scope if _fits(scope) else "", texts)
         with contained("approval.offer_failed"):
             self.offered()
 

@@ -106,7 +106,7 @@ class ApprovalAnswer(Record):
             raise Malformed("approval message", "a yes that is no decision")
 
 
-class Offer(NamedTuple):
+class AlwaysOffer(NamedTuple):
     """What an own device may allow always: a scope, and the lines of each choice as one text."""
 
     scope: str = ""
@@ -118,7 +118,7 @@ class ApprovalNotice(Record):
     """The current state of a question on the asking node.
 
     `refusal` is the reason why the receiver's last answer did not count, or empty. `offer` is
-    the scope that the receiver may allow always, or empty. `choices` are as in `Offer`.
+    the scope that the receiver may allow always, or empty. `choices` are as in `AlwaysOffer`.
     """
 
     BYTES_MAX: ClassVar = NOTICE_BYTES_MAX
@@ -470,7 +470,7 @@ class OperatorNotifier:
     operators: Callable[[], Iterable[bytes]]
     lacks_long_tasks: Callable[[bytes], bool]
     reads_reasons: Callable[[bytes], bool]
-    offer: Callable[[bytes, Approval], Offer | None]
+    offer: Callable[[bytes, Approval], AlwaysOffer | None]
     take_always: Callable[[bytes, Approval, ApprovalAnswer], None]
     hold: Callable[[Approval], object]
 

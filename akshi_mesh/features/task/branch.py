@@ -19,7 +19,7 @@ from akshi_mesh.client import parts_of
 from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import wait_ended
-from akshi_mesh.features.task.repository import Commit, Repository
+from akshi_mesh.features.task.repository import GitCommit, Repository
 from identity.trust import Capability
 from sandbox.runtimes.native.loopback.akshi_git import (
     BUNDLE_BYTES_MAX,
@@ -188,7 +188,7 @@ def _fetch(repository: Repository, remote: Remote, have: list[str]) -> tuple[Fac
     return facts, bundle
 
 
-def _are_replaced(lost: Sequence[Commit], known: Sequence[str]) -> bool:
+def _are_replaced(lost: Sequence[GitCommit], known: Sequence[str]) -> bool:
     """Return whether the agent has made all of `lost`, and has itself put others in their place.
 
     A new clone does not know the commits of the one before it, which may be only here.
@@ -198,7 +198,7 @@ def _are_replaced(lost: Sequence[Commit], known: Sequence[str]) -> bool:
 
 
 def _say_why_not_moved(  # noqa: PLR0917 - private, and all differ
-    remote: Remote, branch: str, program: str, lost: list[Commit], is_safe: bool, is_ahead: bool
+    remote: Remote, branch: str, program: str, lost: list[GitCommit], is_safe: bool, is_ahead: bool
 ) -> None:
     if is_safe:
         output.note(f"{branch} is checked out, so it stays with its files")
@@ -243,7 +243,7 @@ def _behind(remote: Remote, branch: str, *, is_fetched: bool) -> Refused:
     return Refused(why, hint=remote.to_checkout)
 
 
-def _lines(title: str, commits: Sequence[Commit], noun: str) -> list[str]:
+def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:
     if not commits:
         return [f"{title} nothing new"]
     lines = [f"  {one.id[:12]} {one.subject[:200]}" for one in commits[:SHOWN_MAX]]

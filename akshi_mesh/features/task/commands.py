@@ -13,6 +13,7 @@ from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_text, span_s
 from akshi_mesh.cli.conversations import Device, require_name, shown_name
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
+from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
@@ -80,7 +81,12 @@ Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the 
 Conversation = Annotated[str, Option(metavar="NAME", help="Name of the conversation.")]
 
 
-def register(app: click.Group) -> None:
+def register(app: CommandGroup) -> None:
+    app.headings = {
+        "Tasks": "send reply get list watch cancel resume replay",
+        "Conversations": "conversations turns forget",
+        "The work of a coding agent": "checkout push",
+    }
     command(app, "send")(send)
     command(app, "reply")(reply)
     command(app, "get")(get)
@@ -240,7 +246,7 @@ def checkout(
     ] = None,
     timeout: Timeout = "5m",
 ) -> None:
-    """Fetch the work of a coding agent into a branch of this repository.
+    """Fetch an agent's work into a branch of this repository.
 
     It changes no file, runs no hook, and never drops a commit of yours.
 
@@ -270,7 +276,7 @@ def push(
     force: Annotated[bool, Option("--force", help="Replace work that your branch lacks.")] = False,
     timeout: Timeout = "5m",
 ) -> None:
-    """Send your new commits into a conversation with a coding agent.
+    """Send your new commits into a conversation.
 
     Example: akshi-node task push server/coder --conversation fix
     """

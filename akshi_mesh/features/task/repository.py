@@ -47,7 +47,7 @@ _FETCH: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Commit:
+class GitCommit:
     """A commit, as one line of a log has it."""
 
     id: str
@@ -86,11 +86,11 @@ class Repository:
         found += self.git.word("for-each-ref", *latest, "refs/heads", "refs/remotes").split()
         return list(dict.fromkeys(found))
 
-    def log(self, tip: str, *without: str) -> list[Commit]:
+    def log(self, tip: str, *without: str) -> list[GitCommit]:
         """Return the commits of `tip` that none of `without` has, the newest first."""
         revisions = (tip, *(f"^{one}" for one in without if one), "--")
         lines = self.git.names("log", "-z", "--topo-order", "--format=%H%n%ce%n%s", *revisions)
-        return [Commit(*_text(line).split("\n", 2)) for line in lines]
+        return [GitCommit(*_text(line).split("\n", 2)) for line in lines]
 
     def is_checked_out(self, branch: str) -> bool:
         lines = self.git.word("worktree", "list", "--porcelain").split("\n")

@@ -186,13 +186,11 @@ def add(
 
     Example: akshi-node agents add clerk.py --allow journal
     """
-    from akshi_mesh.errors import UsageError
     from akshi_mesh.features.agents.commands.add import Choices
     from akshi_mesh.features.agents.rights import read_budget
 
     session.require_home()
-    if a2a_port is not None and not 0 < a2a_port < 1 << 16:
-        raise UsageError("--a2a-port: expected 1 to 65535")
+    _check_options(a2a_port, resume, workspace)
     daily = None if budget is None else read_budget(budget)
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
     is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
@@ -211,11 +209,18 @@ def add(
         choices = replace(choices, model=model, resumes=is_person if resume is None else resume)
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
-    elif resume is not None:
-        raise UsageError("--resume is for an agent with a --workspace; other tasks always go on")
     else:
         done, missing = _add_other(session, file, choices, command), ""
     _print_added(session, done, notes_labels=is_person and labels is None, missing=missing)
+
+
+def _check_options(a2a_port: int | None, resume: bool | None, workspace: object) -> None:
+    from akshi_mesh.errors import UsageError
+
+    if a2a_port is not None and not 0 < a2a_port < 1 << 16:
+        raise UsageError("--a2a-port: expected 1 to 65535")
+    if resume is not None and workspace is None:
+        raise UsageError("--resume is for an agent with a --workspace; other tasks always go on")
 
 
 def _add_other(
