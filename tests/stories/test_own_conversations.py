@@ -1,7 +1,10 @@
 """The owner goes on with a conversation from each own device, and nobody else can."""
 
 import html
+import os
+import pty
 import re
+import subprocess
 
 import pytest
 
@@ -12,7 +15,7 @@ from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
 from tests import coding
-from tests.akshi_mesh.features.chat.world import CONFIG, Terminal
+from tests.akshi_mesh.features.chat.world import COMMAND, CONFIG, Terminal
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 from tests.stories.test_own_laptop import browser, joined
@@ -26,6 +29,11 @@ def answer(task):
     if task.text == "pay":
         akshi.inference.prompt("Sky?")
     return f"{task.context_id} of {task.principal}: {[one.text for one in task.history][::2]}"
+"""
+BOSS = """import akshi
+def answer(task):
+    ended = akshi.a2a.wait([akshi.a2a.send("self/memo", task.text)], 600_000)
+    return ended.text or ended.why
 """
 SETTINGS = """
 [[agents]]
@@ -45,7 +53,9 @@ def home():
         (at / "notes").mkdir()
         (at / "notes/a.md").write_text("940")
         (at / "memo.py").write_text(MEMO)
-        config = route + CONFIG + SETTINGS.format(at=at)
+        (at / "boss.py").write_text(BOSS)
+        boss = world.agent("boss", at / "boss.py", capabilities=["a2a"], peers=["self/memo"])
+        config = route + CONFIG + boss + SETTINGS.format(at=at)
         with joined(at, config, guest=["--allow", "a2a:*", "--cap", "journal"]) as nodes:
             nodes.server.wait_agents_ready()
             yield nodes
@@ -69,6 +79,16 @@ def listed(node):
 def said(node, conversation):
     turns = call(node, tasks.turns, conversation["target"], conversation["context_id"])
     return [one["text"] for one in turns if one["kind"] in {"task", "reply"}]
+
+
+def in_script(node, *arguments):
+    """Return the notes of a command whose output a script reads, and whose terminal has a yes."""
+    ours, theirs = pty.openpty()
+    with os.fdopen(ours, "wb"), os.fdopen(theirs, "rb") as terminal:
+        os.write(ours, b"y\n")
+        command = [*COMMAND, *arguments, "--home", str(node.home)]
+        done = subprocess.run(command, stdin=terminal, capture_output=True, text=True, check=True)
+    return done.stderr
 
 
 def test_a_conversation_goes_on_from_the_server_with_its_history_and_label(home):
@@ -96,10 +116,13 @@ def test_the_amount_of_the_device_that_began_it_counts(home):
     server, laptop = home.server, home.laptop
     ask(home, laptop, "begin", "paid")
     allow = ("agents", "allow", "memo", "--budget")
-    assert "trust add laptop --spend 6.00USD/day" in server.must(*allow, "6.00USD").err
+    assert "trust add laptop --spend 6.00USD/day" in in_script(server, *allow, "6.00USD")
     why = ask(home, laptop, "pay", "paid")["why"]
     assert "laptop was given no amount a day; on the agent's node, run: " in why
     assert "akshi-node trust add laptop --spend" in why
+    ask(home, laptop, "begin", "paid", agent="boss")
+    passed_on = ask(home, server, "pay", "paid", of=laptop, agent="boss")
+    assert "was given no amount a day" in passed_on["text"], "a subtask has no more rights"
 
     with Terminal(*allow, "0.000001USD", "--home", str(server.home)) as terminal:
         terminal.say("y", at="Let laptop spend 0.000001USD/day?")
@@ -107,6 +130,7 @@ def test_the_amount_of_the_device_that_began_it_counts(home):
     assert "laptop" not in server.must(*allow, "6.00USD").err
     assert f"{laptop.did} was granted" in ask(home, server, "pay", "paid", of=laptop)["why"]
     assert ask(home, server, "pay", "paid")["state"] == "TASK_STATE_COMPLETED"
+    assert ask(home, server, "pay", "paid", agent="boss")["text"].endswith(": []")
 
 
 def test_the_chat_of_the_server_lists_it_and_replies_to_its_question(home):
@@ -172,7 +196,9 @@ def test_a_program_with_a_token_has_only_its_own_conversations(home, where):
         assert bot.call(tasks.turns, target, name) == []
         assert bot.call(tasks.conversations, of_devices=True) == []
         for context_id in (name, f"of the {where}"):
-            assert bot.ask(target, "bot", context_id=context_id).endswith(": []")
+            answer = bot.ask(target, "bot", context_id=context_id)
+            assert answer.startswith(f"{context_id} of {node.did}/client.bot#")
+            assert answer.endswith(": []")
     assert f"of the {where}" not in listed(server)
     assert ask(home, other, "still", "keys")["text"].endswith("['secret']")
 
