@@ -7,8 +7,6 @@ import re
 from dataclasses import dataclass
 from typing import Any, Final, Self
 
-from sandbox.models.openai import written_model
-
 CONTEXT_TOKENS_MAX: Final = 100_000_000
 _NUM_CTX: Final = re.compile(r"^num_ctx +([0-9]{1,9})$", re.MULTILINE)
 
@@ -29,6 +27,8 @@ class ModelTraits:
 
     def written(self, name: str) -> dict[str, Any]:
         """Return the body of `GET /models/NAME`."""
+        from sandbox.models.openai import written_model  # loads trio, which commands avoid
+
         return written_model(name) | {
             "context_window": self.context_tokens,
             "max_output_tokens": self.answer_tokens,

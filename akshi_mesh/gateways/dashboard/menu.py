@@ -3,11 +3,10 @@
 Such a page still opens at its address, and Home links to it.
 """
 
-from typing import TYPE_CHECKING
-
 from akshi_mesh.api.shapes import NodeStatus
+from akshi_mesh.feature import has
 
-if TYPE_CHECKING:
+if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo
 
 
