@@ -27,7 +27,7 @@ HEADERS = """
     sys/mount.h sys/resource.h sys/socket.h sys/stat.h sys/syscall.h sys/timerfd.h linux/audit.h
     linux/capability.h linux/close_range.h linux/filter.h linux/fs.h linux/btrfs.h linux/f2fs.h
     linux/landlock.h linux/mman.h linux/openat2.h linux/prctl.h linux/seccomp.h linux/sockios.h
-    linux/tcp.h
+    linux/tcp.h linux/netlink.h sys/shm.h
 """
 KERNEL_MODULES = (
     "sandbox.jail.calls",

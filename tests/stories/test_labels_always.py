@@ -30,7 +30,7 @@ def ann():
         node = world.node(parent, "ann")
         origin = f"http://127.0.0.1:{port}"
         rights = ("--allow", f"filesystem:{notes}", "--allow", f"http_fetch:private {origin}")
-        for name in ("terminal", "chat", "browser"):
+        for name in ("terminal", "script", "chat", "browser"):
             (source := parent / f"{name}.py").write_text(f"ORIGIN = {origin!r}\n{SOURCE}")
             node.must("agents", "add", str(source), "--labels", "--no-trial", *rights)
         with world.running(node):
@@ -48,6 +48,16 @@ def assert_allowed(node, origin, agent):
     (labels,) = (one["labels"] for one in agents if one["name"] == agent)
     assert labels == {"allow": [f"GET {origin}"]}
     assert node.ask(f"self/{agent}", "again")["text"] == "status 200"
+
+
+def test_a_script_gets_the_choice_that_it_names_if_that_is_offered(ann):
+    node, origin = ann
+    always = ("approvals", "always", question(node, "script")["id"], "--yes", "--choice")
+    refused = node.type(*always, "tool")
+    assert refused.code != 0
+    assert "destination" in refused.err
+    node.must(*always, "destination")
+    assert_allowed(node, origin, "script")
 
 
 def test_in_the_terminal_and_task_get_shows_the_provenance(ann):

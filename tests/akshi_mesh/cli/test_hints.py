@@ -81,8 +81,9 @@ def _read(words: list[str]) -> None:
 
 def test_every_command_in_a_text_is_one_that_the_program_takes() -> None:
     for place, command in sorted(printed_commands()):
+        words = shlex.split(command.replace("--choice X", "--choice folder"))
         try:
-            _read([_VALUES.get(word, word) for word in shlex.split(command)])
+            _read([_VALUES.get(word, word) for word in words])
         except Exception as refused:
             refused.add_note(f"{place}: akshi-node {command}")
             raise
@@ -285,6 +286,10 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "agents add X": "tests/akshi_mesh/features/agents/test_add.py",
     "agents pack X": "tests/akshi_mesh/features/agents/test_packages.py",
     "agents update FILE": "tests/akshi_mesh/features/agents/test_packages.py",
+    "approvals always X": "tests/stories/test_labels_always.py",
+    "approvals always X --choice X": "tests/stories/test_labels_always.py",
+    "approvals always X --choice tool": "tests/stories/test_labels_always.py",
+    "agents labels X": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --on": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --off": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",

@@ -137,8 +137,9 @@ def test_approvals_are_answered_in_place_or_elsewhere_and_a_cancel_arrives(ann):
             assert "not saved" in await editor.say("note rum")
         async with editing(ann, "self/clerk") as editor:
             editor.choices.put_nowait("always")
-            for _ in range(2):
-                assert await editor.say("note milk") == "**Saving** it. saved"
+            assert await editor.say("note milk") == "**Saving** it. saved"
+            # Without a question, the task may have ended before its preview is read.
+            assert await editor.say("note milk") in {"**Saving** it. saved", "saved"}
             assert (
                 "always    writes into" in editor.requests.get_nowait()[0].content[0].content.text
             )

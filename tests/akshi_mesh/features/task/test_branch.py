@@ -140,7 +140,7 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
     assert ends.subjects() == ["Uncommitted changes", "B"]
 
     ends.owner("git switch -q coder/fix; echo o > o; git add o; git commit -qm Mine")
-    assert "akshi-node task push server/coder --conversation fix" in ends.checkout()
+    assert " task push server/coder --conversation fix" in ends.checkout()
     ends.agent("echo 3 > a")
     with pytest.raises(Refused, match="has work that coder/fix lacks"):
         ends.push()

@@ -272,7 +272,7 @@ def test_spending_is_stopped_and_allowed_again_without_script(
 
 def test_the_machine_is_checked_again(page: Page) -> None:
     page.goto(f"{home_of(page)}/machine")
-    expect(page.get_by_role("row", name="in a microVM")).to_contain_text("Agents of tier 3")
+    expect(page.get_by_role("row", name="in a microVM")).to_contain_text("a virtual machine")
     expect(page.get_by_role("row", name="WebAssembly in a jail")).to_contain_text(
         "active, 5 agents"
     )
