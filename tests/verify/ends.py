@@ -191,7 +191,7 @@ MODEL = Model(
     code_faults=[
         CodeFault("a drain does not wait", NodeEnding.in_order, "await self._drain()", "pass"),
         CodeFault(
-            "a drain admits calls", OpenHostCall.wait_admitted, "while self", "while 0 and self"
+            "a drain admits calls", OpenHostCall.wait_admitted, "while is_act", "while 0 and is_act"
         ),
         CodeFault(
             "a lost POST is repeated", gate._replay, "if request.function.is_repeatable", "if True"
