@@ -14,8 +14,9 @@ from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.trust import operations as trust
+from testnet.processes import COMMAND
 from tests import coding
-from tests.akshi_mesh.features.chat.world import COMMAND, CONFIG, Terminal
+from tests.akshi_mesh.features.chat.world import CONFIG, Terminal
 from tests.promises import world
 from tests.promises.world import WAIT_S, wait_until
 from tests.stories.test_own_laptop import browser, joined

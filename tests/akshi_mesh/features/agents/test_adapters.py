@@ -15,7 +15,7 @@ from akshi_mesh.features.agents.running.attempts import (
     read_page,
 )
 from akshi_mesh.features.journal.search import JournalSearch
-from identity.keys import SigningKey
+from identity.keys import Did, SigningKey
 from sandbox.agents.attempt import CALLS_PER_TASK_MAX
 from sandbox.hostcall import TEXT_BYTES_MAX
 from sandbox.ports import EndedTask
@@ -23,6 +23,7 @@ from sync.journal.store import JOURNALS_SCHEMA
 from sync.journal.view import JournalView
 from sync.search import HashingEmbedder, SearchIndex
 from sync.storage.database import Database
+from sync.tasks.device_context import DeviceContext
 from sync.tasks.rows import ReceivedTask, SentTask
 from sync.tasks.running import CALLS_MAX
 from sync.tasks.schema import SCHEMA
@@ -204,3 +205,29 @@ def test_a_sent_task_is_at_work_on_a_node_with_a_link(state, is_local, is_linked
     router = SimpleNamespace(is_linked={b"far"} if is_linked else set())
     port = TaskAdapter(SimpleNamespace(me=AUTHOR), tables, router, None, None, scope_of=None)
     assert port.is_at_work("01") is is_at_work
+
+
+def test_a_subtask_carries_the_limits_of_the_device_that_began_the_conversation():
+    laptop, sent = SigningKey.from_seed(bytes([1]) * 32).public_key, []
+    context_id = str(DeviceContext(laptop, "fix"))
+    task = ReceivedTask(b"\x01", AUTHOR, "boss", "m", context_id, b"", 0, 1, "", "{}")
+
+    def submit(order, _now):
+        sent.append(order)
+        return b"\x02", []
+
+    def scope_of(_agent, originator, chain, _scope):
+        return {originator, *chain}
+
+    mesh = SimpleNamespace(me=AUTHOR, tasks=SimpleNamespace(submit=submit), after_commit=id)
+    tables = SimpleNamespace(received={task.id: task})
+    TaskAdapter(mesh, tables, None, int, None, scope_of=scope_of).send(
+        task_id=task.id,
+        number=1,
+        from_agent="boss",
+        chain=(),
+        target=f"{Did(AUTHOR)}/clerk",
+        parts_json="[]",
+        expires_ms=1,
+    )
+    assert sent[0].scope == {str(Did(AUTHOR)), str(Did(laptop))}
