@@ -182,6 +182,6 @@ def places_for(values: Sequence[str]) -> tuple[str, ...]:
     for value in distinct:
         if len(value) > VALUE_CHARS_MAX:
             raise MalformedInput("an argument is too long for a destination")
-        if ANY in value or not _is_plain(value) or not value.isprintable():
+        if not value or ANY in value or not _is_plain(value) or not value.isprintable():
             raise MalformedInput("an argument is no plain destination")
     return tuple(distinct or [DEFAULT])

@@ -85,6 +85,7 @@ def offered(file, target, arguments, **objection):
         ("net/send", {"to": "ann", "body": "x"}, ["to ann"]),
         ("net/send", {"to": [*"abcde"]}, []),
         ("net/send", {"to": "*"}, []),
+        ("net/send", {"to": {"ann": None, "": None}}, []),  # a line without a place has any
         ("net/sql", {"query": "DROP"}, ["to DROP"]),
     ],
 )
@@ -116,6 +117,14 @@ def test_who_does_not_choose_gets_the_rule_of_release_0_3_and_never_a_wide_one(f
     rules = file.choices(info_of("files/edit", EDIT))
     assert [chosen(rules, typed) for typed in ("y", "2", "4", "")] == [*rules[:2], None, None]
     assert chosen(rules[1:], "y") is None
+
+
+def test_who_does_not_choose_gets_no_folder_although_it_is_the_narrowest(file):
+    many = info_of("files/remove", {"paths": [f"/n/{name}" for name in "abcde"]})
+    assert file.choices(many)[0].kind == "folder"
+    with pytest.raises(Denied, match="more than 4 arguments") as refusal:
+        file.default(many)
+    assert refusal.value.hint.endswith("--choice folder")
 
 
 def test_each_choice_says_what_it_leaves_free_and_gives_up(file):
@@ -191,6 +200,15 @@ async def test_a_rule_that_is_no_choice_is_not_written(nursery, file):
     device.service.remote.answer(NODE.public_key, asked.id, **answer)
     await eventually(lambda: seen(device).refusal)
     assert file.path.read_text() == CONFIG
+
+
+async def test_a_device_that_got_no_choices_cannot_take_one(nursery, file):
+    host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=False)
+    asked, widest = seen(device).approval, "call-tool files/edit to *"
+    answer = {"approves": True, "subject": asked.subject.hash, "note": "", "always": widest}
+    device.service.remote.answer(NODE.public_key, asked.id, **answer)
+    await eventually(lambda: seen(device).refusal or row(host).votes)
+    assert (file.path.read_text(), row(host).votes) == (CONFIG, ())
 
 
 async def test_a_device_without_an_offer_is_told_the_real_reason(nursery, file):

@@ -175,6 +175,12 @@ def test_the_owner_is_asked_once_for_each_relay(pair, capsys):
         consent.use_relay(session, "https://relay.example", yes=True)
 
 
+def test_consent_to_one_relay_is_none_to_that_of_a_line(pair, monkeypatch):
+    monkeypatch.setattr(sys, "stdin", Typed("n\n"))
+    session = RecordedSession(BrokerUrl.parse("iroh://other.example"))
+    assert not consent.agrees_to_line(session, pair[0].line(), yes=False)
+
+
 def test_the_public_relays_are_those_of_the_library():
     import iroh  # this starts no endpoint
 
