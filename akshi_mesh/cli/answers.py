@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import sys
 from collections.abc import Mapping, Sequence
 from itertools import count
 from pathlib import Path
@@ -56,8 +57,11 @@ def data_of(task: Mapping[str, Any]) -> str:
 
 
 def require_folder(folder: Path | None) -> None:
-    """Raise UsageError if files cannot be saved in `folder`, which need not exist yet."""
-    if folder is None:
+    """Raise UsageError if files cannot be saved in `folder`, which need not exist yet.
+
+    A script is not refused: its answer may have no file.
+    """
+    if folder is None or not (sys.stdin.isatty() and sys.stdout.isatty()):
         return
     there = next(one for one in (folder, *folder.absolute().parents) if os.path.lexists(one))
     if not (there.is_dir() and os.access(there, os.W_OK | os.X_OK)):

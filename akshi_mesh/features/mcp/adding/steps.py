@@ -79,6 +79,7 @@ def add(setup: ServerSetup, new: NewServer, read_recipe: Callable[[], Recipe]) -
     edit = ConfigEdit(setup.config_path)
     edit.check()
     agent = _agent(edit, new.agent)
+    _warn_of_coding_agent(edit, agent, setup.dialog)
     _take_old(edit, agent, new, setup.dialog)
     recipe = read_recipe()
     with ExitStack() as undo:
@@ -108,7 +109,7 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     """Give a server of `agent` to `other`, too: the same rights and tools, and data of its own."""
     edit = ConfigEdit(setup.config_path)
     table = edit.get(_known_key_path(edit, agent, name))
-    _refuse_coding_agent(edit, other)
+    _warn_of_coding_agent(edit, other, setup.dialog)
     if _key_path_of(edit, other, name) is not None:
         raise UsageError(f"{other} has a server {name} already")
     prefix, env = _secret_prefix(agent, name), table.get("env")
@@ -407,10 +408,10 @@ def _has_own_tools(agent: Mapping[str, Any]) -> bool:
     return agent.get("protocol") == "acp" and not agent.get("mcp_servers")
 
 
-def _refuse_coding_agent(edit: ConfigEdit, name: str) -> None:
+def _warn_of_coding_agent(edit: ConfigEdit, name: str, dialog: Dialog) -> None:
     if _has_own_tools(edit.get(edit.agent(name))):
-        raise UsageError(
-            f"{name} is a coding agent, which uses only its own tools; choose another agent",
+        dialog.note(
+            f"{name} is a coding agent: it gets these tools only if its own settings name them",
             hint="akshi-node agents add assistant",
         )
 
@@ -419,7 +420,6 @@ def _agent(edit: ConfigEdit, named: str | None) -> str:
     names: list[str] = [agent["name"] for agent in edit.get(("agents",), [])]
     users = _users_of_tools(edit) or names
     if named in names or (named is None and len(users) == 1):
-        _refuse_coding_agent(edit, named or users[0])
         return named or users[0]
     if named is None and names:
         raise UsageError(f"name the agent with --agent: {', '.join(users)}")

@@ -1,11 +1,10 @@
-"""A coding agent cannot call the tools of a server, so it is given none."""
+"""A coding agent uses its own tools, so it gets a server only by its name."""
 
 from types import SimpleNamespace
 
 import pytest
 
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.errors import UsageError
 from akshi_mesh.features.mcp.adding import steps
 
 CODER = '[[agents]]\nname = "coder"\nprotocol = "acp"\n'
@@ -27,10 +26,11 @@ def test_it_is_no_choice_for_a_new_server(edit_of):
     assert steps.needs_assistant(edit_of(CODER), None)
 
 
-def test_to_name_it_is_refused_unless_its_owner_has_connected_it(edit_of):
-    edit = edit_of(CODER + ASSISTANT + SERVER)
-    with pytest.raises(UsageError, match="coder is a coding agent"):
-        steps._agent(edit, "coder")
-    with pytest.raises(UsageError, match="coder is a coding agent"):
-        steps.give(SimpleNamespace(config_path=edit.path), "assistant", "files", "coder")
-    assert steps._agent(edit_of(CODER + SERVER), "coder") == "coder"
+def test_an_owner_who_names_it_is_warned_unless_it_has_a_server(edit_of):
+    edit, notes = edit_of(CODER + ASSISTANT), []
+    dialog = SimpleNamespace(note=lambda text, hint: notes.append(text))
+    assert steps._agent(edit, "coder") == "coder"
+    for name in ("coder", "assistant"):
+        steps._warn_of_coding_agent(edit, name, dialog)
+    steps._warn_of_coding_agent(edit_of(CODER + SERVER), "coder", dialog)
+    assert [note.partition(":")[0] for note in notes] == ["coder is a coding agent"]

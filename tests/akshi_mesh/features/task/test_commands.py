@@ -147,8 +147,12 @@ def test_one_file_of_an_answer_does_not_spoil_the_others(tmp_path: Path) -> None
     assert saved == {"b": "one", "part-3": "two", "mine": "mine", "mine-2": "three", "c": "four"}
 
 
-def test_a_folder_that_cannot_be_used_is_refused_before_the_task_is_sent(tmp_path: Path) -> None:
+def test_a_folder_that_cannot_be_used_is_refused_before_the_task_is_sent(tmp_path, monkeypatch):
     (tmp_path / "file").touch()
+    monkeypatch.setattr("sys.stdin.isatty", lambda: False)
+    answers.require_folder(tmp_path / "file/out")  # a script's task is sent
+    for stream in ("stdin", "stdout"):
+        monkeypatch.setattr(f"sys.{stream}.isatty", lambda: True)
     answers.require_folder(tmp_path / "new/out")
     with pytest.raises(UsageError, match="is no directory; nothing was sent"):
         commands.send(None, "self/coder", "go", save=tmp_path / "file/out")
