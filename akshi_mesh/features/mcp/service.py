@@ -574,11 +574,13 @@ class _Watch:
 
     async def run(self) -> None:
         with self.over:
-            while (why := self._still_allowed()) is None:
+            # The call may end between a ring and this task's turn. Then its task has forgotten it.
+            while not self.over.cancel_called:
+                if (why := self._still_allowed()) is not None:
+                    self.why = why
+                    self.scope.cancel()
+                    return
                 await alarm.wait()
-            if not self.over.cancel_called:
-                self.why = why
-                self.scope.cancel()
 
 
 def build(node: NodeContext) -> McpService:
