@@ -30,7 +30,9 @@ from akshi_mesh.transport.iroh_library import require_iroh
 from akshi_mesh.transport.iroh_side.frames import FRAME, IrohFrame, frame
 from akshi_mesh.transport.limits import THROUGH, StrangerLogLimit
 from identity.keys import SigningKey
+from sandbox.errors import JailMissing
 from sandbox.jail.policy import JailPolicy
+from sandbox.kernel import libc
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.socket_stream import FastSocketStream
@@ -49,6 +51,12 @@ STABLE_S: Final = 30.0  # only a process that has lasted so long earns a short p
 QUIC_PORT: Final = 7842  # where a relay with TLS tells an endpoint its public address
 _BUFFER_BYTES: Final = 1 << 20  # of a stream's socket: large pieces cost the process less
 _AGAIN: Final = "the node starts it again; for other ways, see docs/howto/anywhere.md"
+_NO_JAIL: Final = (
+    'to get one, read the line "programs" of: akshi-node doctor; to do without it,'
+    ' write minimum = "process" under [sandbox], then: akshi-node restart'
+    if libc.LINUX
+    else "to do without it: akshi-node wasm-only, then: akshi-node restart"
+)
 _MAIN: Final = "akshi_mesh.transport.iroh_side.main"
 
 
@@ -60,12 +68,14 @@ class IrohAccess:
         key: of the node; its public half is the node's name at a relay.
         hidden: paths of the node that the jail must not reveal.
         is_trusted, is_expected: as in `IrohGate`.
+        needs_jail: False if the owner lets the process run where it can have no jail.
     """
 
     key: SigningKey
     hidden: Sequence[str]
     is_trusted: Callable[[bytes], bool]
     is_expected: Callable[[bytes], bool]
+    needs_jail: bool = True
 
 
 class IrohStream(FastSocketStream):
@@ -99,6 +109,7 @@ class IrohRelay:
         tried: set when the first attempt to reach the relay has ended.
         error: the reason why this node is not at the relay, or None.
         pid: of the process, or of its launcher, while it runs.
+        no_jail: the reason why the process runs without a jail; else empty.
     """
 
     def __init__(
@@ -113,6 +124,7 @@ class IrohRelay:
         self.tried = trio.Event()
         self.error: BrokerLost | None = BrokerLost("not connected yet")
         self.pid: int | None = None
+        self.no_jail = ""
         self._access = access
         self._authenticator = authenticator
         self._accept = accept
@@ -138,6 +150,9 @@ class IrohRelay:
                     self._fail(await self._serve(), hint=_AGAIN)
                 except BrokerLost as lost:
                     self._fail(str(lost), hint=lost.hint)
+                except JailMissing as missing:
+                    why = f"its process would hold this node's key, and has no jail: {missing.why}"
+                    self._fail(why, hint=_NO_JAIL)
                 except OSError as failure:
                     self._fail(f"its process did not start: {failure}", hint=_AGAIN)
                 failures = 0 if trio.current_time() - began >= STABLE_S else failures + 1
@@ -179,9 +194,10 @@ class IrohRelay:
         with control, theirs:
             control.setblocking(False)
             jail = await trio.to_thread.run_sync(_policy, self._access.hidden, theirs.fileno())
-            async with running_side(jail) as (program, no_jail):
-                if no_jail:
-                    log.warning("iroh.unjailed", url=str(self.url), why=no_jail)
+            side = running_side(jail, needs_jail=self._access.needs_jail)
+            async with side as (program, self.no_jail):
+                if self.no_jail:
+                    log.warning("iroh.unjailed", url=str(self.url), why=self.no_jail)
                 self.pid, self._control = program.pid, control
                 try:
                     with suppress(trio.BrokenResourceError):

@@ -34,7 +34,7 @@ def public_relay(offset_s: int) -> BrokerUrl:
     return BrokerUrl.parse(f"iroh://{host}")
 
 
-def facts(url: BrokerUrl) -> list[str]:
+def facts(url: BrokerUrl, *, accepts_no_jail: bool = False) -> list[str]:
     """Return what an owner must know before this node uses the relay at `url`."""
     if url.address.host in PUBLIC_RELAYS:
         operator = (
@@ -43,6 +43,10 @@ def facts(url: BrokerUrl) -> list[str]:
         )
     else:
         operator = f"whoever controls {url.address.host} runs it"
+    if accepts_no_jail:
+        jail = "[sandbox] minimum lets it run without a jail, with your rights, if there is none"
+    else:
+        jail = "it runs only in a jail, without your files"
     return [
         f"this node would stay connected to the relay {url}",
         operator,
@@ -51,6 +55,7 @@ def facts(url: BrokerUrl) -> list[str]:
         "peers learn this machine's addresses; so can anybody who knows its DID, but only while"
         " it has an open invitation, a grant that it gave, or a fleet",
         "your router is asked to open one UDP port (UPnP)",
+        f"the process for iroh holds this node's key; {jail}",
         "to end this, remove the relay from [mesh] brokers, and run: akshi-node reload",
     ]
 
@@ -76,7 +81,9 @@ def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
         require_iroh()
     except BrokerLost as missing:
         raise UsageError(str(missing), hint=missing.hint or "") from missing
-    if url not in agreed and not _ask([url], yes=yes, without_terminal="to agree, add --yes"):
+    if url not in agreed and not _ask(
+        session, [url], yes=yes, without_terminal="to agree, add --yes"
+    ):
         raise click.Abort
     session.call(operations.use_relay, str(url))
 
@@ -92,7 +99,7 @@ def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
     agreed = _agreed(session)
     new = [url for url in relays if url not in agreed]
     remedy = "to agree, add --anywhere; to join without it, add --direct"
-    return not new or _ask(new, yes=yes, without_terminal=remedy)
+    return not new or _ask(session, new, yes=yes, without_terminal=remedy)
 
 
 def _agreed(session: Session) -> list[BrokerUrl]:
@@ -100,8 +107,9 @@ def _agreed(session: Session) -> list[BrokerUrl]:
     return [url for url in session.last_config().mesh.brokers if url.is_iroh]
 
 
-def _ask(urls: Sequence[BrokerUrl], *, yes: bool, without_terminal: str) -> bool:
-    told = [facts(url) for url in urls]
+def _ask(session: Session, urls: Sequence[BrokerUrl], *, yes: bool, without_terminal: str) -> bool:
+    accepts_no_jail = session.last_config().sandbox.accepts_no_jail
+    told = [facts(url, accepts_no_jail=accepts_no_jail) for url in urls]
     # First what differs between relays, then once what all have in common.
     for fact in (*(fact for lines in told for fact in lines[:2]), *told[0][2:]):
         output.note(fact)

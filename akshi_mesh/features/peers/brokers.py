@@ -33,6 +33,9 @@ def use_brokers(node: NodeContext) -> None:
     def warnings() -> Iterator[str]:
         for error in filter(None, links.brokers.errors().values()):
             yield f"{error}; {error.hint}" if error.hint else str(error)
+        for url, relay in links.brokers.relays.items():
+            if relay.no_jail:
+                yield f"the process for {url} holds this node's key without a jail: {relay.no_jail}"
 
     node.warnings.append(warnings)
 
@@ -46,4 +49,5 @@ def iroh_access(node: NodeContext) -> IrohAccess:
         return node.trust.may_dial(key) or any(expects(key) for expects in node.expects)
 
     hidden = (str(node.home.security), str(node.home.database_path))
-    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected)
+    needs_jail = not node.config.sandbox.accepts_no_jail
+    return IrohAccess(node.key, hidden, node.trust.is_trusted, is_expected, needs_jail)

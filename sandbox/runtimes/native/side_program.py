@@ -1,7 +1,7 @@
 """Start a side process: a module of the node that runs a large library in a jail.
 
 On a host without the jail of native programs it is an ordinary child with the environment of its
-policy: its code is a dependency of the node, and no guest's.
+policy: its code is a dependency of the node, and no guest's. A caller can forbid that.
 """
 
 import sys
@@ -48,12 +48,21 @@ def side_policy(module: str, *, library: str, hidden: Sequence[str]) -> JailPoli
 
 
 @asynccontextmanager
-async def running_side(jail: JailPolicy) -> AsyncIterator[tuple[Any, str]]:
-    """Yield the running program, and the reason why it has no jail, if so. Raises OSError."""
+async def running_side(
+    jail: JailPolicy, *, needs_jail: bool = False
+) -> AsyncIterator[tuple[Any, str]]:
+    """Yield the running program, and the reason why it has no jail, if so.
+
+    Raises:
+        JailMissing: it `needs_jail`, and cannot start in one.
+        OSError: it cannot start.
+    """
     async with AsyncExitStack() as stack:
         try:
             level = require(await trio.to_thread.run_sync(probe))
             program, no_jail = await stack.enter_async_context(running(jail, level)), ""
         except (JailMissing, ProgramNotStarted) as failure:
+            if needs_jail:
+                raise JailMissing(why=failure.why) from failure
             program, no_jail = await stack.enter_async_context(without_jail(jail)), failure.why
         yield program, no_jail

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from akshi_mesh.config.model import SandboxConfig
 from akshi_mesh.features.audit.reader import origin_of
 from akshi_mesh.features.peers.brokers import iroh_access
 from akshi_mesh.transport import iroh_gate, iroh_library
@@ -60,6 +61,7 @@ def test_a_node_expects_members_and_guests_but_no_revoked_key(
     store = SimpleNamespace(is_revoked=lambda _key: is_revoked)
     node = SimpleNamespace(
         key=key_of(1),
+        config=SimpleNamespace(sandbox=SandboxConfig()),
         home=SimpleNamespace(security=tmp_path, database_path=tmp_path),
         trust=SimpleNamespace(store=store, may_dial=lambda _key: has_fleet, is_trusted=None),
         expects=[lambda _key: False, lambda _key: is_invited],

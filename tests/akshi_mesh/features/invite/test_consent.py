@@ -10,6 +10,7 @@ import click
 import pytest
 
 from akshi_mesh.api.errors import BadRequest, Denied, PeerSilent
+from akshi_mesh.config.model import SandboxConfig
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.fleet.line import RegistrarContact, parse_brokers
 from akshi_mesh.features.invite import consent
@@ -41,6 +42,7 @@ class RecordedWays:
 class RecordedSession:
     def __init__(self, *brokers):
         self.config, self.calls = SimpleNamespace(mesh=SimpleNamespace(brokers=brokers)), []
+        self.config.sandbox = SandboxConfig()
 
     def require_home(self):
         pass
@@ -188,3 +190,14 @@ def test_the_public_relays_are_those_of_the_library():
     assert set(iroh.RelayMode.default_mode().relay_map().urls()) == listed
     nearest = [consent.public_relay(hours * 3_600).address.host[:4] for hours in (-8, -5, 1, 9)]
     assert nearest == ["usw1", "use1", "euc1", "aps1"]
+
+
+@pytest.mark.parametrize(
+    ("minimum", "fact"), [("jail", "only in a jail"), ("process", "without a jail")]
+)
+def test_the_question_says_who_holds_the_key(capsys, minimum, fact):
+    session = RecordedSession()
+    session.config.sandbox = SandboxConfig(minimum)
+    consent.use_relay(session, str(RELAY), yes=True)
+    (line,) = (line for line in capsys.readouterr().err.splitlines() if "node's key" in line)
+    assert fact in line

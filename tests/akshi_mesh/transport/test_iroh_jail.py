@@ -1,0 +1,57 @@
+"""The process with the node's key runs in a jail, unless the owner accepts less. None starts."""
+
+import sys
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from akshi_mesh.config.model import SandboxConfig
+from akshi_mesh.features.peers.brokers import iroh_access
+from akshi_mesh.transport.broker_url import BrokerUrl
+from akshi_mesh.transport.iroh_relay import IrohRelay
+from sandbox.errors import ProgramNotStarted
+from sandbox.runtimes.native import side_program
+from sandbox.runtimes.native.program import NativeJail
+from tests.akshi_mesh.transport.world import key_of
+
+
+@pytest.mark.parametrize("level", [None, "full"], ids=["no jail", "the jail fails"])
+@pytest.mark.parametrize("minimum", ["jail", "process"])
+async def test_only_the_owner_lets_it_start_without_a_jail(monkeypatch, tmp_path, level, minimum):
+    unjailed = []
+
+    def running(*_arguments):
+        raise ProgramNotStarted("python", why="no seccomp here")
+
+    def without_jail(policy):
+        unjailed.append(policy)
+        raise OSError("not in this test")
+
+    monkeypatch.setattr(side_program, "probe", lambda: NativeJail(level, "no seccomp here"))
+    monkeypatch.setattr(side_program, "running", running)
+    monkeypatch.setattr(side_program, "without_jail", without_jail)
+    node = SimpleNamespace(
+        key=key_of(1),
+        home=SimpleNamespace(security=tmp_path, database_path=tmp_path),
+        trust=SimpleNamespace(is_trusted=bool),
+        config=SimpleNamespace(sandbox=SandboxConfig(minimum)),
+    )
+    relay = IrohRelay(BrokerUrl.parse("iroh://relay.example"), iroh_access(node), None, None, None)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(relay.run)
+        await relay.tried.wait()
+        error = relay.error
+        relay.stop()
+    assert bool(unjailed) is (minimum == "process")
+    if not unjailed:
+        assert "has no jail: no seccomp here" in str(error)
+        assert 'minimum = "process"' in error.hint
+
+
+@pytest.mark.parametrize(("platform", "choice"), [("linux", "process"), ("darwin", "wasm")])
+def test_the_choice_is_the_same_as_for_agents(monkeypatch, platform, choice):
+    """On macOS, "process" is the default, and so nobody's choice."""
+    monkeypatch.setattr(sys, "platform", platform)
+    levels = ("wasm", "process", "jail", "microvm")
+    assert [level for level in levels if SandboxConfig(level).accepts_no_jail] == [choice]
