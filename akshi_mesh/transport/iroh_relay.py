@@ -259,7 +259,9 @@ class IrohRelay:
             self.error = None
             self.tried.set()
         elif kind == IrohFrame.OFFLINE:
-            hint = "see that this machine is online, and that it reaches the relay without a proxy"
+            hint = (
+                "check the relay's name and port, and that this machine is online without a proxy"
+            )
             self._fail("it does not answer", hint=hint)
         elif (stream := self._streams.get(number)) is None:
             return  # the node has closed it meanwhile

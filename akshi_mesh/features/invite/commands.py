@@ -123,13 +123,15 @@ def _print_ways(made: operations.NewInvitation) -> None:
         output.note(
             "only this machine reaches this node; for others, start it with --listen :4820 --keep"
         )
-    elif made.addresses:
-        output.note(f"the other node dials {', '.join(made.addresses)}")
+    elif dialled := [text for text in made.addresses if not Address.parse(text).is_local]:
+        output.note(f"the other node dials {', '.join(dialled)}")
     if made.is_private and not made.is_local:
         output.note("the line has only private addresses: it works in this network or its VPN")
         output.hint(ELSEWHERE)
     if made.through:
         output.note(f"the other node finds this one through {', '.join(made.through)}")
+    for error in made.relay_errors:
+        output.note(error)
 
 
 def _is_on_lan(text: str) -> bool:
@@ -175,6 +177,8 @@ def join(
         output.note("other users of this machine could read the line; better: akshi-node join")
     line = (" ".join(typed) if typed else _pasted()).strip()
     if home_hooks().join_fleet(session, line, name, accept, start):
+        if anywhere:
+            output.note("--anywhere has no effect, since a fleet uses no iroh relay")
         if lan:
             home_hooks().offer_lan(session, lan)
         return
@@ -213,6 +217,8 @@ def _pasted() -> str:
 
 
 def _print_next_steps(joined: Joined) -> None:
+    for error in joined.relay_errors:
+        output.note(error)
     for right in joined.may:
         act, _, target = right.partition(":")
         if "*" in target:

@@ -86,6 +86,8 @@ def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
     ):
         raise click.Abort
     session.call(operations.use_relay, str(url))
+    if url not in agreed:  # it stays, also if the invitation is refused
+        output.note(f"this node uses the relay {url}; see [mesh] brokers")
 
 
 def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
@@ -95,6 +97,9 @@ def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
     except BadRequest:  # `join` reports it
         return False
     if not relays:
+        if yes:
+            output.note("--anywhere has no effect, since the line names no relay")
+            output.hint("for a line with one, on the other machine: akshi-node invite --anywhere")
         return False
     agreed = _agreed(session)
     new = [url for url in relays if url not in agreed]

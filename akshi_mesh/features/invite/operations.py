@@ -10,7 +10,7 @@ from akshi_mesh.api.shapes import Done
 if TYPE_CHECKING:
     from akshi_mesh.features.invite.service import InviteService
 
-JOIN_S = 60.0  # some addresses of the other node may not answer
+JOIN_S = 75.0  # some addresses of the other node, and its relay, may not answer
 RELAY_S = 90.0  # a busy machine starts the process for iroh slowly
 
 
@@ -44,6 +44,7 @@ class NewInvitation:
     is_local: bool  # True if only programs of this machine reach the addresses
     through: tuple[str, ...] = ()  # the brokers or neighbours that the line names
     is_private: bool = False  # True if no way of the line can be reached from the Internet
+    relay_errors: tuple[str, ...] = ()  # why this node is not at an iroh relay of the line
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,6 +57,7 @@ class Joined:
         unshared: journals that the invitation names and this node does not share.
         brokers: those of the invitation, which this node uses from now on.
         relays_left_out: the iroh relays of the invitation to which the owner has not agreed.
+        relay_errors: why this node is not at an iroh relay among `brokers`.
     """
 
     did: str
@@ -66,6 +68,7 @@ class Joined:
     unshared: tuple[str, ...]
     brokers: tuple[str, ...] = ()
     relays_left_out: tuple[str, ...] = ()
+    relay_errors: tuple[str, ...] = ()
 
 
 operations = Operations("invite")

@@ -60,6 +60,7 @@ KEPT_MS: Final = 30 * 24 * 3_600_000  # after their end, invitations that nobody
 OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
 FROM_AFAR: Final = "from another network, on the other machine: akshi-node invite --anywhere"
+TO_AGREE: Final = "to read what the relay learns, and to agree: akshi-node join"
 APPROVES: Final = "approves"  # a line among the capabilities of an invitation for an own device
 
 
@@ -300,7 +301,10 @@ class InviteService:
         through = tuple(map(str, brokers or neighbours))
         is_private = not neighbours and all(place.is_private for place in places)
         named = tuple(map(str, at))
-        return NewInvitation(key.hex(), line, named, until_ms, is_local, through, is_private)
+        errors = self._ways.relay_errors(brokers) if self._ways else ()
+        return NewInvitation(
+            key.hex(), line, named, until_ms, is_local, through, is_private, errors
+        )
 
     def _other_ways(
         self, addresses: Sequence[Address], *, direct: bool
@@ -356,7 +360,7 @@ class InviteService:
         left_out = () if anywhere else self._without_consent(offered)
         brokers = tuple(url for url in offered if url not in left_out)
         with self._ways.adding(brokers) if self._ways else nullcontext():
-            answered_at = await self._show(invitation, left_out)
+            answered_at = await self._show(invitation, brokers, left_out=left_out)
         # Whoever has an invitation of a trusted node can change its address, and relay to it.
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
         key = invitation_key(invitation.secret).public_key
@@ -366,6 +370,8 @@ class InviteService:
         self._trust.add(did, name=name, address=address, allow=allow)
         trusted = self._trust.store.get(peer)
         unshared = [right.glob for right in exact if right not in journals]
+        if self._ways:  # if an address has answered, a broken relay would show only away from home
+            await self._ways.wait_tried(brokers)
         return Joined(
             did,
             trusted.petname if trusted else None,
@@ -375,6 +381,7 @@ class InviteService:
             unshared=tuple(unshared),
             brokers=tuple(map(str, brokers)),
             relays_left_out=tuple(map(str, left_out)),
+            relay_errors=self._ways.relay_errors(brokers) if self._ways else (),
         )
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
@@ -394,7 +401,9 @@ class InviteService:
             raise BadRequest("this node made the invitation itself; use it on another one")
         return invitation
 
-    async def _show(self, invitation: Invitation, left_out: Sequence[BrokerUrl]) -> str:
+    async def _show(
+        self, invitation: Invitation, brokers: Sequence[BrokerUrl], *, left_out: Sequence[BrokerUrl]
+    ) -> str:
         """Connect to the node that made `invitation`; return the address at which it answers."""
         did = Did(invitation.inviter)
         self._secrets[invitation.inviter] = invitation.secret
@@ -403,11 +412,12 @@ class InviteService:
         except NoAddressAnswers as failure:
             if left_out:
                 why = f"{did} cannot be reached without the relay {left_out[0]}: {failure}"
-                hint = "to read what the relay learns, and to agree: akshi-node join"
-                raise PeerSilent(why, hint=hint) from failure
+                raise PeerSilent(why, hint=TO_AGREE) from failure
             is_at_relay = bool(self._ways and self._ways.is_at_relay(invitation.brokers))
             raise _unreached(invitation, failure, is_at_relay=is_at_relay) from failure
         except Unanswered as failure:
+            if not brokers and self._has_dialled_itself(invitation):
+                raise _only_loopback(invitation, left_out) from failure
             raise Denied(
                 f"{did} does not accept the invitation: it has expired, was withdrawn, or somebody"
                 " else has used it",
@@ -417,6 +427,13 @@ class InviteService:
             raise Denied(f"{did} did not let this node in: {failure}") from failure
         finally:
             self._secrets.pop(invitation.inviter, None)
+
+    def _has_dialled_itself(self, invitation: Invitation) -> bool:
+        """Return True if the line leads only to this node: each has 127.0.0.1:4820 by default."""
+        if not invitation.addresses or (self._ways and self._ways.brokers()):
+            return False
+        ports = {address.port for address in self._reached_at()}
+        return all(address.is_local and address.port in ports for address in invitation.addresses)
 
     async def _dial_inviter(self, invitation: Invitation) -> str:
         likely = [neighbour.public_key for neighbour in invitation.neighbours]
@@ -536,6 +553,16 @@ def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:
     if not answered_at.startswith(THROUGH):
         return answered_at
     return next((str(address) for address in invitation.addresses if not address.is_local), None)
+
+
+def _only_loopback(invitation: Invitation, left_out: Sequence[BrokerUrl]) -> Denied:
+    unreached = f"{Did(invitation.inviter)} cannot be reached"
+    if left_out:
+        return Denied(f"{unreached} without the relay {left_out[0]}", hint=TO_AGREE)
+    return Denied(
+        f"{unreached} at {invitation.addresses[0]}, where this node itself listens",
+        hint=f"start the other node with --listen :4820 --keep, and invite again; {FROM_AFAR}",
+    )
 
 
 def _unreached(

@@ -3,7 +3,9 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
+
+import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config_change import config_file, write_brokers
@@ -12,6 +14,8 @@ from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
 
 if TYPE_CHECKING:
     from akshi_mesh.node_context import NodeContext
+
+TRIED_S: Final = 15.0  # the process for iroh starts, and gives a relay 10 s
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +34,18 @@ class Ways:
         """Return True if this node is connected to an iroh relay among `urls`."""
         relays = self.node.links.brokers.relays
         return any(url in relays and relays[url].error is None for url in urls)
+
+    async def wait_tried(self, urls: Sequence[BrokerUrl]) -> None:
+        """Wait until each iroh relay among `urls` has answered or failed, or TRIED_S pass."""
+        with trio.move_on_after(TRIED_S):
+            for relay in filter(None, map(self.node.links.brokers.relays.get, urls)):
+                await relay.tried.wait()
+
+    def relay_errors(self, urls: Sequence[BrokerUrl]) -> tuple[str, ...]:
+        """Return the cause and the remedy for each iroh relay among `urls` that has failed."""
+        relays = filter(None, map(self.node.links.brokers.relays.get, urls))
+        errors = [relay.error for relay in relays if relay.error and relay.tried.is_set()]
+        return tuple(f"{error}; {error.hint}" if error.hint else str(error) for error in errors)
 
     async def add_relay(self, url: BrokerUrl) -> None:
         """Use an iroh relay, and store it once it answers. Raises Denied."""

@@ -33,6 +33,12 @@ class RecordedWays:
     def is_at_relay(self, urls):
         return RELAY in urls and RELAY in self.used
 
+    def relay_errors(self, _urls):
+        return ()
+
+    async def wait_tried(self, _urls):
+        pass
+
     @contextmanager
     def adding(self, brokers):
         self.used += brokers

@@ -273,6 +273,6 @@ def test_the_secret_is_not_stored(ada: InvitingNode) -> None:
 
 def test_a_line_for_another_machine_names_no_broker_on_loopback(ada: InvitingNode) -> None:
     urls = tuple(map(BrokerUrl.parse, ("nats://localhost:4222", "nats://192.0.2.8:4222")))
-    ada.invite._ways = SimpleNamespace(brokers=lambda: urls)
+    ada.invite._ways = SimpleNamespace(brokers=lambda: urls, relay_errors=lambda _urls: ())
     made = ada.invite.make(name=None, allow=(), caps=(), addresses=(), until_ms=NOW_MS + HOUR_MS)
     assert made.through == ("nats://192.0.2.8:4222",)

@@ -1,0 +1,105 @@
+"""What `invite` and `join` tell a person whose other machine is in another home."""
+
+import io
+import sys
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from akshi_mesh.api.errors import Denied
+from akshi_mesh.features.invite import commands, consent
+from akshi_mesh.features.invite.operations import Joined, NewInvitation
+from akshi_mesh.features.invite.ways import Ways
+from akshi_mesh.transport.address import Address
+from akshi_mesh.transport.errors import BrokerLost, Unanswered
+from tests.akshi_mesh.features.invite.test_consent import RELAY, RecordedSession, RecordedWays
+from tests.akshi_mesh.features.invite.world import nodes
+
+DEFAULT = Address("127.0.0.1", 4820)
+JOINED = Joined("did:key:z", "home", "192.0.2.7:4820", (), (), ())
+
+
+def with_dead_relay(*written):
+    relay = SimpleNamespace(tried=trio.Event(), error=BrokerLost("no library", hint="install it"))
+    relay.tried.set()
+    used = []
+    links = SimpleNamespace(brokers=SimpleNamespace(relays={RELAY: relay}), use_brokers=used.append)
+    return Ways(SimpleNamespace(links=links, config=RecordedSession(*written).config)), used
+
+
+def type_join(monkeypatch, line, joined, **flags):
+    session = RecordedSession()
+    session.as_json, session.call = False, lambda *_, **__: joined
+    session.answer = lambda *_, **__: None
+    monkeypatch.setattr(sys, "stdin", io.StringIO(line))
+    commands.join(session, **flags)
+
+
+async def test_a_relay_that_does_not_answer_is_not_kept(monkeypatch):
+    monkeypatch.setattr(Ways, "_write", lambda *_: pytest.fail("it was stored"))
+    ways, used = with_dead_relay()
+    with pytest.raises(Denied):
+        await ways.add_relay(RELAY)
+    assert used == [(RELAY,), ()]
+
+
+def test_invite_says_at_once_that_a_new_relay_is_stored(capsys):
+    """It stays if the invitation is refused afterwards."""
+    consent.use_relay(RecordedSession(), str(RELAY), yes=True)
+    assert f"this node uses the relay {RELAY}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("brokers", [(), (RELAY,)])
+def test_join_says_if_anywhere_has_no_effect(tmp_path, monkeypatch, capsys, brokers):
+    (ada,) = nodes(tmp_path, b"a")
+    ada.invite._ways = RecordedWays(*brokers)
+    type_join(monkeypatch, ada.line(), JOINED, anywhere=True)
+    assert ("--anywhere has no effect" in capsys.readouterr().err) is (not brokers)
+
+
+async def test_a_join_at_home_names_a_relay_that_will_not_work_away(tmp_path):
+    ada, ben = nodes(tmp_path, b"a", b"b")
+    ada.invite._ways, ben.invite._ways = RecordedWays(RELAY), with_dead_relay(RELAY)[0]
+    joined = await ben.invite.join(ada.line(), name=None, anywhere=True)
+    assert joined.relay_errors == ("no library; install it",)
+
+
+def test_both_commands_print_the_error_of_a_relay(tmp_path, monkeypatch, capsys):
+    (ada,) = nodes(tmp_path, b"a")
+    ada.invite._ways = with_dead_relay(RELAY)[0]
+    made = ada.invite.make(name=None, allow=(), caps=(), addresses=(), until_ms=ada.now_ms + 1)
+    commands._print_ways(made)
+    type_join(
+        monkeypatch, made.line, replace(JOINED, relay_errors=made.relay_errors), anywhere=True
+    )
+    assert capsys.readouterr().err.count("no library; install it") == 2
+
+
+def test_invite_does_not_say_that_another_home_dials_loopback(capsys):
+    made = NewInvitation("", "", (str(DEFAULT),), 0, is_local=False, through=(str(RELAY),))
+    commands._print_ways(made)
+    assert "dials" not in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("brokers", "anywhere", "own", "why"),
+    [
+        ((RELAY,), False, DEFAULT, "without the relay iroh://"),
+        ((), False, DEFAULT, "where this node itself listens"),
+        ((RELAY,), True, DEFAULT, "does not accept"),
+        ((), False, Address("127.0.0.1", 4821), "does not accept"),
+    ],
+)
+async def test_a_node_that_has_dialled_itself_does_not_blame_the_invitation(
+    tmp_path, brokers, anywhere, own, why
+):
+    async def unanswered(*_arguments):
+        raise Unanswered("no answer")
+
+    ada, ben = nodes(tmp_path, b"a", b"b")
+    ada.invite._ways, ada.invite._reached_at = RecordedWays(*brokers), lambda: (DEFAULT,)
+    ben.invite._dial_once, ben.invite._reached_at = unanswered, lambda: (own,)
+    with pytest.raises(Denied, match=why):
+        await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
