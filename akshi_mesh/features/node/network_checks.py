@@ -56,8 +56,10 @@ def locked_out(status: "NodeStatus", config: "Config | None") -> list[str]:
 
 def opening(status: "NodeStatus") -> str:
     """Return the commands that let other machines reach a node."""
+    from akshi_mesh.transport.errors import ELSEWHERE
+
     port = status["listen"].rpartition(":")[2] if status["listen"] else "4820"
-    return f"akshi-node stop, then: akshi-node run --detach --listen :{port} --keep"
+    return f"akshi-node stop, then: akshi-node run --detach --listen :{port} --keep; {ELSEWHERE}"
 
 
 def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator[Finding]":

@@ -101,6 +101,7 @@ def test_doctor_names_a_node_that_its_peers_cannot_dial(listen, address, is_bad)
     peer = {"did": "did:key:z", "state": "down", "why": "no link", "address": address}
     found = list(network_checks.address_findings({"listen": listen, "peers": [peer]}, None))
     remedy = "akshi-node stop, then: akshi-node run --detach --listen :4820 --keep"
+    remedy += "; from another network: akshi-node invite --anywhere"
     assert [one["remedy"] for one in found] == [remedy] * is_bad
 
 
