@@ -16,6 +16,7 @@ The kinds of a home:
 
 A real iroh relay tells an endpoint its public address, and the stand-in cannot. So each router
 tells it, as an answer to UPnP, but opens no port: a direct path is always punched.
+iroh does not ask again soon, so after `renumber` a link stays relayed until the node restarts.
 The router also is the name server of its home.
 """
 
