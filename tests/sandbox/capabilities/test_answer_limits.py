@@ -106,3 +106,23 @@ async def test_a_prompt_that_has_become_dearer_than_its_reservation_stays():
     opened.reserved = euros(5_000)
     with pytest.raises(ActFailed, match="dearer than was reserved"):
         await opened.perform("big")
+
+
+@pytest.mark.parametrize(
+    ("room", "reserved"),
+    [
+        (Headroom(6_000, 24_000), 6_000),
+        (Headroom(5_999, 24_000), 2_000),
+        (Headroom(6_000, 23_999), 2_000),
+    ],
+)
+def test_the_wide_ceiling_is_reserved_only_within_a_quarter_of_the_day(room, reserved):
+    route = paid(2_000, wide=paid(2_000, each=3), why="the default").within(room)
+    assert (route.ceiling, route.why, route.wide) == (euros(reserved), "the default", None)
+
+
+def test_the_record_names_the_fields_that_restrict_where_a_prompt_goes():
+    route = paid(restrictions={"provider": {"zdr": True}})
+    ports = SimpleNamespace(models=SimpleNamespace(route=lambda *_: route))
+    facts = of_program(PROMPT, None).preview("writer", ports).facts
+    assert facts == (("restrictions", "provider"),)

@@ -1,0 +1,20 @@
+"""The key `defaults` selects the behaviour of a release."""
+
+import pytest
+
+from sandbox.rules.defaults import defaults_of
+
+
+@pytest.mark.parametrize(
+    ("key", "overlaps", "reads_attachments"),
+    [
+        (None, True, True),
+        ("0.3", True, True),
+        ("0.2", True, False),
+        ("0.1", False, False),
+        ("0.1+0.3", False, True),
+    ],
+)
+def test_each_key_has_the_defaults_of_its_release(key, overlaps, reads_attachments):
+    defaults = defaults_of(key)
+    assert (defaults.overlaps, defaults.reads_attachments) == (overlaps, reads_attachments)
