@@ -256,6 +256,7 @@ def prove(
     output.print_json({**proved, "checkpoint": note.decode()})
 
 
+@output.ignoring_closed_pipes()
 def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> None:
     if session.as_json:
         output.print_json(report)

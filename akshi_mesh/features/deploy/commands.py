@@ -54,6 +54,7 @@ def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = N
         output.hint("akshi-node agents deploy FILE --to NODE")
 
 
+@output.ignoring_closed_pipes()
 def follow(session: Session, agent: str, wait_s: float) -> None:
     """Show each step of a deployment until it waits only for people and for absent nodes.
 

@@ -129,6 +129,7 @@ def _route_row(route: RouteInfo) -> Sequence[str]:
     )
 
 
+@output.ignoring_closed_pipes()
 def _show_tests(session: Session, tests: Sequence[RouteTest], _: Given) -> None:
     session.rows(tests, _test_row, empty="")
     if failed := [test.name for test in tests if not test.ok]:

@@ -437,6 +437,7 @@ def watch(session: Session, task_id: TaskId) -> None:
     raise Unreachable("the node ended before the task did", hint="akshi-node run")
 
 
+@output.ignoring_closed_pipes()
 def _show_replayed(session: Session, replayed: operations.TaskReplayed, _: Given) -> None:
     session.answer(replayed, text="" if replayed["differs"] else _agreement(replayed))
     if replayed["differs"]:

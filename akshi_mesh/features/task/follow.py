@@ -47,6 +47,7 @@ class _Preview:
         self.printer.write(piece)
 
 
+@output.ignoring_closed_pipes()
 def follow(
     session: Session,
     task: TaskInfo,
@@ -213,6 +214,7 @@ def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
     )
 
 
+@output.ignoring_closed_pipes()
 def print_result(
     session: Session, task: TaskInfo, save: Path | None = None, preview: _Preview | None = None
 ) -> None:

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.agents.authoring.inspect import Inspected, Verdict
 
 
+@output.ignoring_closed_pipes()
 def run_pytest(
     session: Session,
     folder: Annotated[
@@ -102,6 +103,7 @@ def build(
     output.hint(f"akshi-node agents inspect {shlex.quote(str(project.output))} -c runtime.toml")
 
 
+@output.ignoring_closed_pipes()
 def inspect(
     session: Session,
     file: Annotated[Path, Argument("FILE.wasm", help="The component.")],

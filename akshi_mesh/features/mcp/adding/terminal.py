@@ -106,6 +106,7 @@ class _Terminal(Dialog):
     def progress(self, what: str) -> AbstractContextManager[object]:
         return output.progress(what)
 
+    @output.ignoring_closed_pipes()
     def show(self, table: Mapping[str, Any], definitions: Mapping[str, str]) -> None:
         if self.as_json:
             return

@@ -1,0 +1,52 @@
+"""A reader that leaves early, as `head` does, changes neither a verdict nor the saved files."""
+
+import os
+import sys
+from contextlib import suppress
+from types import SimpleNamespace
+
+import pytest
+
+from akshi_mesh.cli import output
+from akshi_mesh.cli.session import print_report
+from akshi_mesh.errors import BadNews
+from akshi_mesh.features.task.follow import follow
+from sync.tasks.states import TaskState
+
+COMPLETED = TaskState.COMPLETED
+
+
+@pytest.fixture
+def closed():
+    reader, writer = os.pipe()
+    os.close(reader)
+    with suppress(BrokenPipeError), os.fdopen(writer, "w") as stream:
+        yield stream
+
+
+@pytest.mark.parametrize("as_json", [False, True])
+def test_a_check_that_fails_is_no_success(closed, monkeypatch, as_json):
+    monkeypatch.setattr(sys, "stdout", closed)
+    finding = {"what": "audit log", "ok": False, "why": "long " * 9_000, "remedy": ""}
+    with pytest.raises(BadNews, match="verify found 1 problem"):
+        print_report(
+            SimpleNamespace(as_json=as_json), {"ok": False, "findings": [finding]}, what="verify"
+        )
+
+
+def test_the_files_of_an_answer_are_saved(closed, monkeypatch, tmp_path):
+    monkeypatch.setattr(sys, "stdout", closed)
+    result = {"artifacts": [{"parts": [{"raw": "aGk=", "filename": "a.txt"}]}]}
+    task = {"id": "ab", "final": True, "state": COMPLETED, "text": "done", "result": result}
+    node = SimpleNamespace(download=lambda *_: b"hi")
+    follow(SimpleNamespace(as_json=False, node=lambda: node), task, "1s", tmp_path, stream=None)
+    assert (tmp_path / "a.txt").read_bytes() == b"hi"
+
+
+def test_other_output_ends_its_command(closed, monkeypatch):
+    """Otherwise `logs --follow | head` would never end."""
+    monkeypatch.setattr(sys, "stdout", closed)
+    with output.ignoring_closed_pipes():
+        output.print_lines("ignored")
+    with pytest.raises(BrokenPipeError):
+        output.print_lines("a line of the log")
