@@ -32,7 +32,6 @@ from akshi_mesh.transport.limits import THROUGH, StrangerLogLimit
 from identity.keys import SigningKey
 from sandbox.errors import JailMissing
 from sandbox.jail.policy import JailPolicy
-from sandbox.kernel import libc
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare, settle
 from sandbox.pacing.socket_stream import FastSocketStream
@@ -54,8 +53,6 @@ _AGAIN: Final = "the node starts it again; for other ways, see docs/howto/anywhe
 _NO_JAIL: Final = (
     'to get one, read the line "programs" of: akshi-node doctor; to do without it,'
     ' write minimum = "process" under [sandbox], then: akshi-node restart'
-    if libc.LINUX
-    else "to do without it: akshi-node wasm-only, then: akshi-node restart"
 )
 _MAIN: Final = "akshi_mesh.transport.iroh_side.main"
 

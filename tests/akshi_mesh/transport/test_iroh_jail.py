@@ -49,9 +49,11 @@ async def test_only_the_owner_lets_it_start_without_a_jail(monkeypatch, tmp_path
         assert 'minimum = "process"' in error.hint
 
 
-@pytest.mark.parametrize(("platform", "choice"), [("linux", "process"), ("darwin", "wasm")])
-def test_the_choice_is_the_same_as_for_agents(monkeypatch, platform, choice):
-    """On macOS, "process" is the default, and so nobody's choice."""
+@pytest.mark.parametrize(
+    ("platform", "accepted"), [("linux", ["process"]), ("darwin", ["wasm", "process"])]
+)
+def test_only_a_minimum_below_the_jail_accepts_none(monkeypatch, platform, accepted):
+    """On macOS, "process" is the default: a laptop needs no setting to reach its server."""
     monkeypatch.setattr(sys, "platform", platform)
     levels = ("wasm", "process", "jail", "microvm")
-    assert [level for level in levels if SandboxConfig(level).accepts_no_jail] == [choice]
+    assert [level for level in levels if SandboxConfig(level).accepts_no_jail] == accepted
