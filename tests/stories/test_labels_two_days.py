@@ -152,6 +152,11 @@ def test_the_second_day_hardly_asks_and_a_hostile_page_still_does(home):
     assert late
     closed = [call(approvals.show, one["id"]) for asked in (first | late).values() for one in asked]
     assert {(one["state"], bool(one["always"])) for one in closed} == {("used", True)}
+    on_laptop = home.laptop.process.client.call
+    world.wait_until(
+        lambda: all(on_laptop(approvals.show, info["id"])["state"] == "used" for info in closed),
+        "the same states on the own device",
+    )
     change_the_rules_in_the_browser(home)
 
 

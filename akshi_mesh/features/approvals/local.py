@@ -302,21 +302,20 @@ class LocalApprovals:
         self._queued: dict[bytes, trio.Event] = {}  # by nonce
         self._changed = Signal()
         self._listeners: list[Callable[[Approval], object]] = []
+        self._used: set[str] = set()  # ids that `run` has not yet reported to the listeners
 
     def listen(self, listener: Callable[[Approval], object]) -> None:
-        """Call `listener` after each committed change except the use of an approval.
-
-        The listener must not raise.
-        """
+        """Call `listener` after each committed change. It must not raise."""
         self._listeners.append(listener)
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Close questions when they expire, until cancelled."""
+        """Close questions when they expire, and report those that were used, until cancelled."""
         task_status.started()
         while True:
             try:
+                self._report_used()
                 self.expire()
                 self._call_queued()
                 pause_s = self._pause_s()
@@ -409,6 +408,7 @@ class LocalApprovals:
             if not all(self.entitled(vote.operator) for vote in used.votes):
                 raise _denied("an operator who approved has since been removed")
             self._keep(used)
+            self._used.add(approval)
 
     def withdraw(self, task_id: bytes, why: str) -> None:
         """Withdraw the open questions of a task. Call it outside of transactions."""
@@ -562,6 +562,15 @@ class LocalApprovals:
             return f"{WITHDRAWN_MAX} questions were withdrawn within a minute"
         denied_ms = self.table.denied_ms(asker, capability, now_ms=now_ms)
         return question_limit(denied_ms=denied_ms, now_ms=now_ms)
+
+    def _report_used(self) -> None:
+        """Report each use that was committed. `consume` cannot: its caller may still roll back."""
+        for id in list(self._used):
+            row = self.table.readable(id)
+            if row is not None and row.state is ApprovalState.USED:
+                for listener in self._listeners:
+                    listener(row)
+            self._used.discard(id)
 
     def _call_queued(self) -> None:
         """Wake the calls in the queue for which there is room."""

@@ -404,3 +404,23 @@ async def test_malformed_question_closes_the_link(
         ApprovalAnswer.decode(body)
     with raises_malformed("approval message"):
         ApprovalNotice.decode(spoil(ApprovalNotice(pending).encode()) if b"apr-" in body else body)
+
+
+async def test_an_operator_learns_of_a_use_unless_it_is_rolled_back(nursery, autojump_clock):
+    net = Net()
+    host, device = net.site(NODE, ALICE), net.site(ALICE)
+    local = host.service.local
+    await nursery.start(local.run)
+    net.link(NODE, ALICE)
+    Asking(host, nursery)
+    await settle()
+    asked = answered(device).approval
+    await settle()
+    with suppress(OSError), local.database.transaction():
+        local.consume(asked.id, asked.subject.hash, now_ms=0)
+        raise OSError
+    await settle()
+    assert seen(device).approval.state is ApprovalState.APPROVED
+    local.consume(asked.id, asked.subject.hash, now_ms=0)
+    await settle()
+    assert seen(device).approval.state is ApprovalState.USED
