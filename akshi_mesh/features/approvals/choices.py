@@ -28,13 +28,24 @@ FREE_MAX: Final = 8  # arguments that one line leaves free
 FOLDER_CHARS_MAX: Final = 200
 _EDITS: Final = "htmlbody newstr newstring newtext notes oldstr oldstring oldtext"
 _SETTINGS: Final = "allday count dryrun encoding limit maxresults offset pagesize timezone"
-_TIMES: Final = "begin day deadline due end since start until when"
+_TIMES: Final = (
+    "begin deadline due dueat dueon end endat endsat remindat since start startat startsat until "
+    "when"
+)
 _FREE: Final = frozenset(
     {*map(plain_name, destinations.TEXT_ARGUMENTS), *f"{_EDITS} {_SETTINGS} {_TIMES}".split()}
 )
 _FREE_LAST_WORDS: Final = frozenset(
     ["date", "datetime", "days", "duration", "hours", "minutes", "seconds", "time"]
 )
+# A name of only these words says when, if it has a unit: `days_ahead`, but not `phone_day`.
+_UNITS: Final = "dates day hour minute month months nights week weekday weekdays weeks year years"
+_QUALIFIERS: Final = (
+    "after ago ahead arrival back before begin check count departure due end first from in last "
+    "max min new next num number of offset old out past range repeat since start the to until"
+)
+_UNIT_WORDS: Final = _FREE_LAST_WORDS.union(_UNITS.split())
+_TIME_WORDS: Final = _UNIT_WORDS.union(_QUALIFIERS.split())
 _SEARCHES: Final = frozenset({"keywords", "q", "query"})  # of a tool that acts, they may be SQL
 _TABLES: Final = frozenset({"changes", "edits", "end", "event", "options", "reminders", "start"})
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
@@ -78,8 +89,14 @@ def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
         return False
     *tables, name = map(plain_name, path)
     is_free = name in _FREE or (is_reading and name in _SEARCHES)
-    last_word = name_in_words(path[-1]).rpartition(" ")[2]
-    return _TABLES.issuperset(tables) and (is_free or last_word in _FREE_LAST_WORDS)
+    return _TABLES.issuperset(tables) and (is_free or _is_time(path[-1]))
+
+
+def _is_time(name: str) -> bool:
+    """Return whether the name of an argument is that of a day, a time or a duration."""
+    words = name_in_words(name).split(" ")
+    has_unit = not _UNIT_WORDS.isdisjoint(words)
+    return words[-1] in _FREE_LAST_WORDS or (has_unit and _TIME_WORDS.issuperset(words))
 
 
 def _folder_of(values: Sequence[ArgumentLeaf]) -> str:

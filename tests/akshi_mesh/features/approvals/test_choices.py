@@ -102,6 +102,25 @@ def test_no_value_makes_an_argument_free_that_may_be_a_destination(file, name, v
         assert "with any" not in " ".join(offered(file, "net/send", arguments))
 
 
+@pytest.mark.parametrize(
+    "name",
+    [
+        *("weekday", "weekdays", "day_of_week", "start_day", "dates", "date_to", "days_ahead"),
+        *("number_of_nights", "timeMin", "month", "starts_at", "due_on", "duration_min"),
+    ],
+)
+def test_a_day_is_no_destination(file, name):
+    arguments = {name: "Monday", "to": "ann"}
+    assert offered(file, "net/add", arguments) == [f"with any {name} to ann", "to *"]
+
+
+@pytest.mark.parametrize(
+    "name", ["on", "at", "from", "to_number", "day_id", "phone_day", "chat_of_the_week", "_"]
+)
+def test_a_name_that_is_not_only_about_time_may_be_a_destination(file, name):
+    assert offered(file, "net/add", {name: "Monday"}) == ["to Monday", "to *"]
+
+
 def test_a_reading_tool_is_offered_its_search_or_only_to_be_steered(file):
     search = file, "net/search", {"query": "rain"}
     assert offered(*search, is_reading=True) == ["with any query to default", "to *"]
