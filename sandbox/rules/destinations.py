@@ -146,10 +146,19 @@ def has_untyped_link(texts: Sequence[str], typed: str) -> bool:
 
 def is_among(value: str, places: Collection[str]) -> bool:
     """Return whether one of `places` names `value`."""
-    if value in places:
-        return _is_plain(value)
+    return any(place in places for place in places_naming(value))
+
+
+def places_naming(value: str) -> tuple[str, ...]:
+    """Return each text after `to` that names `value`.
+
+    >>> places_naming("ann@example.org"), places_naming("default")
+    (('ann@example.org', '*@example.org'), ())
+    """
+    if not _is_plain(value):
+        return ()
     address = _ADDRESS.fullmatch(value)
-    return address is not None and ANY + address[1] in places
+    return (value, ANY + address[1]) if address else (value,)
 
 
 def _is_plain(value: str) -> bool:

@@ -9,8 +9,9 @@
 
 import re
 import unicodedata
+from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, Self
 
@@ -118,47 +119,108 @@ def covers(
 
     Each destination needs a line that leaves free all that the call needs free.
     """
-    lines = _lines_of(allow, scope)
-    if not (leaves and any(one.free or one.folder for one in lines)):
+    index = _index_of(allow, scope)
+    if not (leaves and index):
         return False
+    paths = {leaf.path for leaf in leaves}
     return any(
-        _covers([one for one in lines if free <= set(one.free)], leaves, free, typed, has_network)
-        for free in {frozenset(one.free) for one in lines}
+        not _has_link(leaves, free, typed, has_network)
+        for free in {free & paths for free in index.covering(leaves)}
     )
+
+
+@dataclass(slots=True)
+class _FolderTree:
+    """A folder of `_LineIndex`: its mask, which is 0 if no line names it, and the folders in it."""
+
+    path: str = ""
+    mask: int = 0
+    children: dict[str, "_FolderTree"] = field(default_factory=dict)
+
+
+class _LineIndex:
+    """The lines of one tool, arranged so that a call costs one pass over its arguments.
+
+    Each distinct set of free arguments is one way to read a call, and has one bit. The mask of a
+    place or a folder has the bits of the sets that one of its lines leaves free.
+    """
+
+    def __init__(self, lines: Sequence[ToolLine]) -> None:
+        distinct = {frozenset(line.free) for line in lines}
+        self._bits = {free: 1 << number for number, free in enumerate(distinct)}
+        self._free_values: Counter[KeyPath] = Counter()  # masks; a missing one is 0
+        self._free_keys: Counter[KeyPath] = Counter()
+        self._places: Counter[str] = Counter()
+        self._root = _FolderTree()
+        for free, bit in self._bits.items():
+            for path in free:
+                self._free_values[path] |= bit
+            for path in _keys_to(free):
+                self._free_keys[path] |= bit
+        for line in lines:
+            self._add(line)
+
+    def covering(self, leaves: Sequence[ArgumentLeaf]) -> list[frozenset[KeyPath]]:
+        """Return the sets of free arguments with which each other value has a line."""
+        covered, has_destination = sum(self._bits.values()), self._places[DEFAULT]
+        for leaf in leaves:
+            if covered and leaf.kind is not LeafKind.TEXT:
+                masks = self._free_keys if leaf.kind is LeafKind.KEY else self._free_values
+                covered &= masks[leaf.path] | self._mask_of(leaf)
+                has_destination |= ~masks[leaf.path]
+        return [free for free, bit in self._bits.items() if bit & covered & has_destination]
+
+    def _add(self, line: ToolLine) -> None:
+        named = frozenset(line.free)
+        mask = sum(bit for free, bit in self._bits.items() if free <= named)
+        if line.place:
+            self._places[line.place] |= mask
+        if line.folder:
+            folder = self._root
+            for name in line.folder.split("/"):
+                folder = folder.children.setdefault(name, _FolderTree())
+            folder.path = line.folder
+            folder.mask |= mask
+
+    def _mask_of(self, leaf: ArgumentLeaf) -> int:
+        """Return the joined masks of the places that name `leaf`, and of the folders above it."""
+        mask, folder = 0, self._root
+        for place in destinations.places_naming(leaf.text):
+            mask |= self._places[place]
+        for name in leaf.text.split("/"):
+            if name not in folder.children:
+                break
+            folder = folder.children[name]
+            if folder.mask & ~mask and is_below(leaf, folder.path):
+                mask |= folder.mask
+        return mask
 
 
 @lru_cache(maxsize=256)
-def _lines_of(allow: tuple[str, ...], scope: str) -> tuple[ToolLine, ...]:
-    return tuple(ToolLine.parse(line) for line in allow if line.startswith(f"{scope} "))
+def _index_of(allow: tuple[str, ...], scope: str) -> _LineIndex | None:
+    """Return the index of a tool's lines; None if all are plain."""
+    lines = [ToolLine.parse(line) for line in allow if line.startswith(f"{scope} ")]
+    return _LineIndex(lines) if any(line.free or line.folder for line in lines) else None
 
 
-def _covers(
-    lines: Sequence[ToolLine],
-    leaves: Sequence[ArgumentLeaf],
-    free: frozenset[KeyPath],
-    typed: str,
-    has_network: bool,
+def _has_link(
+    leaves: Sequence[ArgumentLeaf], free: frozenset[KeyPath], typed: str, has_network: bool
 ) -> bool:
-    places, folders = {one.place for one in lines}, {one.folder for one in lines} - {""}
-    values = [leaf for leaf in bound(leaves, free) if leaf.kind is not LeafKind.TEXT]
-    is_listed = all(
-        destinations.is_among(leaf.text, places - {""})
-        or any(is_below(leaf, folder) for folder in folders)
-        for leaf in values
-    )
-    if not (is_listed if values else DEFAULT in places):
-        return False
     # Without a network, a link in an argument that the owner has named goes nowhere.
     texts = [
         leaf.text
         for leaf in leaves
         if (has_network if leaf.path in free else leaf.kind is LeafKind.TEXT)
     ]
-    return not destinations.has_untyped_link(texts, typed)
+    return destinations.has_untyped_link(texts, typed)
 
 
 def bound(leaves: Iterable[ArgumentLeaf], free: Iterable[KeyPath]) -> list[ArgumentLeaf]:
     """Return `leaves` without the `free` arguments and the keys that lead to them."""
     paths = set(free)
-    keys = {path[: end + 1] for path in paths for end in range(len(path))}
+    keys = _keys_to(paths)
     return [one for one in leaves if one.path not in (keys if one.kind is LeafKind.KEY else paths)]
+
+
+def _keys_to(paths: Iterable[KeyPath]) -> set[KeyPath]:
+    return {path[: end + 1] for path in paths for end in range(len(path))}

@@ -2,6 +2,7 @@
 
 import posixpath
 import random
+import time
 
 import pytest
 
@@ -117,3 +118,22 @@ def test_a_line_is_written_as_it_was_read_and_no_path_leaves_its_folder():
         parsed += 1
         assert str(line) == TOOL + rest
     assert min(parsed, below) > 50
+
+
+def test_each_folder_above_a_path_counts_on_its_own():
+    lines = ["in /ann/.hidden", "in /ann/notes", "with any minutes in /ann"]
+    assert is_free(lines, {"path": "/ann/notes/a", "minutes": 5})
+    assert is_free(lines, {"path": "/ann/.hidden/a"})
+    assert not is_free(lines, {"path": "/ann/.hidden/a", "minutes": 5})
+
+
+@pytest.mark.parametrize("line", ["in /n{0}", "with any a{0} in /n0", "with any a{0} in /n{0}"])
+def test_many_paths_cost_no_more_with_many_lines(line):
+    arguments = {"path": [*(f"/n0/{number}" for number in range(2_000)), "/etc/a"]}
+
+    def cpu_s(count):
+        began = time.thread_time()
+        assert not is_free([line.format(number) for number in range(count)], arguments)
+        return time.thread_time() - began
+
+    assert min(cpu_s(255) for _ in range(3)) < 4 * cpu_s(1)
