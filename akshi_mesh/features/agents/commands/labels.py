@@ -1,11 +1,15 @@
 """`agents labels`: show the labels of an agent, change their rules, and clear them."""
 
+import shlex
+from collections.abc import Sequence
+from contextlib import suppress
 from typing import Annotated
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import UsageError
+from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.operations import AgentLabels
 
@@ -65,11 +69,42 @@ def labels(
         output.print_json(found)
     else:
         _print(found)
+    with suppress(OperatorError):  # the change is made, so a note must not fail the command
+        _note_unknown(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
     if any(store.label.outside for store in found.stores if store.name in (trust or ())):
         output.note("what earlier tasks have stored there still counts as written by others")
         output.hint(f"akshi-node agents labels {agent} --clear")
+
+
+def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
+    """Name the entries that match nothing. They stay: a script may add their server next."""
+    if not added:
+        return
+    from akshi_mesh.features.agents.labels.known_names import KnownNames
+    from akshi_mesh.features.trust import operations as trust
+
+    trusted = session.call(trust.list_)
+    is_in_fleet = any(peer.kind == "fleet" for peer in trusted)
+    peers = None if is_in_fleet else [peer.name for peer in trusted if peer.name]
+    known = KnownNames(found.agent, _tools_by_server(session, found), peers)
+    for entry in dict.fromkeys(added):
+        if why := known.why_unknown(entry):
+            output.note(f"{entry!r} is written, but has no effect: {why}")
+            output.hint(f"akshi-node agents labels {found.agent} --remove {shlex.quote(entry)}")
+
+
+def _tools_by_server(session: Session, found: AgentLabels) -> dict[str, list[str]]:
+    if not has("mcp", "operations"):
+        return {}
+    from akshi_mesh.features.mcp import operations as mcp
+
+    closed = (source.removeprefix("mcp:") for source in found.sources if source.startswith("mcp:"))
+    return {
+        server: [info.tool for info in session.call(mcp.tools, found.agent, server)]
+        for server in (*found.worlds, *closed)
+    }
 
 
 def _rules(found: AgentLabels) -> list[tuple[str, str]]:

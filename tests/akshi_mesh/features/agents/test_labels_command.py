@@ -83,6 +83,16 @@ def test_sources_and_lines_are_added_and_removed_all_or_none(node):
     assert section(node, "ruled") == {"trusted": [], "allow": []}
 
 
+def test_an_unknown_name_is_written_as_scripts_expect_but_not_in_silence(node):
+    node.must(*adding(node, "early", "--labels"))
+    line = "call-tool mail/send to ann"
+    said = node.must("agents", "labels", "early", "--allow", line, "--public", "peer:bob").err
+    assert "early has no server 'mail'" in said
+    assert "no peer 'bob'" in said
+    assert f"--remove '{line}'" in said
+    assert section(node, "early") == {"public": ["peer:bob"], "allow": [line]}
+
+
 def test_doctor_names_the_agents_that_have_all_three_and_no_labels(node):
     (notes := node.home.parent / "notes").mkdir()
     files, web = ("--allow", f"filesystem:{notes}"), ("--allow", "http_fetch:a.example")

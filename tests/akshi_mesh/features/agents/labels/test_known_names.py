@@ -1,0 +1,29 @@
+"""An entry of [agents.labels] with a misspelt name is noticed, and no other."""
+
+import pytest
+
+from akshi_mesh.features.agents.labels.known_names import KnownNames
+
+KNOWN = KnownNames("clerk", {"mail": ["send_email"], "unseen": []}, ["laptop"])
+
+
+@pytest.mark.parametrize(
+    ("entry", "why"),
+    [
+        ("call-tool mial/send_email", "clerk has no server 'mial'; did you mean 'mail'?"),
+        ("call-tool mail/post to a/b", "mail has no tool 'post'"),
+        ("peer:lpatop", "this node has no peer 'lpatop'; did you mean 'laptop'?"),
+        ("client:bob/editor", "this node has no peer 'bob'"),
+        ("send bob/reader", "this node has no peer 'bob'"),
+        ("call-tool mail/send_email to *", ""),
+        ("call-tool unseen/any", ""),
+        *((entry, "") for entry in ("peer:laptop", "peer:did:key:z6Mk", "client:self/editor")),
+        *((entry, "") for entry in ("send @gpu/reader", "append", "GET https://a.example")),
+    ],
+)
+def test_only_an_unknown_name_has_a_reason(entry, why):
+    assert KNOWN.why_unknown(entry) == why
+
+
+def test_a_fleet_may_have_any_member():
+    assert not KnownNames("clerk", {}, None).why_unknown("peer:bob")
