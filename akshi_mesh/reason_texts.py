@@ -26,6 +26,9 @@ _WANTS: Final = "; now it wants to "
 _LIST_CHARS_MAX: Final = 200
 _STORES: Final = re.compile(r"; the label stays with its ([a-z ]{1,40}) until: ")
 
+NO_MODEL_NOTE: Final = "'inference' is granted without [[router.routes]]"  # in `warnings`
+_NO_MODEL: Final = "no [router] is configured"
+
 _END_CHARS_MAX: Final = 2_000  # the end of a traceback
 _NO_CAPABILITY: Final = re.compile(
     r"agent (\S{1,64}) has no capability (\w{1,32})\b"
@@ -135,6 +138,11 @@ def _objection_text(objection: Objection, agent: str) -> str:
 
 
 # --- refused calls --------------------------------------------------------------------------------
+
+
+def is_missing_model(why: str) -> bool:
+    """Return whether a prompt was refused because the node has no model."""
+    return why.startswith(_NO_MODEL)
 
 
 def missing_right_in(why: str, agent: str) -> MissingRight | None:

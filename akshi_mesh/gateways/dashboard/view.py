@@ -32,6 +32,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.api.operation import Caller, Operation
+from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
 from akshi_mesh.escape import escape_text, unhidden
@@ -131,7 +132,7 @@ class View:
         offers = sum(len(peer["offers"]) for peer in self.node["peers"])
         counts = {
             "/approvals": self.node["approvals_waiting"],
-            "/agents": sum(bool(agent["hint"]) for agent in self.node["agents"]),
+            "/agents": sum(bool(agent["hint"] or lacks_of(agent)) for agent in self.node["agents"]),
             "/tasks": self.node["tasks_held"],
             "/peers": len(self.knocks) + offers,
         }

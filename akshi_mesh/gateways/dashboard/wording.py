@@ -7,10 +7,12 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from akshi_mesh.escape import TRACEBACK
+from akshi_mesh.features.approvals.choices import name_in_words
 from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
+from akshi_mesh.reason_texts import is_missing_model
 
 # The steps of a deployment that are news; the audit page has all.
 _DEPLOYED: Final = {
@@ -173,20 +175,21 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
     """
     event, agent, code, at_ms = line["event"], line["agent"], line["code"], line["at_ms"]
     facts, detail = line["facts"], line["detail"]
-    does = act(line["function"])
-    about = detail.removeprefix(line["function"]).strip()
-    wanted = money(f"to {does}" + (f": {about}" if about else ""))
+    does, wanted = act(line["function"]), _wanted(line)
     match event:
         case "asked":
             return ActivityLine(at_ms, agent, "asks", wanted)
         case "approved":
             return ActivityLine(at_ms, agent, "was allowed", wanted)
         case "denied":
-            return ActivityLine(at_ms, agent, "was not allowed", f"to {does}", detail, is_bad=True)
+            return ActivityLine(at_ms, agent, "was not allowed", wanted, is_bad=True)
         case "expired":
             return ActivityLine(at_ms, agent, "asked", f"{wanted}. Nobody answered.")
         case "refused" if code == "cancelled" or code.startswith("approval-"):
             return None
+        case "refused" if is_missing_model(detail):
+            why = "this node has no model"
+            return ActivityLine(at_ms, agent, "failed", f"to {does}", why, is_bad=True)
         case "refused" | "failed" | "unknown":
             did = {"refused": "was not allowed", "failed": "failed"}.get(event, "was interrupted")
             return ActivityLine(at_ms, agent, did, f"to {does}", detail, is_bad=True)
@@ -204,3 +207,13 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
             is_bad = code in _BAD_NEWS
             why = detail if is_bad else ""
             return ActivityLine(at_ms, "", sentence(line, names), why=why, is_bad=is_bad)
+
+
+def _wanted(line: AuditLine) -> str:
+    """Return the act of a question, from "to" on. The record has its summary or a person's note."""
+    function, detail = line["function"], line["detail"]
+    about = detail.removeprefix(function).strip()
+    server, _, tool = about.partition("/")
+    if detail.startswith("mcp.call-tool ") and tool:
+        return f"to use the tool “{name_in_words(tool)}” of {server}"
+    return money(f"to {act(function)}" + (f": {about}" if about else ""))

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 from starlette.responses import Response
 
+from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals.wording import money
@@ -20,6 +21,7 @@ from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import happenings
+from akshi_mesh.reason_texts import NO_MODEL_NOTE
 
 if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo
@@ -36,8 +38,8 @@ _EVENTS: Final = (
 )
 
 
-# Warnings with these commands are left out, since Home lists them already.
-_LISTED: Final = (" task resume ", " peers pending")
+# Warnings with these words are left out, since Home lists them already.
+_LISTED: Final = (" task resume ", " peers pending", NO_MODEL_NOTE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +66,18 @@ async def home(view: View) -> Response:
     asking = {one["task_id"] for one in asks}  # these wait for an answer first
     peers = [row(peer) for peer in node["peers"]]
     drawn, own_y, height = picture(peers) if 0 < len(peers) <= DRAWN_MAX else ([], 0, 0)
+    is_new = not node["agents"] and not node["peers"]
+    lacking = {
+        agent["name"]: lacks[0]
+        for agent in node["agents"]
+        if (lacks := lacks_of(agent)) and not agent["hint"]
+    }
     page = partial(
         view.page,
         "home.j2",
-        is_new=not node["agents"] and not node["peers"],
-        models=[] if node["agents"] or node["peers"] else await routes_of(view),
+        is_new=is_new,
+        models=await routes_of(view) if is_new or lacking else [],
+        lacking=lacking,
         has_talked=bool(tasks),
         asks=asks,
         faults=[agent for agent in node["agents"] if agent["hint"]],
@@ -105,7 +114,7 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
 
 def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> Iterator[Health]:
     agents, sandbox = view.node["agents"], view.node["sandbox"]
-    ready = sum(agent["state"] in {"ready", "starting"} for agent in agents)
+    ready = sum(agent["state"] in {"ready", "starting"} and not lacks_of(agent) for agent in agents)
     if agents:
         is_fine = ready == len(agents)
         text = (

@@ -138,6 +138,42 @@ async def test_a_fault_names_its_remedy() -> None:
     assert "0 of 1 agents" in text
 
 
+async def test_an_agent_without_a_model_is_not_ready_and_home_says_so_in_words() -> None:
+    lack = {"state": "no-model", "why": "this node has no model", "hint": "akshi-node models add"}
+    note = "'inference' is granted without [[router.routes]], so there is no model to ask"
+    status = STATUS | {"agents": [AGENT | {"lacks": [lack]}], "warnings": [note]}
+    text = await page({node_operations.status: status})
+    assert "1 thing waits for you" in text
+    assert "This node has no model" in text
+    assert 'href="/models/new"' in text
+    assert "0 of 1 agents" in text
+    assert "router.routes" not in text
+    assert "Chat with clerk" not in text
+
+
+@pytest.mark.parametrize("event", ["asked", "approved", "denied", "expired"])
+def test_a_tool_is_named_in_words(event: str) -> None:
+    call = {"function": "mcp.call-tool", "detail": "mcp.call-tool mail/send_email"}
+    found = happening(line(event, **call), {})
+    assert found is not None
+    assert found.rest.startswith("to use the tool “send email” of mail")
+    assert not found.why
+
+
+def test_the_note_of_an_answer_is_not_taken_for_a_tool() -> None:
+    found = happening(line("approved", function="mcp.call-tool", detail="yes/no"), {})
+    assert found is not None
+    assert found.rest == "to use a tool: yes/no"
+
+
+def test_a_prompt_without_a_model_has_failed_and_was_not_forbidden() -> None:
+    why = "no [router] is configured on this node"
+    refusal = line("refused", function="inference.prompt", code="unavailable", detail=why)
+    found = happening(refusal, {})
+    assert found is not None
+    assert (found.did, found.why) == ("failed", "this node has no model")
+
+
 async def test_unknown_machines_that_knock_wait_and_their_number_is_bounded() -> None:
     knocks = [
         PendingPeer(f"did:key:z6MkStranger{n}", HOSTILE, 0, 0, 1, "pending") for n in range(9)
