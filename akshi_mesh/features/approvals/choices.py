@@ -146,7 +146,7 @@ def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> Meaning:
     places = readable(joined([one.place for one in parsed]))
     if all(one.place.startswith(("/", "~/")) for one in parsed):
         return Meaning("destination", f"For {places}", free, f"{then} do this to that file.")
-    cost = f"{then} send anything that it has read there."
+    cost = f"{then} send anything that it has read to that destination."
     return Meaning("destination", f"For {places}", free, cost)
 
 
@@ -162,7 +162,7 @@ def _of_scope(scope: str) -> Meaning:
     does = (
         "pay there, within its budget"
         if act == "charge"
-        else "send anything that it has read there"
+        else "send anything that it has read to that destination"
     )
     title = titles.get(act, f"For {act} requests to {place}")
     return Meaning("destination", title, (), f"Text of others can then make the agent {does}.")
