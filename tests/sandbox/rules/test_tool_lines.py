@@ -9,7 +9,7 @@ import pytest
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations
 from sandbox.rules.labels import Egress, Label, LabelRules, Reach, objection
-from sandbox.rules.tool_lines import ToolLine
+from sandbox.rules.tool_lines import ToolLine, bound
 
 TOOL = "call-tool s/t"
 NAMES = {"path", "source", "destination", "edits", "content", "to", "minutes", "title", "chat"}
@@ -137,3 +137,8 @@ def test_many_paths_cost_no_more_with_many_lines(line):
         return time.thread_time() - began
 
     assert min(cpu_s(255) for _ in range(3)) < 4 * cpu_s(1)
+
+
+def test_a_free_argument_takes_its_keys_along_and_no_neighbour():
+    rest = bound(destinations.leaves_of({"edits": EDITS}), [("edits", "oldText")])
+    assert [leaf.text for leaf in rest] == ["newText", "b"]

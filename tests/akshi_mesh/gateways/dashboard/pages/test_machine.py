@@ -19,7 +19,9 @@ async def test_each_part_of_the_home_has_its_size() -> None:
 async def test_each_agent_is_counted_under_its_own_jail() -> None:
     native = JAIL | {"tier": 2, "kind": "programs", "level": "full"}
     report = {"at_ms": 0, "isolation": [JAIL, native], "findings": []}
-    status = STATUS | {"agents": [{"tier": 2, "hint": "", "capabilities": ["mcp"]}]}
+    status = STATUS | {
+        "agents": [{"tier": 2, "state": "ready", "hint": "", "capabilities": ["mcp"]}]
+    }
     servers = [
         mcp.McpServerInfo("coder", "files", where, "up", "", 1, 0)
         for where in ("/usr/bin/files", "https://files.example/mcp")
