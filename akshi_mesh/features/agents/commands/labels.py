@@ -73,9 +73,13 @@ def labels(
         _note_unknown(session, found, [*(trust or ()), *(public or ()), *(allow or ())])
     if not (found.is_on or off):
         output.hint(f"akshi-node agents labels {agent} --on")
-    if any(store.label.outside for store in found.stores if store.name in (trust or ())):
+    _note_stored(found, trust or ())
+
+
+def _note_stored(found: AgentLabels, trusted: Sequence[str]) -> None:
+    if any(store.label.outside for store in found.stores if store.name in trusted):
         output.note("what earlier tasks have stored there still counts as written by others")
-        output.hint(f"akshi-node agents labels {agent} --clear")
+        output.hint(f"akshi-node agents labels {found.agent} --clear")
 
 
 def _note_unknown(session: Session, found: AgentLabels, added: Sequence[str]) -> None:
