@@ -355,7 +355,7 @@ def test_a_task_is_followed_over_two_nodes(page: Page) -> None:
 
 
 def test_an_agent_is_stopped_and_started(page: Page, node: Node) -> None:
-    page.get_by_role("link", name="Agents", exact=True).click()
+    page.get_by_role("navigation").get_by_role("link", name="Agents").click()
     page.get_by_role("link", name="shopper").click()
     page.get_by_role("button", name="Stop").click()
     expect(page.get_by_text("stopped", exact=True)).to_be_visible()
