@@ -18,7 +18,8 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.follow import wait_ended
+from akshi_mesh.features.task.branch_hints import BranchHints
+from akshi_mesh.features.task.follow import POLL_S, wait_ended
 from akshi_mesh.features.task.repository import GitCommit, Repository
 from identity.trust import Capability
 from sandbox.runtimes.native.loopback.akshi_git import (
@@ -33,6 +34,7 @@ from sync.tasks.states import TaskState
 
 SHOWN_MAX: Final = 20  # commits, and remarks of the agent's side
 _NAME_CHARS_MAX: Final = 60  # of one part of a ref
+_EARLIER: Final = "if the agent is at work in this conversation, that task goes on and ends first"
 Facts = dict[str, Any]
 
 
@@ -47,6 +49,7 @@ class Remote:
         self._conversation = conversation
         self._context_id = conversation
         self._timeout = timeout
+        self.is_own = device is None
         node, _, agent = target.partition("/")
         self.branch = f"{_ref_part(agent)}/{_ref_part(conversation)}"
         self.tracking = f"akshi/{_ref_part(node)}/{self.branch}"  # below refs/remotes
@@ -59,9 +62,12 @@ class Remote:
             self.to_checkout += f" --device {shlex.quote(device)}"
             self.to_push += f" --device {shlex.quote(device)}"
 
+    def is_known(self) -> bool:
+        """Return False if the conversation has no message; a request would begin it."""
+        return bool(self._session.call(operations.turns, self._target, self._context_id, limit=1))
+
     def require_known(self) -> None:
-        """Raise UsageError if the conversation has no message; a request would begin it."""
-        if not self._session.call(operations.turns, self._target, self._context_id, limit=1):
+        if not self.is_known():
             why = f"no conversation {self._conversation[:40]!r} with {self._target}"
             raise UsageError(why, hint="akshi-node task conversations --all")
 
@@ -78,14 +84,17 @@ class Remote:
             scope=[Capability.FILESYSTEM.value],
         )
         try:
-            task = wait_ended(session, task, wait_s=wait_s)
+            task = wait_ended(session, task, wait_s=min(wait_s, POLL_S))
+            if not (task["final"] or task["why"]) and wait_s > POLL_S:
+                output.note(f"waiting up to {self._timeout}: {_EARLIER}")
+            task = wait_ended(session, task, wait_s=wait_s - POLL_S)
         finally:
             if not task["final"]:  # nobody would take its answer, or expect its effect
                 with suppress(OperatorError):
                     session.call(operations.cancel, task["id"])
         if not task["final"]:
-            why = task["why"] or "an earlier task of the conversation may be at work"
-            raise Unreachable(f"no answer within {self._timeout}, so it is cancelled: {why}")
+            why = f"`{text}` has no answer within {self._timeout}, and is cancelled"
+            raise Unreachable(f"{why}: {task['why'] or _EARLIER}")
         if task["state"] != TaskState.COMPLETED:
             raise answers.failure_of(task)
         first, *rest = parts_of(task) or [{}]
@@ -109,7 +118,7 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
         is_safe = _are_replaced(lost, _texts(facts.get("known")))
         is_moved = old == tip or (is_safe and not repository.is_checked_out(branch))
         if is_moved and old != tip:
-            repository.set_ref(ref, tip, old)
+            _move(repository, remote, branch, tip=tip, old=old)
         remarks = _texts(facts.get("remarks"))[:SHOWN_MAX]
         result = {"branch": branch, "tracking": remote.tracking, "commit": tip}
         result |= {"is_on_branch": is_moved, "new": [one.id for one in new]}
@@ -123,14 +132,23 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
             output.print_quoted(remark)
         for path in run:
             output.note(f"git or an editor may run this, so read it first: {path!r}")
-        program = "git -c core.hooksPath=/dev/null" if run else "git"
-        if not is_moved:
-            _say_why_not_moved(remote, branch, program, lost, is_safe, git.is_ancestor(tip, old))
-        elif new:
-            if any(not one.is_snapshot for one in lost):
-                output.note(f"the agent has rewritten its commits; {branch} was at {old[:12]}")
-            quoted = shlex.quote(branch)
-            output.hint(f"to read it: git diff ...{quoted}; to use it: {program} switch {quoted}")
+        hints = _hints(repository, remote, branch, has_hooks=bool(run))
+        made = sum(not commit.is_snapshot for commit in lost)
+        if not is_moved and is_safe:
+            output.note(f"{branch} is checked out, so it stays with its files")
+            output.hint(hints.to_move())
+        elif not is_moved:
+            count = output.plural(made, "commit")
+            output.note(f"{branch} has {count} that the conversation lacks, so it stays")
+            output.hint(hints.to_join())
+        elif old != tip:
+            if made or (lost and not new):
+                how = "rewritten its commits" if new else "taken work back"
+                output.note(f"the agent has {how}; {branch} was at {old[:12]}")
+            elif seen and not old:
+                output.note(f"{branch} is a new branch, with the commits of all turns")
+            if not git.is_ancestor(tip, "HEAD"):
+                output.hint(hints.to_use())
 
 
 def push(session: Session, remote: Remote, branch: str | None, *, is_forced: bool) -> None:
@@ -139,6 +157,7 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
         git, tracking = repository.git, f"refs/remotes/{remote.tracking}"
         on = git.commit_of(tracking)
         branch, commit = _pushed(repository, remote, branch, on)
+        is_new, is_behind = remote.is_own and not remote.is_known(), False
         known = [on] if on and git.is_ancestor(on, commit) else []
         on = on if known else ""
         for _ in range(2):  # the second time, with the tip that the first answer has named
@@ -149,16 +168,24 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
                 break
             on, known = tip, git.commits_among([tip, facts.get("base")])
             if tip in known and git.is_ancestor(commit, tip) and not is_forced:
-                commit = tip
+                commit, is_behind = tip, True
                 break
             if not (is_forced or (tip in known and git.is_ancestor(tip, commit))):
-                raise _behind(remote, branch, is_fetched=tip == git.commit_of(tracking))
+                raise _behind(repository, remote, branch, is_fetched=tip == git.commit_of(tracking))
         else:
-            raise _behind(remote, branch, is_fetched=False)
+            raise _behind(repository, remote, branch, is_fetched=False)
         repository.set_ref(tracking, commit)
         sent = repository.log(commit, *known) if known else []
         result = {"branch": branch, "commit": commit, "new": [one.id for one in sent]}
         session.answer(result, text=_lines(f"pushed {branch}:", sent, "commit"))
+        if session.as_json:
+            return
+        if is_new:
+            output.note("no conversation had that name, so the push has begun one")
+        if is_behind:
+            output.note(f"the conversation keeps the work that {branch} lacks; --force drops it")
+        if repository.has_uncommitted():
+            output.note("your uncommitted changes are not pushed")
 
 
 @contextmanager
@@ -197,22 +224,18 @@ def _are_replaced(lost: Sequence[GitCommit], known: Sequence[str]) -> bool:
     return all(one.is_of_agent for one in made) and (not made or made[0].id in known)
 
 
-def _say_why_not_moved(  # noqa: PLR0917 - private, and all differ
-    remote: Remote, branch: str, program: str, lost: list[GitCommit], is_safe: bool, is_ahead: bool
-) -> None:
-    if is_safe:
-        output.note(f"{branch} is checked out, so it stays with its files")
-        how = "reset --keep" if lost else "merge --ff-only"
-        output.hint(f"to move it: {program} {how} {remote.tracking}")
-        return
-    count = output.plural(sum(not one.is_snapshot for one in lost), "commit")
-    output.note(f"{branch} has {count} that the conversation lacks, so it stays")
-    if is_ahead:
-        output.hint(remote.to_push)
-        return
-    # A snapshot below the owner's commits is replaced, and would only conflict.
-    below = f"--onto {remote.tracking} {lost[-1].id[:12]}" if lost[-1].is_snapshot else ""
-    output.hint(f"to join both: {program} rebase {below or remote.tracking} {shlex.quote(branch)}")
+def _move(repository: Repository, remote: Remote, branch: str, *, tip: str, old: str) -> None:
+    try:
+        repository.set_ref(f"refs/heads/{branch}", tip, old)
+    except GitFailed as failure:  # as beside a branch that has the agent's name
+        raise BadNews(str(failure), hint=f"{remote.to_checkout} --branch NAME") from failure
+
+
+def _hints(repository: Repository, remote: Remote, branch: str, *, has_hooks: bool) -> BranchHints:
+    command = remote.to_push + f" --branch {shlex.quote(branch)}" * (branch != remote.branch)
+    return BranchHints(
+        repository, branch=branch, tracking=remote.tracking, push=command, has_hooks=has_hooks
+    )
 
 
 def _pushed(repository: Repository, remote: Remote, branch: str | None, on: str) -> tuple[str, str]:
@@ -236,11 +259,15 @@ def _bundle(repository: Repository, commit: str, known: Sequence[str]) -> bytes:
         raise UsageError(f"{why} them to the agent's repository and begin anew") from failure
 
 
-def _behind(remote: Remote, branch: str, *, is_fetched: bool) -> Refused:
+def _behind(repository: Repository, remote: Remote, branch: str, *, is_fetched: bool) -> Refused:
     why = f"nothing is pushed: the conversation has work that {branch} lacks; --force replaces it"
-    if is_fetched:
-        return Refused(why, hint=f"on {shlex.quote(branch)}, run: git merge {remote.tracking}")
-    return Refused(why, hint=remote.to_checkout)
+    if not is_fetched:
+        return Refused(why, hint=remote.to_checkout)
+    paths = repository.changed_paths(f"refs/remotes/{remote.tracking}")
+    hints = _hints(repository, remote, branch, has_hooks=bool(repository.run_unasked(paths)))
+    if branch == remote.branch:
+        return Refused(why, hint=hints.to_join())
+    return Refused(why, hint=hints.to_replace() or hints.to_merge_into(remote.branch))
 
 
 def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:

@@ -93,8 +93,38 @@ class Repository:
         return [GitCommit(*_text(line).split("\n", 2)) for line in lines]
 
     def is_checked_out(self, branch: str) -> bool:
-        lines = self.git.word("worktree", "list", "--porcelain").split("\n")
-        return f"branch refs/heads/{branch}" in lines
+        return bool(self.work_tree_of(branch)) or self.is_rebasing(branch)
+
+    def work_tree_of(self, branch: str) -> str:
+        """Return the folder in which `branch` is checked out, or an empty text."""
+        for entry in self.git.word("worktree", "list", "--porcelain").split("\n\n"):
+            first, *lines = entry.split("\n")
+            if f"branch refs/heads/{branch}" in lines:
+                return first.removeprefix("worktree ")
+        return ""
+
+    def is_rebasing(self, branch: str) -> bool:
+        """Return True if a rebase of `branch` has stopped; it cannot end if the branch moves."""
+        folders = (self._common, *self._common.glob("worktrees/*"))
+        files = (file for folder in folders for file in folder.glob("rebase-*/head-name"))
+        return os.fsencode(f"refs/heads/{branch}\n") in map(Path.read_bytes, files)
+
+    def has_uncommitted(self) -> bool:
+        """Return True if tracked files of this work tree differ from the last commit."""
+        status = ("status", "--porcelain", "--untracked-files=no", "--ignore-submodules")
+        return bool(self.git.word_or_none("--no-optional-locks", *status))
+
+    def has_changes(self, commit: str, *, of: str) -> bool:
+        """Return True if each file that `of` changes is the same in `commit`, as after a squash."""
+        if not (base := self.git.word_or_none("merge-base", commit, of)):
+            return False
+        paths = ("diff-tree", "-r", "-z", "--name-only", "--no-renames")
+        changed = set(self.git.names(*paths, base, of))
+        return changed.isdisjoint(self.git.names(*paths, commit, of))
+
+    def changed_paths(self, tip: str) -> list[str]:
+        """Return the paths that `receive` does, for a commit that is here."""
+        return _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
 
     def set_ref(self, ref: str, commit: str, old: str | None = None) -> None:
         """Move `ref`; with `old`, only from that commit, or from nothing if it is empty."""

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from akshi_mesh.cli import output
-from akshi_mesh.errors import BadNews, Refused, UsageError
+from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import branch
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
@@ -167,6 +167,90 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
     ends.agent("git reset -q --hard HEAD~")
     assert "1 commit that the conversation lacks" in ends.checkout()
     assert "Mine" in ends.subjects()
+
+
+def refusal_of_push(ends):
+    with pytest.raises(Refused) as refused:
+        ends.push()
+    return refused.value.hint
+
+
+@pytest.fixture
+def fetched(ends):
+    """Return ends after one turn, whose commit A is on the branch."""
+    ends.agent(f"echo a > a; {COMMIT} A")
+    ends.checkout()
+    return ends
+
+
+def test_the_hint_moves_the_branch_of_another_work_tree_and_not_main(fetched):
+    fetched.owner("git worktree add -q '../a tree' coder/fix")
+    fetched.agent(f"echo b > b; {COMMIT} B")
+    fetched.obey(fetched.checkout())
+    assert (fetched.subjects(), fetched.subjects("main")) == (["B", "A"], [])
+
+
+def test_a_branch_stays_during_its_rebase(fetched):
+    fetched.owner(f"echo m > a; {COMMIT} M; ! git rebase main coder/fix >/dev/null 2>&1")
+    fetched.agent(f"echo b > b; {COMMIT} B")
+    assert "first end the rebase" in fetched.checkout()
+    fetched.owner("git add a; GIT_EDITOR=true git rebase --continue")
+
+
+def test_no_hint_undoes_what_the_owner_has_rewritten(fetched):
+    fetched.owner("git switch -q coder/fix; echo better > a; git commit -qa --amend -m Better")
+    for hint in (fetched.checkout().strip(), refusal_of_push(fetched)):
+        assert hint.endswith(" task push server/coder --conversation fix --force")
+    fetched.agent(f"echo b > b; {COMMIT} B")
+    assert refusal_of_push(fetched) == fetched.to_checkout, "no force against work that is unseen"
+    fetched.obey(fetched.checkout().partition(" && ")[0])
+    assert fetched.subjects() == ["B", "Better"]
+
+
+def test_main_replaces_the_work_only_after_it_has_all_changes(fetched):
+    fetched.owner(f"echo m > m; {COMMIT} M")
+    assert refusal_of_push(fetched) == "on coder/fix, run: git merge main"
+    fetched.owner(f"git merge -q --squash coder/fix; {COMMIT} Squash; git branch -qD coder/fix")
+    assert refusal_of_push(fetched).endswith("--branch main --force")
+    assert "a new branch, with the commits of all turns" in fetched.checkout()
+
+
+def test_the_hint_of_a_refused_push_runs_no_hook_of_the_agent(fetched):
+    fetched.owner(f"git config core.hooksPath .husky; git switch -q coder/fix; {COMMIT} Mine")
+    hooks = "for h in post-merge post-checkout; do echo 'touch ran' > .husky/$h; done"
+    fetched.agent(f"mkdir .husky; {hooks}; chmod +x .husky/*")
+    fetched.checkout()
+    fetched.obey(refusal_of_push(fetched))
+    assert not (fetched.mine / "ran").exists()
+    assert "Mine" in fetched.push()
+
+
+def test_a_branch_that_goes_back_or_cannot_be_made_is_explained(fetched):
+    old = git(fetched.mine, "rev-parse", "--short=12", "coder/fix")
+    fetched.agent("git reset -q --hard HEAD~")
+    assert f"taken work back; coder/fix was at {old}" in fetched.checkout()
+    fetched.owner("git branch -m coder/fix coder")
+    with pytest.raises(BadNews) as failed:
+        fetched.checkout()
+    assert failed.value.hint.endswith("--branch NAME")
+
+
+def test_a_push_says_what_it_leaves_and_that_it_begins_a_conversation(fetched):
+    fetched.owner("git switch -q coder/fix")
+    assert fetched.push() == "pushed coder/fix: nothing new\n"
+    fetched.owner("git reset -q --hard HEAD~; echo >> calc.py")
+    fetched.session.call = lambda *_, **__: []
+    said = fetched.push()
+    for words in ("uncommitted changes are not pushed", "--force drops it", "has begun one"):
+        assert words in said
+
+
+def test_a_request_says_that_it_waits_for_the_running_turn(capsys):
+    task = {"id": "0", "final": False, "why": "", "direction": "sent"}
+    remote = branch.Remote(SimpleNamespace(call=lambda *_, **__: task), "a/b", "c", "5m", None)
+    with pytest.raises(Unreachable, match="that task goes on"):
+        remote.ask("task checkout", {})
+    assert "waiting up to 5m" in capsys.readouterr().err
 
 
 def test_a_new_clone_drops_nothing_and_takes_a_push(ends, tmp_path):

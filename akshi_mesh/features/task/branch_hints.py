@@ -1,0 +1,87 @@
+"""Choose the command that goes on when a branch and a conversation's work differ."""
+
+import shlex
+from dataclasses import KW_ONLY, dataclass
+
+from akshi_mesh.features.task.repository import Repository
+
+
+@dataclass(eq=False, repr=False)
+class BranchHints:
+    """The hints for the owner's `branch`; `tracking` names the work as it was last fetched.
+
+    Attributes:
+        push: the command that pushes this branch.
+        has_hooks: the work has files that git may run.
+    """
+
+    repository: Repository
+    _: KW_ONLY
+    branch: str
+    tracking: str
+    push: str
+    has_hooks: bool
+
+    def __post_init__(self) -> None:
+        self._git, self._name = self.repository.git, shlex.quote(self.branch)
+        self._ref = "HEAD" if self.branch == "HEAD" else f"refs/heads/{self.branch}"
+        self._tip = self._git.commit_of(f"refs/remotes/{self.tracking}")
+
+    def to_use(self) -> str:
+        switch = f"{self._program()} switch {self._name}"
+        return f"to read it: git diff ...{self._name}; to use it: {switch}"
+
+    def to_move(self) -> str:
+        """Return the hint for a branch that is checked out, and has no commit of the owner."""
+        how = "merge --ff-only" if self._git.is_ancestor(self._ref, self._tip) else "reset --keep"
+        return self._to_end_rebase() or f"to move it: {self._program()} {how} {self.tracking}"
+
+    def to_join(self) -> str:
+        """Return the hint for the conversation's branch if it has commits of the owner."""
+        if self._git.is_ancestor(self._tip, self._ref):
+            return self.push
+        if hint := self._to_end_rebase() or self.to_replace():
+            return hint
+        if fork := self._rewritten_commit():  # a rebase would undo what the owner has done
+            pick = f"{self._program()} cherry-pick {fork[:12]}..{self.tracking}"
+            return f"to join both, on {self._name}: {pick} && {self.push} --force"
+        onto, own = self.tracking, self.repository.log(self._ref, self._tip)
+        if own and own[-1].is_snapshot:  # it is replaced, and would only conflict
+            onto = f"--onto {onto} {own[-1].id[:12]}"
+        return f"to join both: {self._program()} rebase {onto} {self._name}"
+
+    def to_merge_into(self, other: str) -> str:
+        """Return the hint for a branch such as main, which must not get work that nobody read."""
+        program, name = self._program(is_here=True), shlex.quote(other)
+        if not self._git.is_ancestor(self._tip, f"refs/heads/{other}") or self.branch == "HEAD":
+            return f"read it first; then on {self._name}, run: {program} merge {self.tracking}"
+        return f"on {name}, run: {program} merge {self._name}"
+
+    def to_replace(self) -> str:
+        """Return the hint to push by force if the owner has dealt with all the work; else ""."""
+        if self._rewritten_commit() == self._tip:
+            return f"you have rewritten its commits; to replace them: {self.push} --force"
+        if self.repository.has_changes(self._ref, of=self._tip):
+            return f"{self._name} has all its changes; to go on from there: {self.push} --force"
+        return ""
+
+    def _rewritten_commit(self) -> str:
+        """Return the last commit of the work that the branch has had and lost, by its reflog."""
+        fork = self._git.word_or_none("merge-base", "--fork-point", self._ref, self._tip)
+        is_lost = fork and self.branch != "HEAD" and not self._git.is_ancestor(fork, self._ref)
+        return str(fork) if is_lost else ""
+
+    def _to_end_rebase(self) -> str:
+        if not self.repository.is_rebasing(self.branch):
+            return ""
+        return f"first end the rebase of {self._name}: {self._program()} rebase --continue"
+
+    def _program(self, *, is_here: bool = False) -> str:
+        """Return git with its options. In the wrong work tree, it would move another branch."""
+        folder = "" if is_here else self.repository.work_tree_of(self.branch)
+        words = ["git"]
+        if folder and folder != self._git.word_or_none("rev-parse", "--show-toplevel"):
+            words += ["-C", folder]
+        if self.has_hooks:
+            words += ["-c", "core.hooksPath=/dev/null"]
+        return shlex.join(words)
