@@ -404,6 +404,7 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
     name = server.process.client.call(tasks.conversations, "self/coder")[0]["context_id"]
     coded = base64.b64encode(SCRIPT.encode()).decode()
     Talk(server, name, "self/coder").sh(f"echo {coded} | base64 -d > a.html; seq 9000 > long")
+    Talk(server, name, "self/coder").ask("task checkout", metadata=FETCH)
 
     page = log_in(chromium, server)
     page.goto(f"{home_of(page)}/chat/self/coder?c={name}")
@@ -413,6 +414,8 @@ def test_the_chat_shows_the_patch_and_the_page_removes_the_workspace(both, chrom
     expect(page.locator(".diff del")).to_have_text("    return a - b")
     expect(page.locator(".diff ins").first).to_have_text(SCRIPT)
     expect(page.locator(".diff")).to_contain_text("This is only the beginning")
+    expect(page.get_by_role("log")).not_to_contain_text("task checkout")
+    expect(page.locator(".prose").last).to_be_in_viewport()
     page.goto(f"{home_of(page)}/agents/coder")
     assert list(find_problems(page)) == []
     place = place_of(server, name)

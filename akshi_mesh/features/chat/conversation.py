@@ -23,6 +23,7 @@ from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
+from akshi_mesh.git_turns import is_git_request, shown_turns
 from identity.blobs import kind_of
 
 if TYPE_CHECKING:
@@ -79,7 +80,8 @@ class TerminalChat:
             return
         for one in reversed(earlier):
             own = (turn for turn in self._turns(one["context_id"]) if _is_own(turn))
-            self._keyboard.remember(turn["text"] for turn in own if turn["text"])
+            typed = (turn["text"] for turn in own if not is_git_request(turn))
+            self._keyboard.remember(filter(None, typed))
         output.note(f"chat with {self._target}; /help shows more, Ctrl-D leaves")
         with suppress(EOFError):
             if name is not None:
@@ -272,7 +274,7 @@ class TerminalChat:
 
     def _open(self, name: str) -> None:
         """Go on with a conversation, and with its task if that has not ended."""
-        turns = self._turns(name)
+        turns = shown_turns(self._turns(name))
         self._name, self._turn = name, None
         if turns and turns[-1]["state"] and not TaskState(turns[-1]["state"]).is_final:
             task = self._session.call(tasks.get, turns[-1]["task_id"])

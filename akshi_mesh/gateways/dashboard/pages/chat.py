@@ -31,6 +31,7 @@ from akshi_mesh.gateways.dashboard.refusals import Offer, offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import tools_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
+from akshi_mesh.git_turns import is_git_request, shown_turns
 from akshi_mesh.http.server import Stream
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
 
@@ -126,9 +127,10 @@ async def conversation(view: View) -> Response:
     target, name = _target(view), view.query.get("c", "")
     earlier = await _conversations(view, target)
     turns = await view.call(operations.turns, target, name) if name else []
+    kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
+    turns = shown_turns(turns)
     unended = [one["task_id"] for one in turns if one["state"] and not _state(one).is_final]
     task = await OpenTask.of(view, unended[-1]) if unended else None
-    kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
     diff_key, diff = await _last_diff(view, turns)
     page = partial(
         view.page,
@@ -142,6 +144,7 @@ async def conversation(view: View) -> Response:
         kept=kept[0] if kept else None,
         tools=await tools_of(view, turns),
         task=task,
+        asked=_last_asked(turns),
         diff_key=diff_key,
         diff=diff,
         approvals=[await in_full(view, info) for info in task.approvals] if task else [],
@@ -168,6 +171,12 @@ async def _last_diff(view: View, turns: Sequence[Turn]) -> tuple[str, Diff | Non
     if last is None:
         return "", None
     return _key(last), await diff_in(view, last["task_id"], last["message"]["parts"])
+
+
+def _last_asked(turns: Sequence[Turn]) -> Turn | None:
+    """Return the task that can be sent again. The words of a push would go to the model."""
+    last = next((turn for turn in reversed(turns) if turn["kind"] == "task"), None)
+    return None if last is None or is_git_request(last) else last
 
 
 def _state(turn: Turn) -> TaskState:
@@ -268,8 +277,7 @@ async def send(view: View) -> Response:
 async def again(view: View) -> Response:
     """Send the last task of a conversation once more, with its files."""
     target, name = _target(view), view.form.get("c", "")
-    turns = await view.call(operations.turns, target, name)
-    asked = next((one for one in reversed(turns) if one["kind"] == "task"), None)
+    asked = _last_asked(shown_turns(await view.call(operations.turns, target, name)))
     if asked is None:
         raise NotKnown("this conversation has no message to send again")
     if asked["task_id"] == view.form.get("task"):  # else the button was pressed twice

@@ -224,4 +224,10 @@ document.addEventListener("fresh", (event) => {
 });
 for (const element of [...thread.children, document.querySelector("#turn")]) noted(element);
 scrollTo(0, document.documentElement.scrollHeight);
+// A diff can fill many screens, and its answer stands above it.
+const lastMessage = [...thread.querySelectorAll(".message")].at(-1);
+if (lastMessage?.querySelector(".diff")) {
+  document.querySelector("#text").focus({ preventScroll: true }); // autofocus would scroll
+  lastMessage.firstElementChild.scrollIntoView({ block: "center" });
+}
 listen();

@@ -1,0 +1,37 @@
+"""Tell the tasks of `task checkout` and `task push` from what a person has said to an agent."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from akshi_mesh.features.task.operations import Turn
+from sandbox.runtimes.native.loopback.akshi_git import KEY
+
+
+def is_git_request(turn: Turn) -> bool:
+    """Return True for a request to fetch or push. Only a sender can mark a task as one."""
+    return turn["kind"] == "task" and _git_metadata(turn["message"]) is not None
+
+
+def shown_turns(turns: Sequence[Turn]) -> list[Turn]:
+    """Return `turns` without the fetches, and without the pushes that have changed nothing."""
+    answers = {turn["task_id"]: turn for turn in turns if turn["kind"] == "answer"}
+    hidden = {
+        request["task_id"]
+        for request in filter(is_git_request, turns)
+        if not _has_pushed(request, answers.get(request["task_id"]))
+    }
+    return [turn for turn in turns if turn["task_id"] not in hidden]
+
+
+def _has_pushed(request: Turn, answer: Turn | None) -> bool:
+    parts = answer["message"]["parts"] if answer else []
+    match _git_metadata(request["message"]), list(map(_git_metadata, parts)):
+        case {"push": {"commit": commit, "on": on}}, [{"tip": tip}, *_]:
+            return bool(on and on != commit and tip == commit)
+        case _:
+            return False
+
+
+def _git_metadata(holder: Mapping[str, Any]) -> object:
+    metadata = holder.get("metadata")
+    return metadata.get(KEY) if isinstance(metadata, dict) else None

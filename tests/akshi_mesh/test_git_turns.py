@@ -1,0 +1,31 @@
+"""A chat shows what was said, and of git's requests only the pushes that have changed the work."""
+
+from akshi_mesh.gateways.dashboard.pages.chat import _last_asked
+from akshi_mesh.git_turns import shown_turns
+
+
+def task(name, request=None, facts=None):
+    asked = {"parts": [], "metadata": {"akshi.git": request} if request else None}
+    answer = {"parts": [{"text": "", "metadata": {"akshi.git": facts}}]}
+    messages = {"task": asked} | ({"answer": answer} if facts else {})
+    return [{"task_id": name, "kind": kind, "message": said} for kind, said in messages.items()]
+
+
+def push(on, tip):
+    return task(f"{on}-{tip}", {"push": {"commit": "b", "on": on}}, {"tip": tip})
+
+
+def test_a_waiting_fetch_does_not_stand_for_the_running_job():
+    assert shown_turns(task("job") + task("fetch", {"fetch": {}})) == task("job")
+
+
+def test_only_a_push_that_has_moved_the_work_is_shown_and_it_is_not_asked_again():
+    others = push("", "a") + push("a", "c") + push("b", "b") + task("odd", 7, [1])
+    assert shown_turns(others + push("a", "b")) == push("a", "b")
+    assert _last_asked(task("job") + push("a", "b")) is None
+
+
+def test_an_agent_cannot_hide_its_turn():
+    turns = task("job", facts={"tip": "a"})
+    turns[1]["message"]["metadata"] = {"akshi.git": {"fetch": {}}}
+    assert shown_turns(turns) == turns
