@@ -30,16 +30,21 @@ def file_part(session: Session, path: Path) -> dict[str, Any]:
     return session.node().upload(data) | {"filename": path.name, "mediaType": media}
 
 
+def shown_id(task: Mapping[str, Any]) -> str:
+    """Return the id of a task: its first digits for a person, and all for a script."""
+    return str(task["id"][:8] if sys.stdout.isatty() and sys.stderr.isatty() else task["id"])
+
+
 def failure_of(task: Mapping[str, Any]) -> OperatorError:
     """Return the error for a task that has ended, and was not completed."""
     if task["state"] == TaskState.CANCELED:
         why = f": {task['why']}" if task["why"] else ""
-        return BadNews(f"task {task['id']} was cancelled{why}")
+        return BadNews(f"task {shown_id(task)} was cancelled{why}")
     why = task["why"] or task["text"] or "no reason given"
     if task["delivery"] == "refused" or task["state"] == TaskState.REJECTED:
-        return Refused(f"task {task['id']} refused: {why}", hint=task["hint"])
+        return Refused(f"task {shown_id(task)} refused: {why}", hint=task["hint"])
     how = "expired" if task["delivery"] == "expired" else TaskState(task["state"]).word
-    return BadNews(f"task {task['id']} {how}: {why}", hint=task["hint"])
+    return BadNews(f"task {shown_id(task)} {how}: {why}", hint=task["hint"])
 
 
 def text_of(session: Session, task: Mapping[str, Any]) -> str:

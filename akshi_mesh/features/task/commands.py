@@ -19,7 +19,7 @@ from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
-from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, print_result
+from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
 from akshi_mesh.hooks import home_hooks
 from akshi_mesh.step_printer import StepPrinter, print_steps, steps_of
@@ -158,7 +158,7 @@ def send(
     if wait:
         follow(session, task, timeout, save, stream=stream)
     else:
-        session.answer(task, text=task["id"])
+        session.answer(task, text=answers.shown_id(task))
 
 
 def reply(
@@ -185,7 +185,7 @@ def reply(
     if wait:
         follow(session, task, timeout, save, stream=stream, skipped=len(earlier), is_reply=True)
     else:
-        session.answer(task, text=task["id"])
+        session.answer(task, text=answers.shown_id(task))
 
 
 def conversations(
@@ -371,8 +371,13 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
     provenance = labelled.way if labelled else ()
     output.print_table(("provenance", one.what, one.in_words()) for one in provenance)
     print_steps(steps)
-    for text in filter(None, (trace, answers.text_of(session, task))):
+    texts = list(filter(None, (trace, answers.text_of(session, task))))
+    if steps and texts and sys.stdout.isatty():  # else they look like output of the last step
+        output.print_lines("the agent says:")
+    for text in texts:
         output.print_quoted(text)
+    if save is None:
+        hint_checkout(session, task)
     if task["hint"]:
         output.hint(task["hint"])
 
@@ -397,6 +402,8 @@ def list_tasks(
 
     Example: akshi-node task list --state failed
     """
+    from sync.tasks.device_context import DeviceContext
+
     a2a = None if state is None else _a2a(state)
     tasks, names = session.call(operations.list_, state=a2a, limit=limit), _names(session)
 
@@ -405,7 +412,9 @@ def list_tasks(
         word += "" if task["final"] else f", {task['delivery']}"
         if not sys.stdout.isatty():  # programs read these columns
             return task["id"], when, task["direction"], word, _address(task, names)
-        name = "-" if task["context_id"] == task["id"] else truncate(task["context_id"], 16)
+        of_device = DeviceContext.parse(task["context_id"])
+        name = of_device.name if of_device else task["context_id"]
+        name = "-" if name == task["id"] else truncate(name, 16)
         text = truncate(" ".join(task["title"].split()), 40)
         return task["id"][:8], when, word, _agent_of(task, names), name, text
 
@@ -426,6 +435,8 @@ def watch(session: Session, task_id: TaskId) -> None:
             if event["task"] is not None and event["final"]:
                 print_result(session, event["task"])
                 return
+            if steps.has_steps and event["state"] == TaskState.WORKING and sys.stdout.isatty():
+                continue  # its progress is the title of a step
             session.answer(
                 event, text=f"{TaskState(event['state']).word}  {event['text']}".rstrip()
             )
@@ -480,7 +491,7 @@ def resume(
 
 
 def _print_state(task: TaskInfo) -> None:
-    output.print_lines(f"{task['id']} is {TaskState(task['state']).word}")
+    output.print_lines(f"{answers.shown_id(task)} is {TaskState(task['state']).word}")
 
 
 def _print_cancelled(task: TaskInfo) -> None:

@@ -1,5 +1,6 @@
 """Follow a task on the command line: its text as it is written, its questions, and its answer."""
 
+import shlex
 import sys
 import time
 from collections.abc import Generator
@@ -11,6 +12,7 @@ import click
 
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import span_s
+from akshi_mesh.cli.conversations import node_names, options_for
 from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Unreachable
@@ -119,7 +121,7 @@ def _ask_person(session: Session, task: TaskInfo, save: Path | None) -> TaskInfo
     answers.save_files(session, task, save)
     hint = f"akshi-node task reply {short} TEXT"
     until = f"until {output.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
-    waits = Unreachable(f"task {task['id']} waits for your reply {until}", hint=hint)
+    waits = Unreachable(f"task {answers.shown_id(task)} waits for your reply {until}", hint=hint)
     if session.as_json or not (sys.stdin.isatty() and sys.stdout.isatty()):
         raise waits
     try:
@@ -207,8 +209,9 @@ def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
     """Return the error for a task that has not ended in time, with what it waits for."""
     question = _question(session, task)
     why = task["why"] or ("a person is asked" if question else "")
+    state = TaskState(task["state"]).word
     return Unreachable(
-        f"no answer within {timeout}; task {task['id']} is {TaskState(task['state']).word}"
+        f"no answer within {timeout}; task {answers.shown_id(task)} is {state}"
         + (f": {why}" if why else ""),
         hint=question or task["hint"] or f"akshi-node task watch {task['id'][:8]}",
     )
@@ -231,5 +234,22 @@ def print_result(
         if text:
             output.print_quoted(text, is_alone=True)
         answers.save_files(session, task, save)
+        if save is None:
+            hint_checkout(session, task)
         return
     raise answers.failure_of(task)
+
+
+def hint_checkout(session: Session, task: TaskInfo) -> None:
+    """Tell a person the command that makes a branch of a coding agent's answer."""
+    if session.as_json or not sys.stdout.isatty() or not task.get("step_count"):
+        return
+    from akshi_mesh.client import parts_of
+    from akshi_mesh.diff import is_patch
+
+    is_own = task["direction"] != "received" and not task["client"]
+    if is_own and task["context_id"] != task["id"] and any(map(is_patch, parts_of(task))):
+        target = f"{task['pool'] or node_names(session)(task['peer'])}/{task['agent']}"
+        name = shlex.join(options_for(session, task["context_id"])[1:])
+        command = f"akshi-node task checkout {shlex.quote(target)} --conversation {name}"
+        output.hint(f"for a branch, in your repository: {command}")

@@ -1,0 +1,49 @@
+"""A person gets short ids and the next command; a pipe gets what scripts know."""
+
+import io
+
+import pytest
+
+from akshi_mesh.cli import answers
+from akshi_mesh.cli.session import Session
+from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.features.task import commands, operations
+from akshi_mesh.process.home import Home
+from tests.akshi_mesh.cli.test_progress import Screen
+from tests.akshi_mesh.features.task.world import DID, TASK_ID, info, step
+
+PATCH = {"raw": "", "filename": "changes.patch", "mediaType": "text/x-diff"}
+TASK = info() | {"step_count": 1, "pool": "", "result": {"artifacts": [{"parts": [PATCH]}]}}
+TASK["context_id"] = f"device:{DID.removeprefix('did:key:')}/a fix"
+RESULTS = {
+    operations.send: TASK,
+    operations.get: TASK,
+    operations.list_: [TASK],
+    operations.steps: [operations.AgentStep(1, "execute", "make", "completed", 0, "passed")],
+    operations.watch: [step("TASK_STATE_WORKING", "bash", None), step(TASK["state"], "", TASK)],
+    node_operations.status: {"did": "", "peers": [{"did": DID, "name": "bob"}]},
+}
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_the_output_of_a_coding_job(is_terminal, monkeypatch, tmp_path):
+    monkeypatch.setattr(Session, "call", lambda _, operation, *__, **___: RESULTS.get(operation))
+    monkeypatch.setattr(commands, "_names", lambda _: lambda _: "bob")
+
+    def printed(command, *arguments, **options):
+        screen = Screen() if is_terminal else io.StringIO()
+        monkeypatch.setattr("sys.stdout", screen)
+        monkeypatch.setattr("sys.stderr", screen)
+        command(Session(Home(tmp_path, tmp_path), None, as_json=False), *arguments, **options)
+        return screen.getvalue()
+
+    shown = TASK_ID[:8] if is_terminal else TASK_ID
+    assert printed(commands.send, "bob/reader", "hello", wait=False) == f"{shown}\n"
+    assert f"task {shown} failed" in str(answers.failure_of(info("TASK_STATE_FAILED")))
+    listed = printed(commands.list_tasks)
+    assert (listed.split()[0], "a fix" in listed) == (shown, is_terminal)
+    got, watched = printed(commands.get, shown), printed(commands.watch, shown)
+    assert ("the agent says:" in got, "working  bash" not in watched) == (is_terminal, is_terminal)
+    for text in (got, watched):
+        hint = "task checkout bob/reader --conversation 'a fix' --device bob"
+        assert (hint in text) == is_terminal
