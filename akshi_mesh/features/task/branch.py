@@ -104,6 +104,7 @@ class Remote:
         return facts, session.node().download(task["id"], rest[0]) if rest else b""
 
 
+@output.ignoring_closed_pipes()
 def checkout(session: Session, remote: Remote, branch: str | None) -> None:
     """Fetch the work of `remote`, move the branch if that is safe, and print what is new."""
     with _repository(branch) as repository:
