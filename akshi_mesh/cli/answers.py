@@ -31,7 +31,7 @@ def file_part(session: Session, path: Path) -> dict[str, Any]:
 
 
 def shown_id(task: Mapping[str, Any]) -> str:
-    """Return the id of a task: its first digits for a person, and all for a script."""
+    """Return the id of a task for a message: its first digits for a person, all for a script."""
     return str(task["id"][:8] if sys.stdout.isatty() and sys.stderr.isatty() else task["id"])
 
 

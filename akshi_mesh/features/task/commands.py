@@ -158,7 +158,7 @@ def send(
     if wait:
         follow(session, task, timeout, save, stream=stream)
     else:
-        session.answer(task, text=answers.shown_id(task))
+        session.answer(task, text=task["id"])
 
 
 def reply(
@@ -185,7 +185,7 @@ def reply(
     if wait:
         follow(session, task, timeout, save, stream=stream, skipped=len(earlier), is_reply=True)
     else:
-        session.answer(task, text=answers.shown_id(task))
+        session.answer(task, text=task["id"])
 
 
 def conversations(
@@ -491,7 +491,7 @@ def resume(
 
 
 def _print_state(task: TaskInfo) -> None:
-    output.print_lines(f"{answers.shown_id(task)} is {TaskState(task['state']).word}")
+    output.print_lines(f"{task['id']} is {TaskState(task['state']).word}")
 
 
 def _print_cancelled(task: TaskInfo) -> None:

@@ -38,7 +38,7 @@ def test_the_output_of_a_coding_job(is_terminal, monkeypatch, tmp_path):
         return screen.getvalue()
 
     shown = TASK_ID[:8] if is_terminal else TASK_ID
-    assert printed(commands.send, "bob/reader", "hello", wait=False) == f"{shown}\n"
+    assert printed(commands.send, "bob/reader", "hello", wait=False) == f"{TASK_ID}\n"
     assert f"task {shown} failed" in str(answers.failure_of(info("TASK_STATE_FAILED")))
     listed = printed(commands.list_tasks)
     assert (listed.split()[0], "a fix" in listed) == (shown, is_terminal)
