@@ -290,6 +290,10 @@ def _wider(which: int) -> Program:
     for name, mode in (("mknod", 1), ("mknodat", 2)):
         if (known := _REFUSED[name][which]) is not None:
             program += _when(known, ALLOW, (mode, _S_IFMT | _SET_ID_BITS, _S_IFIFO))
+    # Without capabilities, it can only give its own files to itself. Java does that before a tool
+    # such as Mockito attaches to it.
+    owners = [numbers for name, numbers in _REFUSED.items() if "chown" in name]
+    program += _always(owners, which, ALLOW)
     # After EPERM, `cp -a` fails; after this error, it goes on without the attributes.
     attributes = [numbers for name, numbers in _REFUSED.items() if "xattr" in name]
     program += _always(attributes, which, ENOTSUP)

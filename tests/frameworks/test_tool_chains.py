@@ -38,11 +38,12 @@ public class SumTest {
     public static void main(String[] words) throws Exception {
         Files.copy(Path.of("SumTest.java"), Path.of("copy"));
         assert java.security.MessageDigest.getInstance("SHA-256").digest().length == 32;
+        com.sun.tools.attach.VirtualMachine.attach("" + ProcessHandle.current().pid()); // Mockito
         System.out.println("passed");
     }
 }
 .
-javac SumTest.java; java -ea SumTest
+javac SumTest.java; java -ea -Djdk.attach.allowAttachSelf SumTest
 cat > pom.xml <<'.'
 <project><modelVersion>4.0.0</modelVersion><artifactId>cart</artifactId>
 <parent><groupId>shop</groupId><artifactId>base</artifactId><version>1</version></parent></project>

@@ -90,6 +90,14 @@ async def test_terminals_sessions_sockets_inotify_and_reservations_work(work: Wo
     assert (ended.errors, ended.out) == ("", "all work\n")
 
 
+async def test_chown_takes_only_its_own_ids_and_files(work: Workplace) -> None:
+    (shown := work.top / "shown").touch()
+    tries = ("$me file", "0 file", ":0 file", f"$me {shown}")
+    script = "".join(f"; chown {words} && echo yes || echo no" for words in tries)
+    ended = await work.shell(f"me=$(id -u):$(id -g); touch file{script}", readable=[str(shown)])
+    assert ended.out.split() == ["yes", "no", "no", "no"]
+
+
 async def test_it_cannot_change_its_network(work: Workplace) -> None:
     ended = await work.run(work.policy(SYSTEM_PYTHON, "-c", NETLINK))
     assert (ended.errors, ended.out.split()) == ("", [str(errno.EPERM), "refused"])
