@@ -60,6 +60,8 @@ _STATUSES: Final = {
     "insufficient_quota": 429,
     TOO_LONG: 400,
 }
+# llama.cpp refuses such a prompt with the status 500, as if a second try could help.
+_NO_IMAGES: Final = "image input is not supported"
 # A word or a count, which no key looks like, with its punctuation.
 _PLAIN_WORD: Final = re.compile(r"[(`'\"]?([A-Z]?[a-z_']{0,21}|[0-9,]{1,9}|[<>=+])[)`'\".,:;]{0,3}")
 _NUMBER: Final = re.compile(r"[0-9]{1,12}(\.[0-9]{1,9})?")
@@ -121,6 +123,7 @@ def read_refusal(status: int, body: object, *, retry_after_s: float | None = Non
     is_unsupported = bool(_UNSUPPORTED.search(said))
     param = _param(_text(error.get("param"))[:200], words if is_unsupported else "")
     wait_s = _retry_delay_s(error) if retry_after_s is None else retry_after_s
+    status = 400 if status == 500 and words.startswith(_NO_IMAGES) else status
     facts = ProviderRefusal(status, quoted or next(found, ""), param, wait_s)
     return ErrorBody(facts, words, is_code_quoted=bool(quoted), is_unsupported=is_unsupported)
 

@@ -247,7 +247,8 @@ class Router:
             why = "the prompt names no model, and [router] has no default_route"
             raise ActFailed(FaultCode.UNAVAILABLE, why)
         if name is None:
-            raise ActFailed(FaultCode.UNAVAILABLE, "no [router] is configured on this node")
+            why = "no [router] is configured on this node; akshi-node models add PROVIDER"
+            raise ActFailed(FaultCode.UNAVAILABLE, why)
         if name not in self.states:
             raise ActFailed(FaultCode.INVALID, f"no model {name} on this node")
         state = self.states[name]
@@ -631,6 +632,8 @@ def _paused(name: str, last: ActFailed | None) -> ActFailed:
     why = f"model {name} did not answer of late"
     if isinstance(last, ModelRefused):
         return ModelRefused(FaultCode.UNAVAILABLE, f"{why}: {last.why}", last.provider)
+    if last is not None:
+        why += ": " + last.why.removeprefix(f"model {name}: ")
     return ActFailed(FaultCode.UNAVAILABLE, why)
 
 

@@ -306,7 +306,13 @@ async def test_a_provider_that_is_not_there(no_pauses: None) -> None:
     for _ in range(FAILURES_MAX):
         failure = await failure_of(router)
         assert failure.code is FaultCode.UNAVAILABLE
-    assert "of late" in (await failure_of(router)).why
+    assert (await failure_of(router)).why.endswith("of late: its provider cannot be reached")
+
+
+async def test_a_picture_for_a_model_that_sees_none_is_a_wrong_prompt() -> None:
+    body = b'{"error": {"code": 500, "message": "image input is not supported - hint: ..."}}'
+    async with serving(saying(answer(body, status="500 Internal Server Error"))) as server:
+        assert (await failure_of(router_of(server))).code is FaultCode.INVALID
 
 
 async def test_an_agent_that_is_refused_again_and_again_closes_no_model_to_others(

@@ -110,7 +110,7 @@ async def test_a_profile_gets_what_holds_for_both_of_its_routes(server):
     large = route_at(HERE, "openai", "m", "context_tokens = 200000", "images = true")
     small = route_at(HERE, "openai", "m", "context_tokens = 8000", "images = false")
     router = Router(RouterSpec(), NoSecrets())
-    with pytest.raises(ActFailed, match=r"no \[router\]"):
+    with pytest.raises(ActFailed, match=r"no \[router\].*models add"):
         await router.traits("ann", "default")
     spec = spec_of(large + small.replace('"it"', '"small"'))
     router.change(spec, {"ann": RouteProfile("it", "small")})
