@@ -5,6 +5,8 @@ ask TITLE     asks for a permission, and says the outcome
 wait          waits for a cancel, and then writes the file ~/cancelled
 recall        says how its session began, and all that it was told
 steps N SIZE  asks the node's model N times, with a history that grows to SIZE bytes
+think SIZE    asks it with the SIZE bytes of each such turn of its session; then as recall
+retry         asks it until it answers
 stop REASON, refuse, fail WHY, die    end the turn in other ways
 
 REMEMBERS in its environment is the way to go on with a session: resume, load or nothing.
@@ -13,7 +15,9 @@ REMEMBERS in its environment is the way to go on with a session: resume, load or
 import asyncio
 import json
 import os
+import re
 import urllib.request
+from contextlib import suppress
 from pathlib import Path
 
 import acp
@@ -22,13 +26,16 @@ from acp import schema
 assert Path.cwd() == Path("/akshi/project"), "it runs only in the jail of a node"
 
 REMEMBERS = os.environ.get("REMEMBERS", "resume")
-TOLD = Path.home() / "told.jsonl"
 KINDS = ("allow_always", "allow_once", "reject_always", "reject_once")
 
 
 class Obedient:
     def on_connect(self, client):
         self.client, self.began, self.cancelled = client, "", asyncio.Event()
+
+    @property
+    def told(self):
+        return Path.home() / f"told-{self.session}.jsonl"
 
     async def initialize(self, protocol_version, **_):
         can = {"loadSession": REMEMBERS != "nothing"}
@@ -39,15 +46,16 @@ class Obedient:
 
     async def new_session(self, **_):
         self.began = "new"
-        TOLD.write_text("")
-        return schema.NewSessionResponse(session_id="s1")
+        self.session = f"s{len(list(Path.home().glob('told-*'))) + 1}"
+        self.told.write_text("")
+        return schema.NewSessionResponse(session_id=self.session)
 
     async def resume_session(self, session_id, **_):
-        self.began = "resume"
+        self.began, self.session = "resume", session_id
         return schema.ResumeSessionResponse()
 
     async def load_session(self, session_id, **_):
-        self.began = "load"
+        self.began, self.session = "load", session_id
         await self.say("an earlier answer")
 
     async def cancel(self, session_id, **_):
@@ -56,16 +64,16 @@ class Obedient:
     async def say(self, text):
         content = schema.TextContentBlock(type="text", text=text)
         chunk = schema.AgentMessageChunk(session_update="agent_message_chunk", content=content)
-        await self.client.session_update("s1", chunk)
+        await self.client.session_update(self.session, chunk)
 
     async def begin(self, title, **more):
         more |= {"tool_call_id": title, "title": title}
         call = schema.ToolCallStart(session_update="tool_call", **more)
-        await self.client.session_update("s1", call)
+        await self.client.session_update(self.session, call)
 
     async def prompt(self, session_id, prompt, **_):
         told = [getattr(block, "text", None) or block.uri for block in prompt]
-        with TOLD.open("a") as file:
+        with self.told.open("a") as file:
             print(json.dumps(told), file=file)
         word, _, rest = [one.text for one in prompt if one.type == "text"][-1].partition(" ")
         self.cancelled.clear()
@@ -80,14 +88,16 @@ class Obedient:
         raw = {"output": output, "metadata": {"exit": process.returncode}}
         end = {"tool_call_id": command, "status": "completed", "raw_output": raw}
         await self.client.session_update(
-            "s1", schema.ToolCallProgress(session_update="tool_call_update", **end)
+            self.session, schema.ToolCallProgress(session_update="tool_call_update", **end)
         )
         await self.say(output.strip())
 
     async def do_ask(self, title):
         options = [schema.PermissionOption(option_id=f"#{k}", name=k, kind=k) for k in KINDS]
         call = schema.ToolCallUpdate(tool_call_id="c1", title=title, kind="execute")
-        got = await self.client.request_permission(session_id="s1", tool_call=call, options=options)
+        got = await self.client.request_permission(
+            session_id=self.session, tool_call=call, options=options
+        )
         await self.say(getattr(got.outcome, "option_id", "cancelled"))
 
     async def do_wait(self, _):
@@ -97,7 +107,7 @@ class Obedient:
         return "cancelled"
 
     async def do_recall(self, _):
-        told = [json.loads(line) for line in TOLD.read_text().splitlines()]
+        told = [json.loads(line) for line in self.told.read_text().splitlines()]
         await self.say(json.dumps({"began": self.began, "told": told}))
 
     async def do_steps(self, rest):
@@ -108,6 +118,18 @@ class Obedient:
             await self.begin(f"step {number}")
             messages.append(await asyncio.to_thread(ask_model, messages))
         await self.say(f"{len(messages)} messages")
+
+    async def do_think(self, _):
+        size = sum(map(int, re.findall(r'"think (\d+)"', self.told.read_text())))
+        with suppress(OSError):  # as Codex does
+            ask_model([{"role": "user", "content": "x" * size}])
+            await self.do_recall("")
+
+    async def do_retry(self, _):
+        while True:
+            with suppress(OSError):
+                return await self.say(ask_model([{"role": "user", "content": "x"}])["content"])
+            await asyncio.sleep(0.2)
 
     async def do_stop(self, reason):
         return reason

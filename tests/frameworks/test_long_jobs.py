@@ -88,6 +88,14 @@ def test_a_conversation_goes_on_with_a_smaller_model_that_sees_no_pictures(serve
     assert "of the long job" in str(job.requests[0]), "it remembers"
 
 
+def test_a_conversation_goes_on_with_a_model_that_is_too_small_for_its_history(server):
+    with route(server, "ollama", LongJob(131_072, steps_max=16)):
+        assert send(server, "long").code == 0
+    with route(server, "llama.cpp", LongJob(steps_max=0)):
+        done = send(server, "long")
+    assert (done.code, done.out.strip().endswith(DONE)) == (0, True), done
+
+
 def test_a_job_that_uses_up_the_budget_fails_and_says_so(server):
     with route(server, "llama.cpp", LongJob(summaries_wanted=99), price="40.00USD") as job:
         done = send(server, "dear")

@@ -1,10 +1,12 @@
 """A coding agent learns what its model can do, and fails with it. Real ones: tests/frameworks."""
 
+from functools import partial
+
 import pytest
 
 from tests.coding import coder, repository
 from tests.frameworks.small_context import NAME, LongJob, serving
-from tests.promises.world import directory, node, running
+from tests.promises.world import directory, node, running, wait_until
 from tests.sandbox.runtimes.native_world import needs_jail
 
 pytestmark = [pytest.mark.slow, needs_jail]
@@ -40,8 +42,8 @@ def use(server, kind, url, *more):
     server.must("models", "add", kind, *options, "--price-in=0.00USD", "--price-out=0.00USD", *more)
 
 
-def send(server, text, *more):
-    options = ("--conversation", "one", "--timeout", "5m", *more)
+def send(server, text, *more, conversation="one"):
+    options = ("--conversation", conversation, "--timeout", "5m", *more)
     return server.type("task", "send", "self/coder", text, *options)
 
 
@@ -69,3 +71,29 @@ def test_a_turn_fails_if_its_last_prompt_was_refused_whatever_the_agent_says(ser
         assert "its files are kept" in failed.err
         assert send(server, "sh true").code == 0, "the next turn begins afresh"
         assert send(server, "sh python3 ~/ask.py 200000 9").out.endswith("All is well.\n")
+
+
+def test_a_session_that_the_model_refuses_is_replaced_only_if_that_helps(server):
+    say = partial(send, server, conversation="refused")
+    with serving("llama.cpp", job := LongJob()) as url:
+        use(server, "llama.cpp", url)
+        assert say("think 100000").code == 0
+        failed = say("sh echo once >> ~/runs; python3 ~/ask.py 200000")
+        assert "`context_tokens`" in failed.err
+        renewed = say("think 50000").out
+        assert renewed.startswith("The model has refused the agent's session")
+        assert '"began": "new"' in renewed
+        assert "user (not finished): sh echo once" in renewed
+        assert say("sh cat ~/runs").out.count("once") == 1, "no command runs again"
+        job.context = 1
+        assert say("think 1").code == 5
+        assert '"think 50000"]' in say("recall").out, "it has its session back"
+
+
+def test_an_agent_that_asks_again_and_again_says_why_it_waits(server):
+    with serving("llama.cpp", LongJob()) as url:
+        use(server, "llama.cpp", f"{url}/wrong/v1")
+        task = server.must("task", "send", "self/coder", "retry", "--no-wait").out.strip()
+        wait_until(lambda: "waits for its model" in server.must("task", "get", task).out, "a step")
+        use(server, "llama.cpp", url)
+        assert server.must("task", "watch", task).out.endswith("ready\n")

@@ -27,7 +27,10 @@ _MODULE: Final = Path(_loopback.__file__).with_name("akshi_agent.py")
 # The client of ACP and its modules; the first one is the program.
 _ACP_CLIENT: Final = [
     _MODULE.with_name(f"akshi_{name}.py")
-    for name in ("acp", "parts", "patch", "settings", "steps", "git", "snapshot", "branch")
+    for name in (
+        *("acp", "parts", "refusals", "settings", "steps"),
+        *("patch", "git", "snapshot", "branch"),
+    )
 ]
 _SYSTEM_PYTHON: Final = "/usr/bin/python3"
 # With these, every common client finds the node under every name, and trusts its certificates.

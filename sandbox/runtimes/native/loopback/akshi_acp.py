@@ -31,6 +31,7 @@ from akshi_branch import answer_request, take_news
 from akshi_git import KEY
 from akshi_parts import Json, answer_parts, bundle_in, git_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
+from akshi_refusals import RefusalWatch
 from akshi_settings import ModelSettings
 from akshi_steps import StepReporter
 
@@ -39,6 +40,7 @@ SILENT_S_MAX = 180.0  # while the agent starts; it needs 2 to 10 s on a quiet ma
 POLL_S = 0.05  # for a cancel, after which the node waits half a second
 TITLE_CHARS_MAX = 2_000
 HISTORY_CHARS_MAX = 100_000  # for a session that has lost its own; the latest count
+_TOKENS_A_CHAR = 4  # of the context, after a refusal; an agent's own prompt may take most of it
 KEPT = "its files are kept, and the next message of the conversation goes on"
 _OF_THE_NODE = "akshi: "  # begins each refusal of the node
 _NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
@@ -46,6 +48,10 @@ _NO_METHOD, _NEEDS_LOGIN = -32_601, -32_000
 _YES, _NO = ("allow_once",), ("reject_once",)
 _CHOICES = {"yes": _YES, "y": _YES, "always": ("allow_always", *_YES), "no": _NO, "n": _NO}
 _NEW_CLONE = "The earlier files of this conversation are gone: this is a new clone."
+_NEW_SESSION = (
+    "The model has refused the agent's session, so the agent tries a new one:"
+    " with the same files and the latest messages, but without its earlier steps."
+)
 _NO_IMAGES = (
     "The model sees no pictures, so the agent gets only the file."
     " If it does see them, write `images = true` into its route."
@@ -80,6 +86,7 @@ class _Session:
         self._source = source
         self._project, self._home = Path.cwd(), Path.home()
         self._own = self._home / ".akshi"
+        self._unfinished = self._own / "unfinished"  # the node's history lacks failed tasks
         self._agent: _AgentProcess | None = None
         self._takes: Json = {}  # the kinds of content that the agent reads
         self._settings = ModelSettings(source / "home", self._home)
@@ -93,17 +100,26 @@ class _Session:
         task.progress("reads the message")  # so `task send --save` waits for the patch
         if self._settings.has_changed() and self._agent is not None:
             self._agent.end()  # it reads its settings only when it starts
+        had_session = (self._own / "session").is_file()
         if self._agent is None or not self._agent.is_usable():
             self._agent, before = self._start(turn)
         prompt = prompt_blocks(task, self._own / "attachments", self._taken(turn))
-        notes = (before, _RESUMED * self._has_begun(task), take_news(self._project))
-        prompt[:0] = [{"type": "text", "text": text} for text in notes if text]
+        notes = (_RESUMED * self._has_begun(task), take_news(self._project))
+        prompt[:0] = _text_blocks(*notes)
         try:
-            ended = self._agent.prompt(prompt, turn)
+            ended = self._agent.prompt([*_text_blocks(before), *prompt], turn)
+            if had_session and self._settings.context_tokens and turn.is_refused_at_once:
+                ended = self._in_new_session(self._agent, prompt, turn)
         except AgentFailed as failure:
             raise AgentFailed(f"{failure}; {KEPT}") from None
         if task.is_cancelled:
             raise AgentFailed("cancelled")
+        if turn.refusal.why:
+            with suppress(OSError), self._unfinished.open("a", encoding="utf-8") as file:
+                file.write(f"\n\nuser (not finished): {_words(task.parts)}")
+            raise AgentFailed(f"{turn.refusal.why}; {KEPT}")
+        with suppress(OSError):
+            self._unfinished.unlink()
         if ended != "end_turn":
             turn.note(f"The agent has stopped early: {ended}.")
         try:
@@ -113,6 +129,21 @@ class _Session:
         turn.note(remark)
         parts: list[Json] = answer_parts(turn.text or "The agent has said nothing.", patch)
         return parts
+
+    def _in_new_session(self, old: _AgentProcess, prompt: list[Json], turn: _Turn) -> object:
+        """Run the turn in a new session. If that is refused, too, the old session stays."""
+        stored = self._own / "session"
+        old.end()
+        stored.unlink(missing_ok=True)
+        turn.note(_NEW_SESSION)
+        try:
+            chars_max = min(HISTORY_CHARS_MAX, self._settings.context_tokens // _TOKENS_A_CHAR)
+            self._agent, before = self._start(turn, chars_max)
+            return self._agent.prompt([*_text_blocks(before), *prompt], turn)
+        finally:
+            if turn.refusal.why and not turn.has_acted:
+                (self._agent or old).end()
+                stored.write_text(old.session, "utf-8")
 
     def _taken(self, turn: _Turn) -> Json:
         """Return the kinds of content that both the agent and its model read."""
@@ -134,7 +165,7 @@ class _Session:
             os.fsync(file.fileno())
         return False
 
-    def _start(self, turn: _Turn) -> tuple[_AgentProcess, str]:
+    def _start(self, turn: _Turn, chars_max: int = HISTORY_CHARS_MAX) -> tuple[_AgentProcess, str]:
         """Start the agent; return it, and what it must be told of the conversation so far."""
         is_new = not self._own.exists()
         if is_new:
@@ -152,8 +183,10 @@ class _Session:
         if is_new and any(one.role == "agent" for one in history):
             turn.note(_NEW_CLONE)
         said = "\n\n".join(f"{one.role}: {_words(one.parts)}" for one in history)
+        if not remembers and self._unfinished.is_file():
+            said = (said + self._unfinished.read_text("utf-8", "replace")).lstrip()
         end = f"\n\n{_NEW_CLONE}" if is_new else ""
-        return agent, said and f"The conversation so far:\n\n{said[-HISTORY_CHARS_MAX:]}{end}"
+        return agent, said and f"The conversation so far:\n\n{said[-chars_max:]}{end}"
 
     def _open(self, agent: _AgentProcess) -> bool:
         """Go on with the stored session and return True, or begin a new one."""
@@ -223,8 +256,16 @@ class _AgentProcess:
         self._process.wait()
 
     def prompt(self, blocks: list[Json], turn: _Turn) -> object:
-        """Run one turn, and return the reason for its end."""
-        result = self.call("session/prompt", {"sessionId": self.session, "prompt": blocks}, turn)
+        """Run one turn, and return the reason for its end; or None, if `turn.refusal` has it."""
+        params = {"sessionId": self.session, "prompt": blocks}
+        try:
+            result = self.call("session/prompt", params, turn)
+        except AgentFailed:
+            turn.refusal.refresh()
+            if turn.refusal.why:
+                return None
+            raise
+        turn.refusal.refresh()
         return result.get("stopReason")
 
     def call(self, method: str, params: Json, turn: _Turn | None = None) -> Json:
@@ -247,6 +288,7 @@ class _AgentProcess:
                 self._pass_on_cancel(turn)
                 if self._inbox.empty():
                     turn.flush()
+                    turn.refusal.poll()
             with suppress(queue.Empty):
                 return self._inbox.get(timeout=POLL_S)
             if (code := self._process.poll()) is not None:
@@ -316,16 +358,24 @@ class _Turn:
     Attributes:
         text: all that the agent has said.
         is_told: the agent has heard of a cancel.
+        has_acted: it has called a tool, other than to sum up.
+        refusal: of its last prompt.
     """
 
     def __init__(self, task: Task) -> None:
         self.task = task
         self.text = ""
-        self.is_told = False
+        self.is_told = self.has_acted = False
+        self.refusal = RefusalWatch(task)
         self._written = 0  # characters of `text`
         self._has_paused = False  # the next text begins a paragraph
         self._titles: dict[str, str] = {}  # of the tool calls
         self._steps = StepReporter(task)
+
+    @property
+    def is_refused_at_once(self) -> bool:
+        """True if the model does not take the prompt, and a second try would repeat no command."""
+        return self.refusal.is_invalid and not self.has_acted and not self.task.is_cancelled
 
     def show(self, update: Json) -> None:
         kind = update.get("sessionUpdate")
@@ -334,6 +384,7 @@ class _Turn:
             self._say(_text(content, "text") or _text(content, "uri"))
         elif kind in ("tool_call", "tool_call_update"):
             self._has_paused = True
+            self.has_acted |= kind == "tool_call" and update.get("kind") != "think"
             known = self._titles.get(_text(update, "toolCallId"))
             self.flush(ends_line=True)
             self._steps.take(update)
@@ -407,6 +458,10 @@ def _table(message: Json, key: str) -> Json:
 def _text(message: Json, key: str) -> str:
     found = message.get(key)
     return found.encode(errors="replace").decode() if isinstance(found, str) else ""
+
+
+def _text_blocks(*texts: str) -> list[Json]:
+    return [{"type": "text", "text": text} for text in texts if text]
 
 
 def _words(parts: list[Json]) -> str:

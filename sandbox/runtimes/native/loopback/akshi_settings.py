@@ -28,10 +28,12 @@ class ModelSettings:
 
     Attributes:
         takes_images: False if the agent has been told that its model takes no pictures.
+        context_tokens: the context window that it has been told; 0 without templates.
     """
 
     def __init__(self, source: Path, home: Path) -> None:
         self.takes_images = True
+        self.context_tokens = 0
         self._templates = {
             home / str(path.relative_to(source))[: -len(SUFFIX)]: path
             for path in source.rglob(f"?*{SUFFIX}")
@@ -46,7 +48,7 @@ class ModelSettings:
         name = os.environ.get("OPENAI_MODEL") or "default"
         model = _model(name)
         self.takes_images = "image" in model["input_modalities"]
-        context = model["context_window"]
+        context = self.context_tokens = model["context_window"]
         values: dict[str, object] = {
             "model": name,
             "context_tokens": context,

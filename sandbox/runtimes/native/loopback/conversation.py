@@ -7,6 +7,7 @@ POST /task/ask         {"text": "..."} or {"parts": [...]}; waits for the reply,
 POST /task/write       {"text": "..."}, the next piece of the answer
 POST /task/progress    {"text": "..."}
 POST /task/step        a step of a coding agent; answers {"number": N}
+GET  /task/last-prompt why the last prompt of a coding agent got no answer
 """
 
 import json
@@ -34,6 +35,9 @@ async def converse(request: WebRequest, finder: TaskFinder) -> WebResponse:
         case "GET", "history":
             history = json.loads(await task.calls.call("task.history", HISTORY_LENGTH))
             return json_response(list(map(_described, history)))
+        case "GET", "last-prompt":
+            last = task.last_prompt
+            return json_response({"why": last.why, "is_invalid": last.is_invalid})
         case "POST", "ask":
             body = table_of(body_of(request.body), "body")
             asked: object = body.get("parts") or [{"text": _text_in(request)}]
