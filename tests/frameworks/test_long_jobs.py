@@ -4,6 +4,7 @@ import os
 import struct
 import zlib
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 
@@ -94,6 +95,13 @@ def test_a_conversation_goes_on_with_a_model_that_is_too_small_for_its_history(s
     with route(server, "llama.cpp", LongJob(steps_max=0)):
         done = send(server, "long")
     assert (done.code, done.out.strip().endswith(DONE)) == (0, True), done
+
+
+def test_the_model_learns_of_an_attached_file(server):
+    Path("build 1.log").write_text("It fails.")
+    with route(server, "llama.cpp", LongJob(steps_max=0)) as job:
+        assert send(server, "file", "--file", "build 1.log").code == 0
+    assert "build 1.log" in str(job.requests[0])
 
 
 def test_a_job_that_uses_up_the_budget_fails_and_says_so(server):

@@ -196,6 +196,8 @@ class _Session:
             raise AgentFailed(f"the agent speaks version {version} of ACP, and the node {VERSION}")
         can = _table(hello, "agentCapabilities")
         self._takes = _table(can, "promptCapabilities")
+        # Qwen Code drops a link to a file outside of the project, and says nothing.
+        self._takes["links"] = _text(_table(hello, "agentInfo"), "name") != "qwen-code"
         where, stored = {"cwd": str(self._project), "mcpServers": []}, self._own / "session"
         ways = {
             "session/resume": _table(can, "sessionCapabilities").get("resume") is not None,

@@ -41,6 +41,8 @@ def prompt_blocks(task: Task, attachments: Path, takes: Json) -> list[Json]:
             if takes.get("image") and media.startswith("image/") and len(data) <= IMAGE_BYTES_MAX:
                 coded = base64.b64encode(data).decode()
                 blocks.append({"type": "image", "data": coded, "mimeType": media})
+            elif not takes.get("links", True):
+                blocks.append({"type": "text", "text": f"An attached file: {path}"})
             else:
                 blocks.append({"type": "resource_link", "uri": path.as_uri(), "name": path.name})
     return blocks
