@@ -1,5 +1,8 @@
 """A chat shows what was said, and of git's requests only the pushes that have changed the work."""
 
+from types import SimpleNamespace
+
+from akshi_mesh.features.chat.editor import EditorAgent
 from akshi_mesh.gateways.dashboard.pages.chat import _last_asked
 from akshi_mesh.git_turns import shown_turns
 
@@ -29,3 +32,12 @@ def test_an_agent_cannot_hide_its_turn():
     turns = task("job", facts={"tip": "a"})
     turns[1]["message"]["metadata"] = {"akshi.git": {"fetch": {}}}
     assert shown_turns(turns) == turns
+
+
+def test_an_editor_gets_no_fetch_when_it_loads_a_session():
+    turns = task("repair") + task("checkout", {"fetch": {}})
+    turns = [turn | {"state": "", "text": turn["task_id"]} for turn in turns]
+    sent = []
+    wire = SimpleNamespace(send=lambda **message: sent.append(message))
+    EditorAgent(SimpleNamespace(call=lambda *_: turns), wire, str)._load(1, "fix", {})
+    assert ("repair" in str(sent), "checkout" in str(sent)) == (True, False)

@@ -22,6 +22,7 @@ from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.chat.editor_wire import EditorWire, Json
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskState
+from akshi_mesh.git_turns import shown_turns
 from akshi_mesh.image_guard import without_images
 from sync.support import RELEASE
 
@@ -128,7 +129,7 @@ class EditorAgent:
 
     def _load(self, id: object, name: str, params: Json) -> None:
         """Repeat a conversation, answer, and then follow its task if that has not ended."""
-        turns = self._session.call(tasks.turns, self._target, name)
+        turns = shown_turns(self._session.call(tasks.turns, self._target, name))
         talk = self._open(name, params)
         is_open = bool(turns and turns[-1]["state"]) and not TaskState(turns[-1]["state"]).is_final
         is_new = is_open and talk.turn is None and talk.busy.acquire(blocking=False)
