@@ -293,6 +293,7 @@ ELSEWHERE = {  # tests that type it, as it is printed
     "agents labels X --on": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --off": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",
+    "agents labels X --remove X": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents labels X --on --clear": "tests/akshi_mesh/features/agents/test_labels_command.py",
     "agents update X FILE": "tests/akshi_mesh/features/agents/test_packages.py",
     "agents update X FILE --settings": "tests/akshi_mesh/features/agents/test_packages.py",

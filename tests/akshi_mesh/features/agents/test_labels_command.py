@@ -91,6 +91,8 @@ def test_an_unknown_name_is_written_as_scripts_expect_but_not_in_silence(node):
     assert "no peer 'bob'" in said
     assert f"--remove '{line}'" in said
     assert section(node, "early") == {"public": ["peer:bob"], "allow": [line]}
+    node.must("agents", "labels", "early", "--remove", line)
+    assert section(node, "early")["allow"] == []
 
 
 def test_doctor_names_the_agents_that_have_all_three_and_no_labels(node):
