@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import click
 
+from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.output import progress
@@ -110,7 +111,16 @@ def status(
     for warning in now["warnings"]:
         output.note(warning)
     if now["agents"]:
+        _note_lacks(now["agents"])
         home_hooks().note_changed_agents(session, False)
+
+
+def _note_lacks(agents: "list[AgentInfo]") -> None:
+    lacks = [(agent["name"], lack) for agent in agents for lack in lacks_of(agent)]
+    for name, lack in lacks:
+        output.note(f"{name} cannot work: {lack['why']}")
+    for hint in dict.fromkeys(lack["hint"] for _, lack in lacks if lack["hint"]):
+        output.hint(hint)
 
 
 def _used(agent: "AgentInfo") -> str:
