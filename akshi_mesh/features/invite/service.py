@@ -408,7 +408,7 @@ class InviteService:
         did = Did(invitation.inviter)
         self._secrets[invitation.inviter] = invitation.secret
         try:
-            return await self._dial_inviter(invitation)
+            return await self._dial_inviter(invitation, brokers)
         except NoAddressAnswers as failure:
             if left_out:
                 why = f"{did} cannot be reached without the relay {left_out[0]}: {failure}"
@@ -435,9 +435,12 @@ class InviteService:
         ports = {address.port for address in self._reached_at()}
         return all(address.is_local and address.port in ports for address in invitation.addresses)
 
-    async def _dial_inviter(self, invitation: Invitation) -> str:
+    async def _dial_inviter(self, invitation: Invitation, brokers: Sequence[BrokerUrl]) -> str:
         likely = [neighbour.public_key for neighbour in invitation.neighbours]
-        dial = partial(self._dial_once, invitation.inviter, invitation.addresses, likely)
+        # Beside the error of a broker, this node's own refusal would read as that of the inviter.
+        own = [address for address in self._reached_at() if address.is_local] if brokers else []
+        addresses = tuple(address for address in invitation.addresses if address not in own)
+        dial = partial(self._dial_once, invitation.inviter, addresses, likely)
         if self._trust.is_trusted(invitation.inviter):
             # This node may be dialling it anyway. That dial shows the secret, too, and the other
             # node closes the older of two connections without a word.

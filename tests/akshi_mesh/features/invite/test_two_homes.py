@@ -103,3 +103,19 @@ async def test_a_node_that_has_dialled_itself_does_not_blame_the_invitation(
     ben.invite._dial_once, ben.invite._reached_at = unanswered, lambda: (own,)
     with pytest.raises(Denied, match=why):
         await ben.invite.join(ada.line(), name=None, anywhere=anywhere)
+
+
+@pytest.mark.parametrize(("own", "dialled"), [(DEFAULT, ()), (Address("127.0.0.1", 1), (DEFAULT,))])
+async def test_a_join_at_a_relay_does_not_dial_its_own_listener(tmp_path, own, dialled):
+    seen = []
+
+    async def dial(_peer, addresses, _likely):
+        seen.append(addresses)
+        return str(DEFAULT)
+
+    ada, ben = nodes(tmp_path, b"a", b"b")
+    ada.invite._ways, ada.invite._reached_at = RecordedWays(RELAY), lambda: (DEFAULT,)
+    ben.invite._ways = RecordedWays()
+    ben.invite._dial_once, ben.invite._reached_at = dial, lambda: (own,)
+    await ben.invite.join(ada.line(), name=None, anywhere=True)
+    assert seen == [dialled]
