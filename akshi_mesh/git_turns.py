@@ -9,7 +9,12 @@ from sandbox.runtimes.native.loopback.akshi_git import KEY
 
 def is_git_request(turn: Turn) -> bool:
     """Return True for a request to fetch or push. Only a sender can mark a task as one."""
-    return turn["kind"] == "task" and _git_metadata(turn["message"]) is not None
+    return turn["kind"] == "task" and is_git_message(turn["message"])
+
+
+def is_git_message(message: Mapping[str, Any]) -> bool:
+    """Return True if the A2A Message of a task asks to fetch or push."""
+    return _git_metadata(message) is not None
 
 
 def shown_turns(turns: Sequence[Turn]) -> list[Turn]:

@@ -13,9 +13,10 @@ from urllib.parse import quote
 
 from akshi_mesh.features.notify.config import Event
 from akshi_mesh.features.notify.message import NotifyEvent
+from akshi_mesh.git_turns import is_git_message
 from identity.keys import Did
 from sync.errors import UnknownTask
-from sync.tasks.conversations import sent_conversation
+from sync.tasks.conversations import MESSAGES_MAX, Conversation, sent_conversation
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView, TaskViews
 
@@ -62,7 +63,7 @@ class TaskEventPoller:
                         yield self._event("question", view, ""), False
                     if question:
                         yield self._question(view, question.message, details=details), True
-                if _is_long(view, long_s):
+                if _is_long(view, long_s) and not self._is_git_request(view):
                     how = (
                         "has finished" if view.state is TaskState.COMPLETED else "could not finish"
                     )
@@ -83,10 +84,22 @@ class TaskEventPoller:
         who = view.agent if self._is_here(view) else f"{view.agent} on {self.name_of(view.peer)}"
         return NotifyEvent(kind, view.id.hex(), view.agent, f"{who} {said}", self._path(view))
 
+    def _conversation(self, view: TaskView) -> Conversation | None:
+        found = self.views.continued_by(view.id)
+        return self.views.conversations.get(sent_conversation(*found, None).key) if found else None
+
+    def _is_git_request(self, view: TaskView) -> bool:
+        """Return True for a checkout or a push, whose command waits for it at a terminal."""
+        kept = self._conversation(view)
+        return kept is not None and any(
+            is_git_message(json.loads(stored.message))
+            for stored in self.views.conversations.messages(kept.key, MESSAGES_MAX)
+            if (stored.task_id, stored.kind) == (view.id, "task")
+        )
+
     def _path(self, view: TaskView) -> str:
         """Return the page of the task's conversation, where one can reply; else its own page."""
-        found = self.views.continued_by(view.id)
-        kept = found and self.views.conversations.get(sent_conversation(*found, None).key)
+        kept = self._conversation(view)
         if not kept or len(kept.context_id) > CONTEXT_CHARS_MAX:
             return f"/tasks/{view.id.hex()}"
         target, name = kept.peer, kept.context_id

@@ -6,6 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.features.notify.tasks import TaskEventPoller
+from sandbox.runtimes.native.loopback.akshi_git import KEY
+from sync.tasks.conversations import StoredMessage
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView
 
@@ -42,3 +44,29 @@ def test_a_question_that_may_have_private_data_needs_details(role, peer, is_priv
     assert ("940" in repr(told(role, peer, is_private=is_private, details=False))) is is_quoted
     detailed = told(role, peer, is_private=is_private, details=True)
     assert ("940" in detailed.sentence, detailed.is_private) == (True, not is_quoted)
+
+
+@pytest.mark.parametrize(
+    ("task_id", "kind", "asked", "is_told"),
+    [
+        (b"t", "task", "fetch", False),
+        (b"t", "task", "push", False),
+        (b"t", "answer", "fetch", True),  # an agent cannot hide its end
+        (b"other", "task", "fetch", True),
+    ],
+)
+def test_the_end_of_a_checkout_or_a_push_is_not_told(task_id, kind, asked, is_told):
+    view = TaskView(b"t", "sent", ME, "coder", None, TaskState.COMPLETED, 0, 1, 90_000, *[None] * 3)
+    marked = StoredMessage(task_id, kind, 0, json.dumps({"metadata": {KEY: {asked: {}}}}))
+    views = SimpleNamespace(
+        open_of_owner=lambda *_, **__: [view.id],
+        get=lambda _: view,
+        question=lambda _: None,
+        continued_by=lambda _: (ME, "coder", "job"),
+        conversations=SimpleNamespace(
+            get=lambda key: SimpleNamespace(key=key, peer=ME, context_id="job"),
+            messages=lambda *_: [marked],
+        ),
+    )
+    tasks = TaskEventPoller(views, me=ME, devices=list, name_of=str, has_private_data=bool)
+    assert [event.kind for event, _ in tasks.poll(long_s=60)] == ["end"] * is_told
