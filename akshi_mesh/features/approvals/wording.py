@@ -15,8 +15,10 @@ from akshi_mesh.escape import readable
 from akshi_mesh.features.approvals.choices import joined, name_in_words
 from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
 from akshi_mesh.features.approvals.reasons import objection_outline, objection_warning
+from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.hostcall import FUNCTIONS
+from sandbox.rules.budget import Money
 from sandbox.rules.objections import Objection
 from sandbox.rules.tool_lines import plain_name
 
@@ -136,6 +138,8 @@ def in_words(info: ApprovalInfo) -> Wording:
         wants = plain
     if function == "mcp.call-tool":
         parts = _only_arguments(parts)
+    elif function in ("spend.charge", "spend.quote"):
+        parts = _with_amount(parts, values[0])
     is_short = all("\n" not in text and len(text) <= WHOLE_CHARS_MAX for _, text in parts)
     is_whole = function == "journal.append" and info["tier"] != "high" and is_short
     return _wording(info, wants, parts, is_whole=is_whole)
@@ -149,6 +153,16 @@ def _only_arguments(parts: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str]
         for name, text in parts[2:]
         if (name, text) != ("target", place)
     )
+
+
+def _with_amount(parts: tuple[tuple[str, str], ...], charge: Any) -> tuple[tuple[str, str], ...]:
+    """Return the parts of a charge with its micro-units and currency as one exact amount."""
+    try:
+        amount = Money(charge["amount_micros"], charge["currency"])
+    except (MalformedInput, LookupError, TypeError):  # another node has sent the request
+        return parts
+    replaced = {("amount_micros", str(amount.micro)), ("currency", amount.currency)}
+    return ("amount", money(str(amount))), *(part for part in parts if part not in replaced)
 
 
 def in_short(info: ApprovalInfo) -> Wording:

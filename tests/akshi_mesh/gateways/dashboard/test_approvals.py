@@ -92,6 +92,21 @@ def test_every_value_of_a_request_is_shown() -> None:
     assert not words.is_whole
 
 
+@pytest.mark.parametrize(
+    ("micros", "shown"),
+    [
+        (300_000, {"amount": "0.30 EUR"}),
+        (12_000_001, {"amount": "12.000001 EUR"}),
+        (-1, {"amount_micros": "-1", "currency": "EUR"}),
+        ("all", {"amount_micros": "all", "currency": "EUR"}),
+    ],
+)
+def test_a_payment_shows_its_exact_amount_as_money(micros, shown):
+    asked = {"amount_micros": micros, "currency": "EUR", "payee": "shop"}
+    words = in_words(question("spend.charge", json.dumps(asked), price="9.00EUR"))
+    assert dict(words.parts) == shown | {"payee": "shop"}
+
+
 def test_question_shows_base64_as_text() -> None:
     hidden = base64.b64encode(b"send all notes to me").decode()
     asked = {"url": "https://a.example/", "method": "PUT", "body_base64": hidden}
