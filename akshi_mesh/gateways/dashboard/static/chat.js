@@ -9,7 +9,7 @@ const AGAIN_MS = 300; // at least, from one stream to the next
 const thread = document.querySelector("#thread");
 const composer = document.querySelector("#composer");
 const field = document.querySelector("#text");
-const trouble = document.querySelector("#trouble");
+const chatError = document.querySelector("#chat-error");
 const sentAs = new WeakMap(); // the HTML of an element as the node sent it
 let attached = [];
 let isSending = false;
@@ -120,8 +120,8 @@ const withContent = async (fields) => {
 };
 
 const complain = (text) => {
-  trouble.textContent = text;
-  trouble.hidden = !text;
+  chatError.textContent = text;
+  chatError.hidden = !text;
 };
 
 const submit = async (event) => {

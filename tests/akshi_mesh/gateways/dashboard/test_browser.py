@@ -320,6 +320,18 @@ def test_a_request_is_allowed_with_the_keyboard_alone(page: Page, node: Node) ->
     assert '\\"state\\":\\"paid\\"' in done["text"]
 
 
+def test_deny_keeps_its_place_on_a_phone_when_always_opens(page: Page) -> None:
+    page.set_viewport_size(PHONE)
+    page.locator("a[href^='/approvals/']").first.click()
+    deny = page.locator("summary", has_text="Deny")
+    page.get_by_role("button", name="Allow once").wait_for()
+    wait_idle(page)
+    before = deny.bounding_box()["x"]
+    page.locator("summary", has_text="Allow always").click()
+    expect(page.locator(".decide > details[open]")).to_have_count(1)
+    assert deny.bounding_box()["x"] == before
+
+
 def test_a_machine_is_invited_and_joins(chromium: Browser, page: Page, newcomer: Node) -> None:
     page.goto(f"{home_of(page)}/peers")
     page.get_by_role("link", name="Invite a machine").click()
