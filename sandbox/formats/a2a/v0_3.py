@@ -30,11 +30,11 @@ _WRAPPED: Final = "data_part_compat"  # as a2a-sdk marks data that is no object
 def new_params(method: str, params: Json) -> Json:
     """Return the parameters of a request of 0.3 as those of 1.0."""
     if method in _SENDS:
-        wishes = _without(params.get("configuration") or {})
-        wishes["returnImmediately"] = wishes.pop("blocking", True) is False
-        if push := wishes.pop("pushNotificationConfig", None):
-            wishes["taskPushNotificationConfig"] = _new_push(push)
-        return _without(params) | {"message": _new(params["message"]), "configuration": wishes}
+        options = _without(params.get("configuration") or {})
+        options["returnImmediately"] = options.pop("blocking", True) is False
+        if push := options.pop("pushNotificationConfig", None):
+            options["taskPushNotificationConfig"] = _new_push(push)
+        return _without(params) | {"message": _new(params["message"]), "configuration": options}
     if method == "CreateTaskPushNotificationConfig":
         return _new_push(params["pushNotificationConfig"]) | {"taskId": params.get("taskId")}
     if "PushNotification" in method:
@@ -99,10 +99,10 @@ def old_params(method: str, params: Json) -> Json:
     """Return the parameters of 1.0 for a message or a task as those of 0.3."""
     if method not in _SENDS:
         return params
-    wishes = dict(params.get("configuration", {}))
-    wishes["blocking"] = not wishes.pop("returnImmediately", False)
-    wishes.setdefault("acceptedOutputModes", [])  # servers of 0.2 demand it
-    return params | {"message": _old(params["message"], "message"), "configuration": wishes}
+    options = dict(params.get("configuration", {}))
+    options["blocking"] = not options.pop("returnImmediately", False)
+    options.setdefault("acceptedOutputModes", [])  # servers of 0.2 demand it
+    return params | {"message": _old(params["message"], "message"), "configuration": options}
 
 
 def new_result(method: str, result: Json) -> Json:

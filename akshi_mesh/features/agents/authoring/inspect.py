@@ -275,7 +275,7 @@ def _spec(path: Path, config: Config, name: str | None) -> AgentSpec:
         fitting = [spec for spec in config.agents if spec.name == name]
         if not fitting:
             known = ", ".join(spec.name for spec in config.agents) or "none"
-            raise UsageError(f"no agent {name!r} in {config.source}; there: {known}")
+            raise UsageError(f"no agent {name!r} in {config.source}; it has: {known}")
     elif len(fitting) > 1:
         here = path.resolve()
         fitting = [spec for spec in fitting if Path(spec.wasm_path).resolve() == here]
