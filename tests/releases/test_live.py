@@ -31,7 +31,13 @@ from tests.releases.test_aliases import PROGRAM
 pytestmark = pytest.mark.slow("releases")
 
 FIRST = "c7dbeb3"
-VERSIONS = {FIRST: "0.1.0", "0ab1d61e": "0.1.0", "87278921": "0.2.0", "24c8119a": "0.3.0"}
+VERSIONS = {
+    FIRST: "0.1.0",
+    "0ab1d61e": "0.1.0",
+    "87278921": "0.2.0",
+    "24c8119a": "0.3.0",
+    "0977124d": "0.4.0",
+}
 WITH_FLEETS = [one for one in RELEASES if VERSIONS[one] != "0.1.0"]
 ECHO = '[[agents]]\nname = "echo"\nwasm_path = "echo.wasm"\n'
 
