@@ -27,6 +27,24 @@ def _statements(node: ast.AST) -> Iterator[ast.AST]:
             yield from _statements(statement)
 
 
+def _code_lines(function, source_lines):
+    """Count the lines of a function, excluding blank lines, comments and docstrings."""
+    numbers = set(range(function.lineno, function.end_lineno + 1))
+    for statement in _statements(function):
+        match statement:
+            case ast.Expr(value=ast.Constant(value=str())):
+                numbers -= set(range(statement.lineno, statement.end_lineno + 1))
+    lines = [source_lines[number - 1].strip() for number in numbers]
+    return sum(1 for line in lines if line and not line.startswith("#"))
+
+
+def test_comments_and_docstrings_do_not_count_against_function_length():
+    source = (
+        'def f():\n    """One.\n\n    Two.\n    """\n    # Why.\n    x = 1  # Unit.\n    return x'
+    )
+    assert _code_lines(ast.parse(source).body[0], source.split("\n")) == 3
+
+
 PRODUCT = ("identity", "sync", "sandbox", "akshi_mesh", "testnet", "bench")
 IN_GUESTS = ("sandbox/sdk/", "sandbox/runtimes/python/guest/")
 
@@ -37,12 +55,14 @@ def test_modules_have_docstrings_short_functions_and_public_classes_of_one_name(
     for path in SOURCES:
         place = str(path.relative_to(ROOT))
         is_product = place.startswith(PRODUCT) and not place.startswith(IN_GUESTS)
-        tree = ast.parse(path.read_text())
+        source = path.read_text()
+        source_lines = source.split("\n")
+        tree = ast.parse(source)
         if tree.body and not ast.get_docstring(tree):
             faults.append(f"{place} does not say what it is for")
         for node in _statements(tree):
             if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines = (node.end_lineno or 0) - node.lineno + 1
+                lines = _code_lines(node, source_lines)
                 if lines > FUNCTION_LINES_MAX:
                     faults.append(f"{place}: {node.name} has {lines} lines")
             elif isinstance(node, ast.ClassDef) and is_product and node.name[0] != "_":
