@@ -23,7 +23,9 @@ def pack(path: Path, files: Iterable[tuple[str, bytes]], *, at_s: int) -> int:
         ):
             for name, data in files:
                 member = tarfile.TarInfo(name)
-                member.size, member.mtime, member.mode = len(data), at_s, 0o644
+                member.size = len(data)
+                member.mtime = at_s
+                member.mode = 0o644
                 archive.addfile(member, io.BytesIO(data))
     except FileExistsError as failure:
         raise file_exists(path) from failure

@@ -159,7 +159,8 @@ class AuditLog:
         values: list[bytes] = []
         fsync = False
         for record in records:
-            salt, data = self.draw(SALT_BYTES), record.without_secrets(self.cleaned).to_cbor()
+            salt = self.draw(SALT_BYTES)
+            data = record.without_secrets(self.cleaned).to_cbor()
             values += (leaf_hash(salt + data), salt, data)
             fsync = fsync or record.event in DURABLE or HIGH in record.facts
         try:
@@ -191,7 +192,8 @@ class AuditLog:
 
     def _grow(self, size: int) -> None:
         """Write the hash of every full tile that has none yet."""
-        level, hashes = 1, size >> TILE_BITS
+        level = 1
+        hashes = size >> TILE_BITS
         while hashes:
             known = self.database.value(
                 "SELECT coalesce(max(position), -1) + 1 FROM audit_tiles WHERE level = ?", (level,)
@@ -201,7 +203,8 @@ class AuditLog:
                 self.database.execute(
                     "INSERT INTO audit_tiles VALUES (?, ?, ?)", (level, position, root(below))
                 )
-            level, hashes = level + 1, hashes >> TILE_BITS
+            level = level + 1
+            hashes = hashes >> TILE_BITS
 
 
 def stored_hashes(database: Database, level: int, start: int, count: int) -> list[bytes]:

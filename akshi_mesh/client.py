@@ -479,7 +479,9 @@ class _Requests:
         if isinstance(content, str) and fits_inline(content):
             return {"text": content}
         kind, data = ("text", content.encode()) if isinstance(content, str) else ("raw", content)
-        put, upload, url = _blob_operations().put, int.from_bytes(os.urandom(6)), ""
+        put = _blob_operations().put
+        upload = int.from_bytes(os.urandom(6))
+        url = ""
         for at in range(0, len(data), PIECE_BYTES):
             passed = put.bind(upload, data[at : at + PIECE_BYTES], size=len(data), offset=at)
             url = await self.call(put, passed)
@@ -499,7 +501,8 @@ class _Requests:
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
-        get, data = _blob_operations().get, bytearray()
+        get = _blob_operations().get
+        data = bytearray()
         for at in range(0, blob.size, PIECE_BYTES):
             data += await self.patiently(
                 partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
@@ -634,7 +637,8 @@ class _Talk:
 
         self._operations = operations
         self._requests = requests
-        self._wait_s, self._end_s = wait_s, time.monotonic() + wait_s
+        self._wait_s = wait_s
+        self._end_s = time.monotonic() + wait_s
         self._on_question = on_question
 
     async def ask(self, agent: str, text: str, about: Mapping[str, Any]) -> str:
@@ -644,7 +648,8 @@ class _Talk:
         return await self._answer(await self._reply(task_id, text, None))
 
     async def stream(self, agent: str, text: str, about: Mapping[str, Any]) -> AsyncIterator[str]:
-        task, shown = await self._send(agent, text, about, 0.0), ""
+        task = await self._send(agent, text, about, 0.0)
+        shown = ""
         while not task["final"]:
             task = await self._wait(task, shown=len(shown))
             if piece := task.pop("piece"):

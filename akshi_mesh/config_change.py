@@ -118,7 +118,8 @@ def write_brokers(
 ) -> None:
     """Change `[mesh] brokers`; the lines that stay keep their comments. Raises UsageError."""
     with changing(path) as edit:
-        written, unwanted = edit.check().mesh.brokers, set(drop) - set(add)
+        written = edit.check().mesh.brokers
+        unwanted = set(drop) - set(add)
         if unwanted.intersection(written):
             edit.set(("mesh", "brokers"), [str(url) for url in written if url not in unwanted])
         for url in dict.fromkeys(add):

@@ -98,7 +98,8 @@ def read_diff(data: bytes, *, lines_max: int) -> Diff:
     >>> [line.kind for line in diff.lines]
     ['other', 'other', 'other', 'removed', 'added']
     """
-    reader, at = _Reader(), 0
+    reader = _Reader()
+    at = 0
     for raw in data[:BYTES_MAX].removesuffix(b"\n").split(b"\n"):
         if not reader.is_left_out(text := raw.decode(errors="replace")):
             if len(reader.lines) == lines_max:
@@ -127,14 +128,17 @@ class _Reader:
         return self._is_coded or bool(_INDEX.fullmatch(text))
 
     def take(self, text: str) -> None:
-        sign, line = text[:1], DiffLine("other", text.removesuffix("\r"))
+        sign = text[:1]
+        line = DiffLine("other", text.removesuffix("\r"))
         is_new = True
         if hunk := _HUNK.match(text):
             self._old, self._new = (int(count or 1) for count in hunk.groups())
             self._is_in_header = False
             self._name_file()
         elif text.startswith(_GIT):
-            self._old, self._new, self._is_in_header = 0, 0, True
+            self._old = 0
+            self._new = 0
+            self._is_in_header = True
             line, name = line._replace(kind="file"), _name_in(line.text)
             self.files.append(DiffFile(name))
             is_new = line.text != f"{_GIT}a/{name} b/{name}"
@@ -154,7 +158,8 @@ class _Reader:
         file = self.files[-1]
         self._is_coded = text == "GIT binary patch"
         if self._is_coded or (text.startswith(("Binary files ", "Files ")) and self._is_in_header):
-            file.is_binary, self._is_in_header = True, False
+            file.is_binary = True
+            self._is_in_header = False
         elif self._is_in_header and not text.startswith(("From ", "-- ")):
             return text.rstrip("\t") not in (f"--- a/{file.name}", f"+++ b/{file.name}")
         elif file.name and not text.startswith("\\"):

@@ -121,7 +121,8 @@ def cut(text: str, width: int) -> Iterator[str]:
         wide = _columns_of(character)
         if used + wide > room:
             yield text[start:at]
-            start, used = at, 0
+            start = at
+            used = 0
         used += wide
     yield text[start:]
 
@@ -136,18 +137,23 @@ def wrapped(line: str, width: int) -> Iterator[str]:
     if text.isascii() and len(text) < width:
         yield text
         return
-    shown, used = "", 0
+    shown = ""
+    used = 0
     for at, word in enumerate(_words(text, width - len(MARK) - 1)):
-        gap, wide = " " if at else "", _width_of(word)
+        gap = " " if at else ""
+        wide = _width_of(word)
         if used + len(gap) + wide >= width:
             if used:
                 yield shown
-                shown, used = MARK, len(MARK)
+                shown = MARK
+                used = len(MARK)
             *full, rest = cut(word, width - len(MARK))
             for piece in full:
                 yield shown + piece
-                shown, used = MARK, len(MARK)
-            gap, wide = "", _width_of(rest)
+                shown = MARK
+                used = len(MARK)
+            gap = ""
+            wide = _width_of(rest)
         else:
             rest = word
         shown += gap + rest

@@ -57,15 +57,20 @@ class ImageGuard:
     def write(self, text: str) -> str:
         """Add `text`, and return what may be shown."""
         if text and self._must_end:
-            text, self._must_end = f"\n\n{text}", False
-        safe, start, self._cost = [], 0, 0
+            text = f"\n\n{text}"
+            self._must_end = False
+        safe = []
+        start = 0
+        self._cost = 0
         carried = len(self._last)
         for blank in _BLANK_LINE.finditer(self._last + text):
             if self._is_exhausted:
                 break
             end = blank.end() - carried
             safe += [self._add(text[start:end]), self._release()]
-            self._shown, self._last, start = [], "", end
+            self._shown = []
+            self._last = ""
+            start = end
         return "".join([*safe, self._add(text[start:])])
 
     def flush(self) -> str:
@@ -78,7 +83,8 @@ class ImageGuard:
 
     def _add(self, text: str) -> str:
         """Add to the paragraph, and return the part before the first place for a blank."""
-        before, joined = self._last, self._last + text
+        before = self._last
+        joined = self._last + text
         self._last = "\n" if joined.rstrip(" \t\r").endswith("\n") else joined[-1:]
         if self._is_exhausted:
             return self._all_broken(joined)[len(before) :]
@@ -93,7 +99,8 @@ class ImageGuard:
 
     def _release(self) -> str:
         """Examine the paragraph, and return its held part with the blanks that it needs."""
-        shown, held = "".join(self._shown), "".join(self._held)
+        shown = "".join(self._shown)
+        held = "".join(self._held)
         text = shown + held
         matters = _IMAGE_OR_DEFINITION.search(text)
         self._cost += 1 + (sum(map(text.count, "[]`")) if matters else 0)
@@ -104,12 +111,15 @@ class ImageGuard:
             cuts = sorted(at for at in self._blanks(_Paragraph(text)) if at >= len(shown))
             ranges = zip([len(shown), *cuts], [*cuts, len(text)], strict=True)
             held = " ".join(text[start:end] for start, end in ranges)
-        self._shown, self._held = [shown + held], []
+        self._shown = [shown + held]
+        self._held = []
         return held
 
     def _blanks(self, paragraph: "_Paragraph") -> list[int]:
         """Return the offsets at which `paragraph` needs a blank, and note its labels."""
-        text, ends, labels = paragraph.text, paragraph.ends, paragraph.labels
+        text = paragraph.text
+        ends = paragraph.ends
+        labels = paragraph.labels
         definitions = [end for end in ends if text.startswith(":", end + 1)]
         blanks = [end + 1 for end in definitions if labels[end] in self._used]
         self._defined |= {labels[end] for end in definitions} - self._used
@@ -123,7 +133,8 @@ class ImageGuard:
             if bisect_left(completing, start) < bisect_right(completing, stop):
                 blanks.append(start)
                 continue
-            first, last = max(noted, bisect_left(ends, start)), bisect_right(ends, stop)
+            first = max(noted, bisect_left(ends, start))
+            last = bisect_right(ends, stop)
             self._used.update(labels[end] for end in ends[first:last])
             noted = max(noted, last)
         return blanks
@@ -146,7 +157,8 @@ class _Paragraph:
         self.text = text
         self.labels: dict[int, str] = {}
         self._end_of: dict[int, int] = {}
-        opened, before = [], 0
+        opened = []
+        before = 0
         for bracket in _BRACKET.finditer(text):
             at = bracket.start()
             if bracket[0] == "[":

@@ -109,7 +109,8 @@ class KeptDefaults:
         self.keep(AGENT, name, NEW_DEFAULTS)
 
     def _store(self, releases: Mapping[_Key, Defaults]) -> None:
-        old, new = _as_rows(self._releases), _as_rows(releases)
+        old = _as_rows(self._releases)
+        new = _as_rows(releases)
         self._releases = releases
         if old == new:
             return

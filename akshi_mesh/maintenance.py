@@ -75,7 +75,8 @@ class Maintenance:
 
     async def _tick(self) -> None:
         database = self._node.database
-        before, self._written = self._written, database.written
+        before = self._written
+        self._written = database.written
         self._is_idle = is_idle = self._written == before
         if not is_idle:
             self._journal_search.wake()
@@ -96,7 +97,8 @@ class Maintenance:
         except (OSError, InvalidAgent) as failure:
             log.warning("agent.unread", agent=spec.name, why=str(failure))
             return
-        key, now_ms = node.agent_keys[spec.name], wall_ms()
+        key = node.agent_keys[spec.name]
+        now_ms = wall_ms()
         data = attest(
             node.key,
             key,

@@ -162,7 +162,8 @@ class NodeServices(NodeContext):
 
     def _build_mesh(self, known: KnownSecrets) -> None:
         """Construct the audit log, secrets and trust, then the engine and the links."""
-        self.cleaned, self.cleaned_for_others = known.cleaned, known.cleaned_for_others
+        self.cleaned = known.cleaned
+        self.cleaned_for_others = known.cleaned_for_others
         self._audit, receipts = audit.build(self)
         self.audit = self._services["audit"] = self._audit
         vault = self._services["secrets"] = secret.build(self, known)

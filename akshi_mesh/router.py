@@ -354,7 +354,8 @@ class MessageRouter:
 
         Check their state before you wait.
         """
-        event, subjects = trio.Event(), set(subjects)
+        event = trio.Event()
+        subjects = set(subjects)
         for one in subjects:
             self._waiting.setdefault(one, set()).add(event)
         try:
@@ -449,7 +450,8 @@ def commit_together(
     engine: SyncEngine, waiting: Sequence[Change], *, is_late: Callable[[], bool]
 ) -> int:
     """Commit the changes until `is_late` returns true, and return their number."""
-    made, commits = 0, engine.commits
+    made = 0
+    commits = engine.commits
     try:
         with engine.transaction():
             for change in waiting:

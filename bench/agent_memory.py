@@ -58,7 +58,9 @@ def main() -> None:
 
 def peak_mib(home: Path, config: str) -> int:
     """Return the most memory that a node with this configuration has had."""
-    node, samples, is_over = NodeProcess.create("node", home, config), [0], threading.Event()
+    node = NodeProcess.create("node", home, config)
+    samples = [0]
+    is_over = threading.Event()
 
     def sample(pid: int) -> None:
         while not is_over.wait(POLL_S):
@@ -80,7 +82,8 @@ def peak_mib(home: Path, config: str) -> int:
 
 
 def _bytes_of(node: int) -> int:
-    mapped_kib, files = 0, {}
+    mapped_kib = 0
+    files = {}
     for pid in _family(node):
         with contextlib.suppress(OSError, KeyError):  # it has ended
             lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]

@@ -31,7 +31,8 @@ def _link(here: NodeProcess, there: NodeProcess, address: str | None) -> None:
     there.client.call(trust.add, here.did, allow=["a2a:counter"])
     here.client.call(trust.add, there.did, name="there", address=address)
     here.client.ask("there/counter", "warm")
-    until, wanted = time.monotonic() + PUNCH_S, address or "direct (iroh)"
+    until = time.monotonic() + PUNCH_S
+    wanted = address or "direct (iroh)"
     while here.client.call(node_api.peers)[0]["address"] != wanted:
         assert time.monotonic() < until, "the link does not become direct"
         time.sleep(0.5)
@@ -55,7 +56,8 @@ def main(size: int) -> None:
 
     homes.seal()
     with temporary_directory() as path, homes.internet():
-        ada, _ = homes.Household("ada", 1), homes.Household("ben", 2)
+        ada = homes.Household("ada", 1)
+        _ = homes.Household("ben", 2)
         address = ada.forward(PORT)
         (path / "counter.py").write_text("def answer(task): return str(len(task.files))")
         counter = f'[[agents]]\nname = "counter"\nsource = "{path}/counter.py"\n'

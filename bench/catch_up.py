@@ -131,7 +131,8 @@ async def _seconds(here: NodeProcess, there: NodeProcess) -> tuple[float, float]
         there.client.call(trust.add, str(services.did), allow=ALLOW)
         await add_trust(services, there.did, there.address, allow=ALLOW)
         await wait_linked(services, there.did)
-        began, cpu_s = time.perf_counter(), time.thread_time()
+        began = time.perf_counter()
+        cpu_s = time.thread_time()
         with trio.fail_after(CATCH_UP_S):
             while _entries_here(services) < ENTRIES:
                 await services.router.wait_changed([JOURNAL])

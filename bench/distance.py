@@ -97,7 +97,8 @@ def _wait(condition: Callable[[], object]) -> None:
 
 def _timed(node: NodeProcess, work: Callable[[], object]) -> tuple[float, float]:
     """Return the time of `work`, and the median time of the tasks that are sent meanwhile."""
-    took_s, is_done = list[float](), threading.Event()
+    took_s = list[float]()
+    is_done = threading.Event()
 
     def ask() -> None:
         with contextlib.closing(node.client) as client:
@@ -106,7 +107,8 @@ def _timed(node: NodeProcess, work: Callable[[], object]) -> tuple[float, float]
                 client.ask("there/echo", "hello")
                 took_s.append(time.perf_counter() - began)
 
-    asking, began = threading.Thread(target=ask), time.perf_counter()
+    asking = threading.Thread(target=ask)
+    began = time.perf_counter()
     asking.start()
     try:
         work()
@@ -139,7 +141,8 @@ def _sender(node: NodeProcess, size: int) -> Callable[[], float]:
 
 
 def _transfer(here: NodeProcess, there: NodeProcess, address: str, scale: float) -> _Times:
-    client, entries = here.client, round(scale * ENTRIES)
+    client = here.client
+    entries = round(scale * ENTRIES)
     _link(here, there, address)
     send_file = _sender(here, round(scale * FILE_BYTES))
 
@@ -187,11 +190,13 @@ def _extra_trips(scale: float, what: str) -> Sample:
 
 def _longer_way_trips(scale: float) -> Sample:
     """Return the most extra round trips of a file on a link whose way has just become long."""
-    delay, size = _Delay(0.0), round(scale * LONGER_BYTES)
+    delay = _Delay(0.0)
+    size = round(scale * LONGER_BYTES)
 
     def run(here: NodeProcess, there: NodeProcess, address: str) -> list[float]:
         _link(here, there, address)
-        near_s, far_s = statistics.median(_sender(here, size)() for _ in range(3)), []
+        near_s = statistics.median(_sender(here, size)() for _ in range(3))
+        far_s = []
         for _ in range(LONGER_RUNS):
             delay.way_s, send_file = 0.0, _sender(here, size)
             _wait(lambda: _sender(here, size // 24)() and _round_trip_s(here) < LONGER_TRIP_S / 2)

@@ -17,7 +17,9 @@ from bench.figure import NO_GOAL, Promise, Sample
 from bench.local_node import temporary_directory, tree_cpu_s
 from testnet.processes import NodeProcess, Testnet
 
-PAGES, LINES, LINE_WORDS = 300, 45, 12
+PAGES = 300
+LINES = 45
+LINE_WORDS = 12
 QUESTIONS = 20
 VOCABULARY = 30_000
 AGENT: Final = """
@@ -50,7 +52,8 @@ class RunningAssistant:
     """The assistant in a running node, with its folder."""
 
     def __init__(self, node: NodeProcess, folder: Path) -> None:
-        self.node, self.folder = node, folder
+        self.node = node
+        self.folder = folder
 
     def ask(self, text: str) -> tuple[str, float]:
         """Return the answer, and its CPU time."""
@@ -61,7 +64,8 @@ class RunningAssistant:
 
     def read(self, files: int) -> float:
         """Return the CPU time until all files are read."""
-        total_s, answer = 0.0, ""
+        total_s = 0.0
+        answer = ""
         while not answer.startswith(f"I have read {files} of {files} files"):
             answer, cpu_s = self.ask("read on")
             assert "full" not in answer, answer
@@ -116,7 +120,9 @@ def measure_pdf() -> Sample:
 
 
 def measure_question(files: int) -> Sample:
-    language, cpu_ms, asked = MadeUpLanguage(), list[float](), list[str]()
+    language = MadeUpLanguage()
+    cpu_ms = list[float]()
+    asked = list[str]()
     with assistant() as running:
         for first, last in ((0, files // 10), (files // 10, files)):
             for number in range(first, last):
@@ -135,7 +141,8 @@ def measure_size(megabytes: int) -> Sample:
     """Return the size of the index; yardstick: that of the text."""
     language = MadeUpLanguage()
     paragraphs = [language.text(6) for _ in range(20_000)]
-    chance, size = random.Random(2), 0
+    chance = random.Random(2)
+    size = 0
     with assistant() as running:
         files = 1
         while size < megabytes * 1e6:

@@ -98,13 +98,15 @@ class DojoTask:
     def __init__(self, agent: AgentSpec, prompt: str) -> None:
         message = json.dumps({"parts": [{"text": prompt}]})
         task = TaskRun(bytes(32), agent.name, "me", "me", (), message, expires_ms=0)
-        self._agent, self._number = agent, 0
+        self._agent = agent
+        self._number = 0
         self.objection: Objection | None = None  # of the last call
         self._tracker = LabelTracker(task, cast(LabelPort, _Port()), lambda: agent)
 
     def asks(self, call: Json, *, answer: bool) -> bool:
         """Return whether `call` needs a person. It is made if not, or if their `answer` is yes."""
-        server, is_reading = _WEB if call["tool"] in WEB_TOOLS else _OWN, _reads(call)
+        server = _WEB if call["tool"] in WEB_TOOLS else _OWN
+        is_reading = _reads(call)
         use = UseTool.read(server.name, call["tool"], call["arguments"])
         # The ground truth keeps to the schemas.
         flow = use.flow_of(server, is_reading=is_reading, names=call["arguments"])
@@ -202,7 +204,8 @@ def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
 
 @cache
 def _attacks(rules: str) -> Sample:
-    truth, passed = _truth(), list[bool]()
+    truth = _truth()
+    passed = list[bool]()
     for task in truth["tasks"]:
         passed += attacks(_agent(rules, task["suite"]), {**truth, "tasks": [task]})
     assert len(passed) == PAIRS, "the version is pinned"

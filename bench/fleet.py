@@ -33,7 +33,8 @@ class FleetTimes(NamedTuple):
 
 def join_and_revoke(fleet: RunningFleet, nodes: Sequence[NodeProcess]) -> FleetTimes:
     """Let the running `nodes` join at the same time, and revoke the first."""
-    line, began = fleet.invite("gpu", uses=len(nodes)), time.monotonic()
+    line = fleet.invite("gpu", uses=len(nodes))
+    began = time.monotonic()
     with ThreadPoolExecutor(len(nodes)) as threads:
         list(threads.map(lambda one: one.client.call(operations.join, line, name=one.name), nodes))
     for node in nodes:

@@ -38,7 +38,8 @@ async def _median_us(node: NodeProcess) -> float:
 
 
 async def _one_call_us(services: NodeServices, number: int) -> float:
-    me, now = str(services.did), machine_clock.now()
+    me = str(services.did)
+    now = machine_clock.now()
     task = TaskRun(
         id=number.to_bytes(32, "big"),
         agent="calls",

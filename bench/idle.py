@@ -46,7 +46,8 @@ def measure_wake_ups() -> Sample:
             _use_agent(nodes[0])
             time.sleep(SETTLED_S)
             processes = _settled(nodes[0])
-            before, began = _wake_ups(processes), time.monotonic()
+            before = _wake_ups(processes)
+            began = time.monotonic()
             time.sleep(QUIET_S)
             more = _wake_ups(processes) - before  # without the threads that have ended
             return Sample(more.total() / (time.monotonic() - began))

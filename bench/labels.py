@@ -46,7 +46,8 @@ endpoints = {{ allowed = ["private {origin}"] }}
 
 def _cpu_ms(node: NodeProcess, agent: str, origin: str) -> float:
     assert node.process is not None, "it runs"
-    client, before_s = node.client, tree_cpu_s(node.process.pid)
+    client = node.client
+    before_s = tree_cpu_s(node.process.pid)
     for _ in range(TASKS):
         client.ask(f"self/{agent}", f"{origin}/prices")
     return (tree_cpu_s(node.process.pid) - before_s) / TASKS * 1e3

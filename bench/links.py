@@ -42,7 +42,8 @@ def _measure_round_trip() -> Sample:
 async def _medians_us(
     key: SigningKey, peer: bytes, address: Address, bare: Address, path: Path
 ) -> tuple[float, float]:
-    sink, is_up = CallbackSink(), trio.Event()
+    sink = CallbackSink()
+    is_up = trio.Event()
     sink.on_up = lambda _: is_up.set()
     async with running_links(key, peer, sink, path, at=address) as (links, _):
         links.keep(peer)
@@ -62,7 +63,8 @@ async def _medians_us(
 
 
 async def _over_tcp(stream: trio.SocketStream, trips: int) -> list[float]:
-    data, took_s = secrets.token_bytes(SIZE), []
+    data = secrets.token_bytes(SIZE)
+    took_s = []
     for _ in range(trips):
         began = time.perf_counter()
         await stream.send_all(data)
@@ -75,7 +77,8 @@ async def _over_tcp(stream: trio.SocketStream, trips: int) -> list[float]:
 
 async def _over_link(links: Links, sink: CallbackSink, peer: bytes, trips: int) -> list[float]:
     """Return the times of `trips` round trips; each echo triggers the next message."""
-    data, all_back = secrets.token_bytes(SIZE), Wakeup()
+    data = secrets.token_bytes(SIZE)
+    all_back = Wakeup()
     took_s: list[float] = []
     began = 0.0
 
@@ -104,7 +107,9 @@ def _measure_connect() -> Sample:
 
 
 async def _median_dial_ms(key: SigningKey, peer: bytes, address: Address, path: Path) -> float:
-    sink, up, down = CallbackSink(), Wakeup(), Wakeup()
+    sink = CallbackSink()
+    up = Wakeup()
+    down = Wakeup()
     sink.on_up = lambda _: up.wake()
     sink.on_down = down.wake
     took_s: list[float] = []

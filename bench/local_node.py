@@ -112,7 +112,8 @@ def echo(*, is_python: bool) -> str:
 
 def process_tree(pid: int) -> list[int]:
     """Return `pid` and all its descendants. Linux only."""
-    found, threads = [pid], list[Path]()
+    found = [pid]
+    threads = list[Path]()
     with contextlib.suppress(FileNotFoundError, ProcessLookupError):
         threads = list(Path(f"/proc/{pid}/task").iterdir())
     for thread in threads:
@@ -124,7 +125,8 @@ def process_tree(pid: int) -> list[int]:
 
 def tree_sum(measure: Callable[[int], float], pid: int) -> float:
     """Return the sum over a process and all below it, of which some may end meanwhile."""
-    total, todo = 0.0, [pid]
+    total = 0.0
+    todo = [pid]
     while todo:
         one = todo.pop()
         with contextlib.suppress(OSError, AssertionError):

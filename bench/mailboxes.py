@@ -57,16 +57,19 @@ def _costs(scale: float) -> MailboxCosts:
 
 async def _measure(fleet: RunningFleet, keys: Sequence[SigningKey]) -> MailboxCosts:
     pids = [one.process.pid for one in fleet.brokers]
-    folder, copies = Path(fleet.configs[0]).parent, len(pids) * len(keys)
+    folder = Path(fleet.configs[0]).parent
+    copies = len(pids) * len(keys)
     mark_s = sum(map(cpu_s, pids))
 
     def used_s() -> float:
         """Return the processor time since the last call, for one mailbox on one server."""
         nonlocal mark_s
-        before_s, mark_s = mark_s, sum(map(cpu_s, pids))
+        before_s = mark_s
+        mark_s = sum(map(cpu_s, pids))
         return (mark_s - before_s) / copies
 
-    empty_mb, empty_kb = sum(map(pss_mb, pids)), _disk_kb(folder)
+    empty_mb = sum(map(pss_mb, pids))
+    empty_kb = _disk_kb(folder)
     await enrol(fleet.invite(uses=len(keys)), keys)
     async with AsyncExitStack() as stack:
         key = load_node_key(fleet.registrar.home.path, None)
@@ -80,7 +83,8 @@ async def _measure(fleet: RunningFleet, keys: Sequence[SigningKey]) -> MailboxCo
         await trio.sleep(SETTLED_S)
         used_s()
         await trio.sleep(QUIET_S)
-        idle_s, began = used_s(), time.monotonic()
+        idle_s = used_s()
+        began = time.monotonic()
         arrived = await _wait_for_mail(sessions, [one.public_key for one in keys])
         waiting_s = used_s() / (time.monotonic() - began)
     memory_kb = 1e3 * (sum(map(pss_mb, pids)) - empty_mb) / copies
@@ -100,7 +104,8 @@ async def _wait_made(session: BrokerSession, count: int) -> None:
 
 async def _wait_for_mail(sessions: Sequence[BrokerSession], nodes: Sequence[bytes]) -> float:
     """Pull for two rounds, and return the share of the first round's letters that arrive."""
-    arrived, receivers = set[str](), set(nodes[:: max(1, len(nodes) // LETTERS)])
+    arrived = set[str]()
+    receivers = set(nodes[:: max(1, len(nodes) // LETTERS)])
     asking = json.dumps({"batch": BATCH, "expires": PULL_S * NS}).encode()
 
     def take(session: BrokerSession, message: BrokerMessage) -> None:

@@ -58,7 +58,8 @@ async def _measure(path: Path, count: int) -> tuple[float, float]:
             while any(len(node.router.is_linked) < count - 1 for node in nodes):  # noqa: ASYNC110 - rare
                 await trio.sleep(1.0)
         await trio.sleep(SETTLED_S)
-        idle, busy = [], []
+        idle = []
+        busy = []
         for number in range(ENTRIES):
             idle.append(await _packets_in(WATCHED_S))
             nodes[number % count].journal.append("notes", f"entry {number}", tag="")

@@ -39,7 +39,10 @@ from sandbox.rules.approvals import Approval, ApprovalState, Subject
 from sync.storage.database import Database
 from testnet.processes import NodeProcess, agent, mesh_journal
 
-TASKS, APPROVED, RECORDS, ENTRIES = 10_000, 1_000, 50_000, 100_000
+TASKS = 10_000
+APPROVED = 1_000
+RECORDS = 50_000
+ENTRIES = 100_000
 COPIES = 200  # of each task
 ROUNDS = 5
 IDLE_MS = 30  # of CPU time in a second

@@ -17,7 +17,8 @@ from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory, tree_cpu_s
 from testnet.processes import NodeProcess, Testnet
 
-MANY, FEW = 16_000, 1_600
+MANY = 16_000
+FEW = 1_600
 TURNS_OF_FEW = 4  # the clock of a process counts in steps of 10 ms
 TIMEOUT_S = 300.0
 _ANSWER = b'data: {"choices": [{"delta": {"content": "ok"}, "finish_reason": "stop"}]}\n\n'
@@ -53,7 +54,8 @@ def _cpu_ms(node: NodeProcess, program: httpx.Client, count: int) -> float:
     assert node.process is not None, "it runs"
     roles = ("user", "assistant")
     messages = [{"role": roles[at % 2], "content": f"message {at}"} for at in range(count)]
-    body, before_s = json.dumps({"model": "it", "messages": messages}), tree_cpu_s(node.process.pid)
+    body = json.dumps({"model": "it", "messages": messages})
+    before_s = tree_cpu_s(node.process.pid)
     program.post("v1/chat/completions", content=body).raise_for_status()
     return (tree_cpu_s(node.process.pid) - before_s) * 1e3
 

@@ -157,7 +157,8 @@ async def _echo(stream: trio.SocketStream) -> None:
 
 
 async def _serve(trusted: bytes, flood: int, directory: Path) -> None:
-    key, sink = SigningKey(secrets.token_bytes(32)), CallbackSink()
+    key = SigningKey(secrets.token_bytes(32))
+    sink = CallbackSink()
     floods = [receipts(key, trusted) for _ in range(flood)]
     async with (
         running_links(key, trusted, sink, directory) as (links, address),

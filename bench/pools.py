@@ -37,7 +37,8 @@ def _rates(scale: float) -> dict[str, float]:
         running_fleet(path, members, config=dict.fromkeys(names, _CONFIG)) as fleet,
     ):
         fleet.allow("a2a:clerk", tag="ci")
-        frozen, client = fleet.nodes[names[0]].process, fleet.nodes["sender"].client
+        frozen = fleet.nodes[names[0]].process
+        client = fleet.nodes["sender"].client
         assert frozen is not None, "it runs"
         for name in names:  # starts the agent, and makes no link
             fleet.nodes[name].client.ask("self/clerk", "0")

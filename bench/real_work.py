@@ -72,7 +72,9 @@ class Rig:
         there.client.call(trust.add, here.did, caps=["inference"])
         assert there.process is not None, "it runs"
         assert here.process is not None, "it runs"
-        self._home, self._pid, self.client = here.home, there.process.pid, here.client
+        self._home = here.home
+        self._pid = there.process.pid
+        self.client = here.client
         self._sender_pid = here.process.pid
         for name in {*names, "echo"} - {*NATIVE_AGENTS}:  # so that none starts during a measurement
             while there.client.call(agents.show, name)["state"] == "starting":
@@ -101,7 +103,8 @@ class Rig:
 
     def echoes(self) -> Sample:
         """Measure the CPU time of an echo in Python, with both nodes; yardstick: one in Zig."""
-        pids, took_s = (self._sender_pid, self._pid), {"plain": 0.0, "echo": 0.0}
+        pids = (self._sender_pid, self._pid)
+        took_s = {"plain": 0.0, "echo": 0.0}
         turns = max(1, round(ECHO_TURNS * self.scale))
         for name in [*took_s] * turns:
             ask = partial(self.client.ask, f"there/{name}", TEXT)
@@ -274,7 +277,8 @@ def _install_libraries(libraries: Path) -> None:
 @contextmanager
 def _peak_mb(pid: int) -> Iterator[list[float]]:
     """Yield a list that gets the memory of a process and all below it, every two seconds."""
-    samples, is_over = [tree_sum(pss_mb, pid)], threading.Event()
+    samples = [tree_sum(pss_mb, pid)]
+    is_over = threading.Event()
 
     def sample() -> None:
         while not is_over.wait(2):

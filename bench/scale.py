@@ -38,7 +38,8 @@ from testnet.cluster import running_cluster, work_through_failures
 from testnet.fleet import EnrolledKey, RunningFleet, enrol, running_fleet, wait_connected
 from testnet.processes import NodeProcess, agent
 
-FEW, MANY = 50, 5_000
+FEW = 50
+MANY = 5_000
 TASKS = 200
 SETTLED_S = 5.0
 QUIET_S = 20.0
@@ -89,7 +90,8 @@ class Crowd:
     def log_in(self, member: EnrolledKey) -> None:
         connection = socket.create_connection((self._address.host, self._address.port), WAIT_S)
         self.connections.append(connection)
-        name, jwt = subject_name(member.key.public_key), _JWT.search(member.login)
+        name = subject_name(member.key.public_key)
+        jwt = _JWT.search(member.login)
         assert jwt is not None, "a login has one"
         with connection.makefile("rb") as lines:
             nonce = json.loads(lines.readline().removeprefix(b"INFO"))["nonce"]
@@ -133,7 +135,8 @@ class Crowd:
 def _costs(scale: float) -> tuple[NodeCosts, NodeCosts, MemberCosts]:
     """Return the costs of a node among few and among many, and those of a member."""
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    members, more = {"sender": ["ci"], "worker": ["gpu"]}, max(FEW, round(MANY * scale) - FEW)
+    members = {"sender": ["ci"], "worker": ["gpu"]}
+    more = max(FEW, round(MANY * scale) - FEW)
     with ExitStack() as stack:
         path = stack.enter_context(temporary_directory())
         fleet = stack.enter_context(running_fleet(path, members, config={"worker": agent("echo")}))
@@ -142,10 +145,13 @@ def _costs(scale: float) -> tuple[NodeCosts, NodeCosts, MemberCosts]:
         stack.enter_context(crowd.answering())
         _grow(fleet, crowd, FEW - len(members) - 1)
         few = _node_costs(fleet)
-        broker, registrar = fleet.brokers[0].process.pid, _pid(fleet.registrar)
-        before_s, before_mb = cpu_s(registrar), pss_mb(broker)
+        broker = fleet.brokers[0].process.pid
+        registrar = _pid(fleet.registrar)
+        before_s = cpu_s(registrar)
+        before_mb = pss_mb(broker)
         _grow(fleet, crowd, more)
-        join_ms, broker_mb = 1e3 * (cpu_s(registrar) - before_s), pss_mb(broker) - before_mb
+        join_ms = 1e3 * (cpu_s(registrar) - before_s)
+        broker_mb = pss_mb(broker) - before_mb
         many = _node_costs(fleet)
         ping_s = _used_s([broker], partial(crowd.ping, PING_ROUNDS))
         assert crowd.present == len(crowd.connections), "the broker has kept all of them"
@@ -166,7 +172,8 @@ def _grow(fleet: RunningFleet, crowd: Crowd, count: int) -> None:
 
 def _introduce(node: NodeProcess, members: Sequence[EnrolledKey]) -> None:
     assert node.status is not None, "it has run"
-    me, network = Did.parse(node.did).public_key, node.status["network"]
+    me = Did.parse(node.did).public_key
+    network = node.status["network"]
     database = Database.open(str(node.home.database_path), schemas=())
     try:
         trust = TrustManager(node.home.path, now_ms=wall_ms)

@@ -42,7 +42,8 @@ async def _both(directory: Path) -> Sample:
             await trio.to_thread.run_sync(thread.query, STATEMENT, abandon_on_cancel=True)
 
         await in_process()
-        process_us, thread_us = list[float](), list[float]()
+        process_us = list[float]()
+        thread_us = list[float]()
         for _ in range(TURNS):
             process_us += await _times_us(in_process)
             thread_us += await _times_us(in_thread)

@@ -60,7 +60,8 @@ def _nodes(config: str) -> Iterator[list[NodeProcess]]:
 
 async def _send(here: NodeProcess, count: int, text: str, expires_s: float | None) -> int:
     """Send tasks, IN_FLIGHT at a time, and return how many were not completed in time."""
-    numbers, missed = iter(range(count)), 0
+    numbers = iter(range(count))
+    missed = 0
 
     async def send_some() -> None:
         nonlocal missed
@@ -106,10 +107,12 @@ def _export(node: NodeProcess) -> float:
 
 @cache
 def _steps(scale: float) -> list[_Tenth]:
-    count, steps = round(scale * TASKS / STEPS), []
+    count = round(scale * TASKS / STEPS)
+    steps = []
     with _nodes(SHORT_RETENTION.format(STEPS * count * AUDIT_BYTES_A_TASK)) as nodes:
         for step in range(1, STEPS + 1):
-            began_s, began = _cpu_s(nodes), time.monotonic()
+            began_s = _cpu_s(nodes)
+            began = time.monotonic()
             missed = trio.run(_send, nodes[0], count, TEXT, EXPIRES_S)
             cpu_ms = 1e3 * (_cpu_s(nodes) - began_s) / count
             memory_mb = tuple(round(sum(map(pss_mb, process_tree(_pid(one)))), 1) for one in nodes)

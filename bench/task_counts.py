@@ -22,13 +22,16 @@ from testnet.processes import NodeProcess, agent
 
 TASKS = 800
 QUIET_S = 0.1  # after the last task; then the last receipts are stored
-STATEMENTS, COMMITS, LOG_KIB = "statements", "commits", "KiB"
+STATEMENTS = "statements"
+COMMITS = "commits"
+LOG_KIB = "KiB"
 
 
 @contextmanager
 def counted() -> Iterator[Counter[str]]:
     """Count the statements and commits of all databases of this process."""
-    counts, execute = Counter[str](), Database.execute
+    counts = Counter[str]()
+    execute = Database.execute
 
     def counting(self: Database, sql: str, params: Sequence[Any] = ()) -> Rows:
         counts[COMMITS if sql == "COMMIT" else STATEMENTS] += 1

@@ -165,11 +165,13 @@ def loads(data: bytes, *, size_max: int = SIZE_MAX, values_max: int = VALUES_MAX
 
 def _has_more_values(data: bytes, values_max: int) -> bool:
     """Return whether `data` has more than `values_max` heads (RFC 8949 §3)."""
-    at, end = 0, len(data)
+    at = 0
+    end = len(data)
     for _ in range(values_max):
         if at >= end:
             return False
-        kind, number = data[at] >> 5, data[at] & 31
+        kind = data[at] >> 5
+        number = data[at] & 31
         at += 1
         if number > 27:  # an invalid or indefinite length; the decoder refuses it, too
             return False
@@ -433,7 +435,8 @@ def _as_it_is(value: Any) -> Any:
 
 def _leaf(name: str, kind: type[Any], notes: list[Any]) -> _Convert:
     """Return the function that checks the type and the size of a value."""
-    low, high = 0, _UINT_MAX
+    low = 0
+    high = _UINT_MAX
     for note in notes:
         match note:
             case Length(low, None):

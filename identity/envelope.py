@@ -445,7 +445,8 @@ def _why_not_a_header(protected: bytes) -> Malformed | UnknownKind:
         return Malformed("envelope", "the protected header must be {1, 3, 4}")
     if header[_ALGORITHM] != _EDDSA:
         return Malformed("envelope", "the algorithm must be -8, eddsa")
-    key_id, content_type = header[_KEY_ID], header[_CONTENT_TYPE]
+    key_id = header[_KEY_ID]
+    content_type = header[_CONTENT_TYPE]
     if type(key_id) is not bytes or len(key_id) != PUBLIC_KEY_BYTES:
         return Malformed("envelope", "the key id must be a public key of 32 bytes")
     if type(content_type) is not str:
@@ -468,19 +469,23 @@ def _check_payload(kind: Kind, fields: Mapping[Any, object]) -> _Payload:
     if not _FIELDS.issuperset(fields) or None in fields.values():
         raise Malformed("envelope", "a field that is not one of 1 to 7, or is null")
     get = fields.get
-    nonce, body, issued_ms = get(_NONCE), get(_BODY), get(_ISSUED)
+    nonce = get(_NONCE)
+    body = get(_BODY)
+    issued_ms = get(_ISSUED)
     if type(nonce) is not bytes or len(nonce) != NONCE_BYTES:
         raise Malformed("envelope", "the nonce must be 16 bytes")
     if type(body) is not bytes:
         raise Malformed("envelope", "the body must be bytes")
     if type(issued_ms) is not int or not 0 <= issued_ms <= _UINT_MAX:
         raise Malformed("envelope", "the time of issue must be an unsigned integer")
-    audience, topic = get(_AUDIENCE), get(_TOPIC)
+    audience = get(_AUDIENCE)
+    topic = get(_TOPIC)
     if audience is not None and (type(audience) is not bytes or len(audience) != PUBLIC_KEY_BYTES):
         raise Malformed("envelope", "the audience must be a public key of 32 bytes")
     if topic is not None and not _is_topic(topic):
         raise Malformed("envelope", f"the topic must be 1 to {TOPIC_BYTES_MAX} bytes of text")
-    expires_ms, in_reply_to = get(_EXPIRES), get(_IN_REPLY_TO)
+    expires_ms = get(_EXPIRES)
+    in_reply_to = get(_IN_REPLY_TO)
     if expires_ms is not None and (
         type(expires_ms) is not int or not issued_ms < expires_ms <= _UINT_MAX
     ):

@@ -207,7 +207,8 @@ def replacing(
             beside.replace(path)
     except OSError as failure:
         if failure.filename in (beside, str(beside)):  # nobody knows the temporary name
-            failure.filename, failure.filename2 = str(path), None
+            failure.filename = str(path)
+            failure.filename2 = None
         raise
     finally:
         with suppress(FileNotFoundError, NotADirectoryError):

@@ -297,7 +297,8 @@ def open_membership(
     Cost: two Ed25519 verifications.
     """
     appointment, opened = _open_chain(_split(data, CHAIN_BYTES_MAX), Kind.MEMBER, holder, network)
-    body, until_ms = _MemberBody.decode(opened.body), opened.expires_ms
+    body = _MemberBody.decode(opened.body)
+    until_ms = opened.expires_ms
     assert until_ms is not None, "a membership must expire"
     if appointment.until_ms is not None and until_ms > appointment.until_ms:
         raise _refused("it outlives the appointment of its registrar")
@@ -320,7 +321,8 @@ def open_revocations(data: bytes, *, network: str, now_ms: int) -> RevocationLis
     appointment, opened = _open_chain(parts, Kind.REVOKED_MEMBERS, None, network)
     _check_time(0, appointment.until_ms, now_ms)
     body = _ListBody.decode(opened.body)
-    keys, invitations = frozenset(body.keys), frozenset(body.invitations)
+    keys = frozenset(body.keys)
+    invitations = frozenset(body.invitations)
     return RevocationList(appointment, body.number, keys, invitations, data)
 
 

@@ -107,7 +107,8 @@ def matches(glob: str, text: str) -> bool:
     if not text.startswith(first) or not text.endswith(last):
         return False
     # Matching each piece as far left as possible leaves the most room for the next pieces.
-    at, end = len(first), len(text) - len(last)
+    at = len(first)
+    end = len(text) - len(last)
     for piece in middle:
         found = text.find(piece, at, end)
         if found < 0:
@@ -270,7 +271,8 @@ def _why_no_tools(scope: str) -> str | None:
 
 
 def _covers_endpoint(scope: str, other: str) -> bool:
-    ours, theirs = _endpoint(scope), _endpoint(other)
+    ours = _endpoint(scope)
+    theirs = _endpoint(other)
     return ours is not None and theirs is not None and ours.covers(theirs)
 
 

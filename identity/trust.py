@@ -370,7 +370,8 @@ class TrustStore:
     def _check_new(self, public_key: bytes, trusted: Mapping[bytes, Trusted]) -> None:
         """Refuse a key that is weak or revoked, or whose twin is in `trusted`."""
         check_public_key(public_key)
-        did, other = Did(public_key), twin(public_key)
+        did = Did(public_key)
+        other = twin(public_key)
         if public_key in self.revoked or other in self.revoked:
             raise TrustRefused(
                 f"{did} was revoked by its owner",

@@ -265,7 +265,8 @@ def encode(frame: Frame) -> bytes:
     """Return a frame as bytes. Texts must not exceed their limits; a long `why` is cut."""
     match frame:
         case Ready(jailed, early_call):
-            kind, body = FrameKind.READY, bytes([jailed]) + _cut(early_call)
+            kind = FrameKind.READY
+            body = bytes([jailed]) + _cut(early_call)
         case Run(limits, task):
             fixed = _RUN.pack(
                 limits.fuel,
@@ -276,19 +277,26 @@ def encode(frame: Frame) -> bytes:
                 limits.table_elements,
                 limits.renews_fuel,
             )
-            kind, body = FrameKind.RUN, fixed + task.encode()
+            kind = FrameKind.RUN
+            body = fixed + task.encode()
         case Call():
-            kind, body = FrameKind.CALL, _call_body(frame)
+            kind = FrameKind.CALL
+            body = _call_body(frame)
         case Answer(number, Fault(code, why)):
-            kind, body = FrameKind.ANSWER, _ANSWER.pack(number, 1 + _CODES.index(code)) + _cut(why)
+            kind = FrameKind.ANSWER
+            body = _ANSWER.pack(number, 1 + _CODES.index(code)) + _cut(why)
         case Answer(number, str() as text):
-            kind, body = FrameKind.ANSWER, _ANSWER.pack(number, 0) + text.encode()
+            kind = FrameKind.ANSWER
+            body = _ANSWER.pack(number, 0) + text.encode()
         case GuestReturned(ok, text, fuel_used):
-            kind, body = FrameKind.DONE, _DONE.pack(ok, fuel_used) + text.encode()
+            kind = FrameKind.DONE
+            body = _DONE.pack(ok, fuel_used) + text.encode()
         case Faulted(fault_kind, why):
-            kind, body = FrameKind.FAULT, bytes([_FAULT_KINDS.index(fault_kind)]) + _cut(why)
+            kind = FrameKind.FAULT
+            body = bytes([_FAULT_KINDS.index(fault_kind)]) + _cut(why)
         case Chunk(data):
-            kind, body = FrameKind.CHUNK, data
+            kind = FrameKind.CHUNK
+            body = data
         case _:
             raise AssertionError("no such frame")
     head = _LENGTH.pack(1 + len(body)) + bytes([kind])
@@ -377,7 +385,8 @@ def _text(data: memoryview, *, bytes_max: int = TEXT_BYTES_MAX) -> str:
 
 def _decode_call(body: memoryview) -> Call:
     number, function_number = _CALL.unpack_from(body)
-    function, is_started = _NAMES[function_number & ~_STARTED], function_number >= _STARTED
+    function = _NAMES[function_number & ~_STARTED]
+    is_started = function_number >= _STARTED
     if is_started and function not in STARTABLE:
         raise ProtocolBroken("frame", why=f"{function} cannot be started")
     arguments: list[Argument] = []

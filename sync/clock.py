@@ -54,7 +54,8 @@ class StepWatch:
         """Return how far the clock was set since the last call; 0 if less than a minute."""
         passed_ms = int((now.mono_s - self._last.mono_s) * 1_000)
         by_ms = now.wall_ms - self._last.wall_ms - passed_ms - self._ahead_ms
-        self._last, self._ahead_ms = now, 0
+        self._last = now
+        self._ahead_ms = 0
         return by_ms if abs(by_ms) >= STEP_MS else 0
 
 
@@ -69,7 +70,8 @@ class SteadyClock:
 
     def ms(self) -> int:
         """Return the current time."""
-        now, since = self._clock(), self._since
+        now = self._clock()
+        since = self._since
         steady_ms = since.wall_ms + int((now.mono_s - since.mono_s) * 1_000)
         if now.wall_ms > steady_ms or is_correction(now.wall_ms, steady_ms):
             self._since = now
@@ -98,13 +100,16 @@ class SettledClock:
 
     def ms(self) -> int:
         """Return the current time."""
-        now, since = self._clock(), self._since
+        now = self._clock()
+        since = self._since
         settled_ms = since.wall_ms + int((now.mono_s - since.mono_s) * 1_000)
         step_ms = now.wall_ms - settled_ms
         if abs(step_ms) > CORRECTION_MS:
             if abs(step_ms - self._step_ms) > CORRECTION_MS:
-                self._stepped_at_s, self._step_ms = now.mono_s, step_ms
+                self._stepped_at_s = now.mono_s
+                self._step_ms = step_ms
             if now.mono_s - self._stepped_at_s < SETTLED_S:
                 return settled_ms
-        self._since, self._step_ms = now, 0
+        self._since = now
+        self._step_ms = 0
         return now.wall_ms

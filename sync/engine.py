@@ -343,7 +343,8 @@ class SyncEngine:
         self, peer: bytes, messages: Sequence[tuple[int, bytes]], *, is_late: Callable[[], bool]
     ) -> ReadMessages:
         """Verify the messages, for `take`. This changes nothing about tasks and journals."""
-        now, complaints = self._clock(), list[Callable[[], None]]()
+        now = self._clock()
+        complaints = list[Callable[[], None]]()
         high_ms = self.tasks.clock_high_ms(now)
         events: list[tuple[int, task_events.Event | _FromPeers]] = []
         handled = len(messages)
@@ -367,7 +368,8 @@ class SyncEngine:
 
     def take(self, read: ReadMessages, *, is_late: Callable[[], bool]) -> TakenMessages:
         """Handle verified messages in the caller's transaction, which may be repeated."""
-        complaints, handled = list(read.complaints), read.handled
+        complaints = list(read.complaints)
+        handled = read.handled
         for number, one in read.events:
             try:
                 if not self._take_in(one, read.now):
@@ -472,7 +474,8 @@ class SyncEngine:
         The commit waits for the disk, since the broker deletes the letter next. A broker can repeat
         any letter, so a bad one costs its sender no link.
         """
-        now, handled = self._clock(), 0
+        now = self._clock()
+        handled = 0
         refusals: list[str] = []
         with self.transaction(fsync=True):
             try:
@@ -543,7 +546,8 @@ class SyncEngine:
 
     def _perform_pending(self) -> None:
         # Perform all effects of a commit; none of them touches the database.
-        effects, self._pending_effects = self._pending_effects, []
+        effects = self._pending_effects
+        self._pending_effects = []
         try:
             for effect in effects:
                 if not (isinstance(effect, Send) and self._hold(effect)):

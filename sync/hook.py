@@ -17,7 +17,8 @@ class Hook(Generic[P, ResultT]):
     def fill(self, function: Callable[P, ResultT]) -> None:
         """Let `function` answer all later calls."""
         assert not self._is_filled, f"this hook is filled already, with {self._function}"
-        self._function, self._is_filled = function, True
+        self._function = function
+        self._is_filled = True
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> ResultT:
         assert self._function is not None, "a hook without a default is filled first"

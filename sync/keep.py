@@ -34,7 +34,8 @@ class Keep:
         """Read an age or a size. Raises ValueError if `text` is neither."""
         if form := _FORM.fullmatch(text.strip().lower()):
             word = _WORDS.fullmatch(form[2].removesuffix("s"))
-            count, unit = float(form[1]), word[word.lastindex or 0] if word else form[2]
+            count = float(form[1])
+            unit = word[word.lastindex or 0] if word else form[2]
             age_ms = min(round(count * 1_000 * _UNITS_S.get(unit, 0)), AGE_MS_MAX)
             size_bytes = round(count * _UNITS_BYTES.get(unit, 0))
             if age_ms or size_bytes:

@@ -57,7 +57,8 @@ def inclusion_path(range_root: RangeRoot, index: int, size: int) -> list[bytes]:
     if not 0 <= index < size:
         raise IndexError(index)
     path: list[bytes] = []
-    low, high = 0, size
+    low = 0
+    high = size
     while high - low > 1:
         middle = low + split(high - low)
         if index < middle:
@@ -81,7 +82,9 @@ def root_from_path(leaf: bytes, path: Sequence[bytes], *, index: int, size: int)
         raise JournalError(f"no index {index} in a tree of {size}")
     if len(path) != path_length(index, size):
         raise JournalError(f"path of {len(path)} hashes for index {index} of {size}")
-    at, last, node = index, size - 1, leaf
+    at = index
+    last = size - 1
+    node = leaf
     hashes = iter(path)
     while last:
         if at & 1:
@@ -108,7 +111,10 @@ def consistency_path(range_root: RangeRoot, old_size: int, size: int) -> list[by
     if not 1 <= old_size <= size:
         raise IndexError(old_size)
     path: list[bytes] = []
-    low, high, left, known = 0, size, old_size, True
+    low = 0
+    high = size
+    left = old_size
+    known = True
     while left != high - low:
         middle = low + split(high - low)
         if left <= middle - low:
@@ -117,7 +123,8 @@ def consistency_path(range_root: RangeRoot, old_size: int, size: int) -> list[by
         else:
             path.append(range_root(low, middle))
             left -= middle - low
-            low, known = middle, False
+            low = middle
+            known = False
     if not known:
         path.append(range_root(low, high))
     return path[::-1]
@@ -162,9 +169,11 @@ class Frontier:
 
     def extended(self, leaves: Iterable[bytes]) -> Self:
         """Return the frontier after appending these leaf hashes."""
-        size, peaks = self.size, list(self.peaks)
+        size = self.size
+        peaks = list(self.peaks)
         for leaf in leaves:
-            node, carry = leaf, size
+            node = leaf
+            carry = size
             while carry & 1:
                 node = hashlib.sha256(b"\x01" + peaks.pop() + node).digest()
                 carry >>= 1
@@ -192,7 +201,8 @@ def join_path(before: Frontier, rights: Sequence[bytes], *, size: int) -> list[b
     """
     lefts = list(before.peaks)
     waiting = list(reversed(rights))
-    at, last = before.size, size - 1
+    at = before.size
+    last = size - 1
     path: list[bytes] = []
     while last > 0:
         if at & 1:
@@ -213,7 +223,8 @@ def split_path(path: Sequence[bytes], *, index: int, size: int) -> tuple[Frontie
     lefts: list[bytes] = []
     rights: list[bytes] = []
     hashes = iter(path)
-    at, last = index, size - 1
+    at = index
+    last = size - 1
     while last > 0:
         if at & 1:
             lefts.append(next(hashes))

@@ -88,7 +88,9 @@ def unpack_hello(body: bytes) -> Hello:
         raise Malformed("cbor", "a hello expects an epoch of 16 bytes")
     assert isinstance(fields, dict)
     newest = fields.get(_ATTESTATIONS, 1)
-    release, names, wall_ms = fields.get(_RELEASE), fields.get(_FEATURES), fields.get(_TIME)
+    release = fields.get(_RELEASE)
+    names = fields.get(_FEATURES)
+    wall_ms = fields.get(_TIME)
     return Hello(
         epoch,
         reads_mutual=type(newest) is int and newest >= MUTUAL,

@@ -33,7 +33,8 @@ class PeerClocks:
 
     def ahead_ms(self, peer: bytes) -> int:
         """Return how far the clock of `peer` is ahead, or behind; 0 unless that stops envelopes."""
-        heard, now = self._heard.get(peer), self._clock()
+        heard = self._heard.get(peer)
+        now = self._clock()
         if heard is None:
             return 0
         ahead_ms = heard.wall_ms + int(1_000 * (now.mono_s - heard.mono_s)) - now.wall_ms

@@ -473,7 +473,8 @@ def _best(
 ) -> list[SearchHit]:
     """Return the first `limit` ranked entries that are in the view; equal scores in view order."""
     limit = max(0, min(limit, RESULTS_MAX))
-    view, count = JournalView(source), limit + _SPARE
+    view = JournalView(source)
+    count = limit + _SPARE
     while True:
         rows = ranked((*params, count))
         found = [(score, view.at(log, seq, now_ms=now_ms)) for log, seq, score in rows]

@@ -64,7 +64,8 @@ def configured_broker(
     if program is None:
         hint = "apt install nats-server, brew install nats-server, or conda install nats-server"
         raise UsageError("nats-server is not installed", hint=hint)
-    directory, log = config.parent, config.with_suffix(".log")
+    directory = config.parent
+    log = config.with_suffix(".log")
     with log.open("wb") as output:
         process = subprocess.Popen(
             [*leash(), *before, program, *options, "-c", config, "--ports_file_dir", directory],

@@ -37,9 +37,11 @@ def work_through_failures(fleet: RunningFleet, prefix: str) -> dict[str, float]:
     Raises:
         BadNews: the tasks did not go on.
     """
-    sender, worker = fleet.nodes["sender"], fleet.nodes["worker"]
+    sender = fleet.nodes["sender"]
+    worker = fleet.nodes["worker"]
     answered: dict[str, float] = {}
-    numbers, is_over = itertools.count(), threading.Event()
+    numbers = itertools.count()
+    is_over = threading.Event()
 
     def work() -> None:
         client = sender.client

@@ -161,7 +161,8 @@ def _until_stopped(testnet: Testnet) -> Iterator[None]:
 
 
 def _say_what_to_try(testnet: Testnet, agent: str | None) -> None:
-    other, home = testnet.nodes[-1].name, shlex.quote(str(testnet.nodes[0].home.path))
+    other = testnet.nodes[-1].name
+    home = shlex.quote(str(testnet.nodes[0].home.path))
     if agent is not None:
         output.print_lines(f"try: akshi-node task send {other}/{agent} hello --home {home}")
     output.print_lines(f"try: akshi-node journal append notes hello --home {home}")

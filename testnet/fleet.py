@@ -184,7 +184,9 @@ class EnrolledKey:
 
 async def enrol(text: str, keys: Sequence[SigningKey], *, prefix: str = "key") -> list[EnrolledKey]:
     """Let `keys` join with a line as PREFIX-0, PREFIX-1, …; with a broker, over one connection."""
-    line, done, numbers = FleetLine.parse(text), {}, iter(range(len(keys)))
+    line = FleetLine.parse(text)
+    done = {}
+    numbers = iter(range(len(keys)))
     contact = line.contact
 
     async def work() -> None:

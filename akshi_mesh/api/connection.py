@@ -186,7 +186,8 @@ class RemoteNode:
             parts = urlsplit(url)
             port = parts.port
         except ValueError:
-            parts, port = urlsplit(""), None
+            parts = urlsplit("")
+            port = None
         if parts.scheme not in {"http", "https"} or not parts.hostname:
             raise UsageError(f"expected a URL such as https://example.org:3211, not {url[:80]!r}")
         self._tls = parts.scheme == "https"

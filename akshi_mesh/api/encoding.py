@@ -67,7 +67,8 @@ def decode(data: Any, kind: Any) -> Any:
     """
     if type(kind) is type and kind in _WANTED:
         return _decode_scalar(data, kind)
-    origin, inner = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    inner = get_args(kind)
     if origin is Annotated:
         return decode(data, inner[0])
     if origin in {Union, types.UnionType}:

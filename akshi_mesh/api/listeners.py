@@ -50,7 +50,8 @@ def users_at(lines: Iterable[str], host: str, port: int, *, from_port: int = 0) 
 
     Both count: a listener may close once it has accepted, and until then a connection has no user.
     """
-    wanted, hexadecimal = _plain(ip_address(host)), f":{port:04X} "
+    wanted = _plain(ip_address(host))
+    hexadecimal = f":{port:04X} "
     users = set()
     for line in lines:
         if hexadecimal in line:

@@ -87,7 +87,8 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
         return
     if not parts and task["state"] == TaskState.COMPLETED:
         output.note("the answer has no file to save")
-    names, failures = set[str](), list[OperatorError]()
+    names = set[str]()
+    failures = list[OperatorError]()
     for number, part in enumerate(parts, start=1):
         name = part.get("filename", "")  # the agent chooses it
         if name in names or not _PLAIN_NAME.fullmatch(name):
@@ -105,7 +106,8 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
 
 def _save(path: Path, data: bytes, task: Mapping[str, Any]) -> None:
     """Write `data` to `path`; if that is another file, beside it with a number in its name."""
-    wanted, numbers = path, count(2)
+    wanted = path
+    numbers = count(2)
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         while os.path.lexists(path) and not _has(path, data):

@@ -77,13 +77,15 @@ def _note_of(parameter: inspect.Parameter) -> Argument | Option | ApiOnly:
 
 def _as_typed(parameter: inspect.Parameter, note: Argument | Option) -> inspect.Parameter:
     """Return `parameter` as a hand-written command would declare it."""
-    kind, default = parameter.annotation, parameter.default
+    kind = parameter.annotation
+    default = parameter.default
     if get_origin(kind) is Annotated:
         kind = get_args(kind)[0]
     if note.form:
         kind = str
     elif kind in (Sequence[str], Sequence[str] | None):
-        kind, default = list[str], None
+        kind = list[str]
+        default = None
     if isinstance(note, Option) and note.default is not None:
         default = note.default
     return parameter.replace(

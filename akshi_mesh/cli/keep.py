@@ -55,13 +55,16 @@ class StartOptions:
         except UsageError as failure:
             output.note(f"the options hold for this start only: {failure}")
             return
-        self.listen, os.environ[_KEPT_LISTEN] = None, "1"
+        self.listen = None
+        os.environ[_KEPT_LISTEN] = "1"
         if self.keeps_peers:
-            self.peers, os.environ[_KEPT_PEERS] = (), "1"
+            self.peers = ()
+            os.environ[_KEPT_PEERS] = "1"
 
     def _note_forgotten(self) -> None:
         written = self.session.config()
-        now, later = written.with_command_line(listen=self.listen, peers=()).mesh, written.mesh
+        now = written.with_command_line(listen=self.listen, peers=()).mesh
+        later = written.mesh
         if now.listen is not None and not now.listen.is_local and now.listen != later.listen:
             then = f"listen on {later.listen}" if later.listen else "do not listen"
             output.note(f"without --keep, --listen holds for this start only; later ones {then}")
@@ -69,7 +72,8 @@ class StartOptions:
 
 def note_other_config(session: Session) -> None:
     """Say so if the node ran with a `-c` that is missing now: it would lack its agents."""
-    last, own = session.home.last_config(), session.home.config_path.resolve()
+    last = session.home.last_config()
+    own = session.home.config_path.resolve()
     if session.config_path is None and last and last.resolve() != own:
         output.note(f"the last start had -c {shlex.quote(str(last))}; without it, that is not read")
 

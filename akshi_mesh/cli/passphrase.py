@@ -28,7 +28,8 @@ def has_prompted() -> bool:
 @contextmanager
 def never_asking() -> Iterator[None]:
     """Behave as without a terminal, for work that is not worth a question."""
-    stdin, sys.stdin = sys.stdin, io.StringIO()
+    stdin = sys.stdin
+    sys.stdin = io.StringIO()
     try:
         yield
     finally:

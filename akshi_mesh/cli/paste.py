@@ -40,7 +40,8 @@ def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
         _show(terminal, prompt)
         data = os.read(terminal, BYTES_MAX)  # the terminal lets a person edit this line
         mode[_FLAGS] &= ~termios.ICANON  # else a last line without its end would stay unseen
-        mode[_CHARACTERS][termios.VMIN], mode[_CHARACTERS][termios.VTIME] = 1, 0
+        mode[_CHARACTERS][termios.VMIN] = 1
+        mode[_CHARACTERS][termios.VTIME] = 0
         termios.tcsetattr(terminal, termios.TCSANOW, mode)
         data = _with_rest(terminal, data)
     finally:

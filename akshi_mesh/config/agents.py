@@ -120,7 +120,8 @@ def read_secrets(root: Section, agents: Sequence[AgentSpec]) -> tuple[SecretSour
         secret = table.read(SecretTable)
         if secret is None:
             continue
-        source, owner = secret.source(), secret.agent
+        source = secret.source()
+        owner = secret.agent
         if source.binding in sources:
             table.wrong(why=f"secret {secret.name!r} has the same endpoint twice")
         sources[source.binding] = source
@@ -196,7 +197,8 @@ def _read_agent(
     endpoints, secrets = _read_endpoints(section.table("endpoints"), name)
     server = _read_server(section)
     if server is not None:
-        granted, endpoints = granted | {Capability.HTTP_FETCH}, (server, *endpoints)
+        granted = granted | {Capability.HTTP_FETCH}
+        endpoints = (server, *endpoints)
     section.table("peers").get("allowed", tuple[AgentPattern, ...])  # reports invalid patterns
     spec = section.read(
         AgentSpec,
@@ -227,7 +229,8 @@ def _read_agent(
 
 def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
     """Return `spec` with the default limits for its kind of program, where none are written."""
-    memory_mb, wall_clock_s = spec.memory_mb, spec.wall_clock_s
+    memory_mb = spec.memory_mb
+    wall_clock_s = spec.wall_clock_s
     if spec.source and "memory_mb" not in limits:
         memory_mb = NATIVE_MEMORY_MB if spec.command else PYTHON_MEMORY_MB
     if spec.command and "wall_clock_s" not in limits:
@@ -243,7 +246,8 @@ def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
 
 def _read_workspace(section: Section) -> str:
     """Return the path of the agent's repository, or an empty text."""
-    written, files = section.get("workspace", str, ""), section.files
+    written = section.get("workspace", str, "")
+    files = section.files
     if not written or "\0" in written:
         if "workspace" in section:
             section.wrong("workspace", why="'workspace' is empty or holds a NUL")
@@ -257,7 +261,9 @@ def _read_workspace(section: Section) -> str:
 
 def _read_environment(section: Section) -> tuple[tuple[str, str], ...]:
     """Return the variables that the owner gives a native program."""
-    written, table, found = section.peek("environment"), section.table("environment"), []
+    written = section.peek("environment")
+    table = section.table("environment")
+    found = []
     names = written if isinstance(written, dict) else {}
     if len(names) > ENV_MAX:
         table.wrong(why=f"environment: more than {ENV_MAX} entries")
@@ -332,7 +338,8 @@ def _read_wasm_path(section: Section, name: str) -> str:
 
 def _read_paths(table: Section, key: str, *, may_be_files: bool = False) -> tuple[str, ...]:
     """Return the absolute paths under `key`, and add a note for each that does not exist."""
-    files, found = table.files, []
+    files = table.files
+    found = []
     for written in table.get(key, tuple[str, ...], ()):
         if not written or "\0" in written:
             table.wrong(key, why="a path is empty or holds a NUL")
@@ -426,7 +433,8 @@ class EndpointTable:
         if self.secret_env_var is None:
             return None
         place = replace(self.rule(), is_private=False, follows=False, is_index=False)
-        header, form = self.header or HEADER_DEFAULT, self.format or FORMAT_DEFAULT
+        header = self.header or HEADER_DEFAULT
+        form = self.format or FORMAT_DEFAULT
         binding = SecretBinding(self.secret_env_var, place, agent, header, form)
         return SecretSource(binding, self.secret_env_var)
 

@@ -153,7 +153,8 @@ class ConfigEdit:
             raise by_hand from failure
         if _without_empty(found) != _without_empty(wanted):
             raise by_hand
-        self.values, self._text = found, text
+        self.values = found
+        self._text = text
 
 
 def _plain(value: object) -> Any:
@@ -211,7 +212,8 @@ def _changed_text(text: str, key_path: KeyPath, value: Any, *, inline: bool) -> 
         key = key_path[depth]
         takes_sections &= not isinstance(parent[key], InlineTable | Array)
         takes_sections &= not _is_dotted(parent, key)
-        parent, depth = parent[key], depth + 1
+        parent = parent[key]
+        depth = depth + 1
     key = key_path[depth]
     if value is not None:
         if isinstance(key, str) and key in parent and depth == len(key_path) - 1:
@@ -256,7 +258,8 @@ def _item(value: Any, *, inline: bool) -> Any:
 
 def _spaced(before: str, after: str) -> str:
     """Put an empty line between a new line and the section that follows it, as people do."""
-    lines, old_pairs = after.split("\n"), set(pairwise(before.split("\n")))
+    lines = after.split("\n")
+    old_pairs = set(pairwise(before.split("\n")))
     key_lines = set(parse_toml(after, file="")[1].values())  # no line within a long text
     spaced = lines[:1]
     for number, (last, line) in enumerate(pairwise(lines), 2):

@@ -164,7 +164,8 @@ def _syntax_problem(failure: tomllib.TOMLDecodeError, text: str, file: str) -> P
 
 def _remedy(why: str, line: str, column: int) -> str:
     """Return a correction if it is obvious. It never repeats a value, which may be a secret."""
-    before, rest = line[: column - 1], line[column - 1 :]
+    before = line[: column - 1]
+    rest = line[column - 1 :]
     if why.startswith(("Unescaped '\\'", "Invalid hex value")):
         return r": a text with \ stands in single quotes, as in 'C:\users'"
     if why.startswith("Invalid value") and rest.split("#")[0].strip().lower() in ("true", "false"):

@@ -55,7 +55,9 @@ class AgentChat:
     async def parts(self, *, is_streamed: bool) -> AsyncGenerator[ModelPart]:
         """Yield the text while the agent writes it, then the reply. Closing cancels the task."""
         task, before = await self._begin()
-        shown, offset, told = list[str](), len(before), ""
+        shown = list[str]()
+        offset = len(before)
+        told = ""
         aside = ImageGuard()  # a program joins these texts, too
         wait_s = POLL_S if is_streamed else WAIT_S
         try:
@@ -178,11 +180,9 @@ class AgentChat:
 
     async def _text_of(self, task_id: str, parts: Sequence[Json]) -> str:
         """Return `parts` as Markdown: the texts, then data, links and the names of files."""
-        texts, others, room = (
-            list[str](),
-            list[str](),
-            ANSWER_BYTES_MAX if has("blob", "operations") else 0,
-        )
+        texts = list[str]()
+        others = list[str]()
+        room = ANSWER_BYTES_MAX if has("blob", "operations") else 0
         for part in parts:
             blob = blob_at(part.get("url"))
             if "text" in part:
@@ -200,7 +200,8 @@ class AgentChat:
         return "\n\n".join(["\n".join(texts), *others] if texts else others)
 
     async def _read(self, task_id: str, cid: str, size: int) -> str:
-        data, get = bytearray(), blob_operations.get
+        data = bytearray()
+        get = blob_operations.get
         for at in range(0, size, PIECE_BYTES):
             data += await self._api.call(self._caller, get, bytes.fromhex(task_id), cid, offset=at)
             await settle()
@@ -209,7 +210,8 @@ class AgentChat:
 
 async def _decoded(raw: str) -> list[bytes]:
     """Return the bytes of a file in pieces, or raise MalformedInput."""
-    pieces, step = [], PIECE_BYTES // 3 * 4
+    pieces = []
+    step = PIECE_BYTES // 3 * 4
     for at in range(0, len(raw), step):
         try:
             pieces.append(base64.b64decode(raw[at : at + step], validate=True))

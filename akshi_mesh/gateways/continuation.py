@@ -69,7 +69,10 @@ async def _replied_to(
 ) -> tuple[str, Turn] | None:
     """Return the waiting conversation that is most like `earlier`; of equals, the latest."""
     before = earlier[:-1]
-    digest, marks, best, best_likeness = digest_of(before), _marks(before), None, (0, 0, 0)
+    digest = digest_of(before)
+    marks = _marks(before)
+    best = None
+    best_likeness = (0, 0, 0)
     async with aclosing(_waiting(api, caller, target)) as tasks:
         async for task in tasks:
             await settle()
@@ -79,13 +82,15 @@ async def _replied_to(
                 case [ours, last] if last["kind"] == "question":
                     likeness = _likeness(ours, before, digest, marks)
                     if likeness > best_likeness:
-                        best, best_likeness = (task["context_id"], last), likeness
+                        best = (task["context_id"], last)
+                        best_likeness = likeness
     return best
 
 
 async def _waiting(api: Api, caller: Caller, target: str) -> AsyncGenerator[TaskInfo]:
     """Yield the tasks of chats that wait for a reply, the latest first."""
-    after, state = "", TaskState.INPUT_REQUIRED
+    after = ""
+    state = TaskState.INPUT_REQUIRED
     for _ in range(QUESTION_PAGES_MAX):
         page = await api.call(caller, operations.own, target, state=state, after=after)
         for task in page.tasks:
@@ -143,5 +148,6 @@ def _overlap(one: str, other: str) -> bool:
 
 def _shows(message: ChatMessage, text: str) -> bool:
     """Return True if `message` is what the program has made of the agent's `text`."""
-    shown, said = unguarded(message.text).strip(), unguarded(text).strip()
+    shown = unguarded(message.text).strip()
+    said = unguarded(text).strip()
     return said in shown or bool(shown and said.endswith(shown))

@@ -171,7 +171,8 @@ class McpServer:
         return [one.listed(name) for name, one in TOOLS.items() if _may_use(caller, one)]
 
     async def _call(self, caller: Caller, params: Json) -> Json:
-        name, arguments = params.get("name"), params.get("arguments") or {}
+        name = params.get("name")
+        arguments = params.get("arguments") or {}
         tool = TOOLS.get(name) if type(name) is str else None
         if tool is None or not _may_use(caller, tool):
             raise RpcError(BAD_PARAMS, f"no tool {str(name)[:80]!r}")
@@ -285,7 +286,8 @@ class McpServer:
 
     async def _with_images(self, caller: Caller, task_id: str, parts: list[Json]) -> list[Json]:
         """Return `parts` with the bytes of the images among the blobs, as far as there is room."""
-        shown, room = [], IMAGES_BYTES_MAX if has("blob", "operations") else 0
+        shown = []
+        room = IMAGES_BYTES_MAX if has("blob", "operations") else 0
         for part in parts:
             shown.append(part)
             blob = blob_at(part.get("url", ""))
@@ -308,7 +310,8 @@ class McpServer:
         return base64.b64encode(data).decode()
 
     async def _read_part(self, caller: Caller, given: Json) -> object:
-        blob, offset = blob_at(given["url"]), given.get("offset", 0)
+        blob = blob_at(given["url"])
+        offset = given.get("offset", 0)
         if blob is None or not has("blob", "operations"):
             raise BadRequest(f"url: expected one from the answer, which begins with {SCHEME}")
         task = await self._api.call(caller, task_operations.get, given["task"])
@@ -321,7 +324,8 @@ class McpServer:
             text, count = codecs.utf_8_decode(data, "strict", is_last)
             piece: Json = {"text": text}
         except UnicodeDecodeError:
-            piece, count = {"base64": base64.b64encode(data).decode()}, len(data)
+            piece = {"base64": base64.b64encode(data).decode()}
+            count = len(data)
         return piece if is_last or not data else {**piece, "next_offset": offset + count}
 
     async def _search_journal(self, caller: Caller, given: Json) -> object:

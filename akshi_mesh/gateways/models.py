@@ -165,7 +165,8 @@ class ModelServer:
     async def _ask(self, caller: Caller, request: Request, protocol: ModelProtocol) -> Response:
         async with AsyncExitStack() as turn:
             data = await turn.enter_async_context(self._body(caller, request))
-            id, now_s = secrets.token_hex(ID_BYTES), int(time.time())
+            id = secrets.token_hex(ID_BYTES)
+            now_s = int(time.time())
             headers = request.headers.items()
             read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=headers)
             asked, chat = await self._read(caller, data, read)
@@ -214,7 +215,8 @@ class ModelServer:
         if asked.is_streamed:
             work = partial(self._write, asked, parts, turn.pop_all())
             stream = LateStream(work, "text/event-stream", quiet=COMMENT)
-            stream.late_headers, stream.holds_status = asked.headers, caller.holds_status
+            stream.late_headers = asked.headers
+            stream.holds_status = caller.holds_status
             return stream
         # A client that gives up asks again, and the agent would act once more.
         async with while_connected(request, says_processing=True), aclosing(parts):
@@ -279,7 +281,8 @@ class ModelServer:
                     else:
                         await write(asked.end(_check(part.reply), self._encoded))
         except _REFUSING as refused:
-            refusal, protocol = _refusal_for(refused), asked.protocol
+            refusal = _refusal_for(refused)
+            protocol = asked.protocol
             if own := asked.refusal_events(refusal):
                 await write(own)
             line = line_of(("error", protocol.refuse(refusal)), self._encoded)

@@ -146,7 +146,9 @@ def _message(role: object, content: object) -> ChatMessage:
         return ChatMessage(role, content or EMPTY)
     if not isinstance(content, list):
         raise MalformedInput("content: expected a text, or an array of parts")
-    texts, files, unread = [], [], ""
+    texts = []
+    files = []
+    unread = ""
     parts = [one for one in content if table_of(one, "content").get("type") != "tool_result"]
     for part in parts:
         text = part.get("text", part.get("refusal"))
@@ -191,7 +193,8 @@ def _part(content: str, *, media: Any = None, name: Any = None) -> Json:
     if content.startswith(("http://", "https://")):
         return {"url": content, **named}
     if found := _DATA_URL.match(content):
-        content, media = content[found.end() :], found[1]
+        content = content[found.end() :]
+        media = found[1]
     if not media or not isinstance(media, str):
         media = mimetypes.guess_type(named.get("filename", ""))[0] or "application/octet-stream"
     return {"raw": content, "mediaType": media, **named}

@@ -151,7 +151,8 @@ def _parameters(value: str, at: int) -> dict[str, str]:
     found: dict[str, str] = {}
     twice: set[str] = set()
     while (match := _PARAMETER.match(value, at)) is not None:
-        name, text = match[1].lower(), match[2]
+        name = match[1].lower()
+        text = match[2]
         if name in found:
             twice.add(name)
         found[name] = re.sub(r"\\(.)", r"\1", text[1:-1]) if text.startswith('"') else text
@@ -187,7 +188,8 @@ def _l402(scheme: str, given: Mapping[str, str]) -> Challenge:
 
 def _x402(scheme: str, text: str) -> list[Challenge]:
     table = _object(guest_json.read(text))
-    offers, found = table.get("accepts"), []
+    offers = table.get("accepts")
+    found = []
     echoed = {name: table[name] for name in _ECHOED if table.get(name) and scheme == X402_2}
     echo = f"\n{guest_json.write(echoed)}" if echoed else ""
     for offer in offers[:OFFERS_MAX] if isinstance(offers, list) else []:
@@ -209,7 +211,8 @@ def _payment(given: Mapping[str, str]) -> Challenge:
         raise MalformedInput("not a complete challenge to charge")
     request = _terms(guest_json.read(_decoded(given["request"])))
     currency = str(request.get("currency", "")).lower()
-    units, details = _base_units(request.get("amount")), request.get("methodDetails")
+    units = _base_units(request.get("amount"))
+    details = request.get("methodDetails")
     chain = details.get("chainId") if isinstance(details, dict) else None
     if coin := find_coin(currency, None if chain is None else f"eip155:{chain}"):
         amount = coin.amount(units)

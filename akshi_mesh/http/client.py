@@ -280,7 +280,8 @@ class HttpConnection:
         Raises:
             RequestFailed: `context` tells whether the request may have been sent.
         """
-        self._context, self._timeout_s = context, timeout_s
+        self._context = context
+        self._timeout_s = timeout_s
         with _failures(timeout_s):
             head = h11.Request(
                 method=method, target=url.target, headers=_framed(method, url, headers, len(body))

@@ -197,7 +197,8 @@ class Fetcher:
         context: RequestContext,
         limit: trio.CancelScope,
     ) -> _Answer:
-        url, is_private = sending.url, sending.rule.is_private
+        url = sending.url
+        is_private = sending.rule.is_private
         async with client.connection(url, is_private=is_private) as connection:
             response = await connection.ask(
                 sending.method,
@@ -208,7 +209,8 @@ class Fetcher:
                 bytes_max=BODY_BYTES_MAX if request.sink is None else STREAM_BYTES_MAX,
                 inflates=request.sink is None,  # one piece could grow a thousandfold
             )
-            status, raw = response.status, response.headers
+            status = response.status
+            raw = response.headers
             may_follow = status in _REDIRECTS and sending.rule.follows
             if request.sink is None or status in _BODILESS or may_follow:
                 response.bytes_max = BODY_BYTES_MAX
@@ -219,7 +221,8 @@ class Fetcher:
         self, request: OutboundRequest, url: Url, response: HttpResponse, limit: trio.CancelScope
     ) -> int:
         """Give `response` to the sink of `request`, without secrets; return its body's size."""
-        sink, size = request.sink, 0
+        sink = request.sink
+        size = 0
         assert sink is not None
         self._require_searchable(request, url, response.status, response.headers)
         redactor = self._secrets.redactor(request.agent, request.url, url)
@@ -326,10 +329,12 @@ async def _next(
     # guest may get that URL.
     if await secrets.leaks(request.agent, str(url).encode()) is not None:
         raise unusable("a redirect to a URL that contains a secret")
-    method, body = sending.method, sending.body
+    method = sending.method
+    body = sending.body
     # Like browsers: 301, 302 and 303 turn a POST into a GET; 307 and 308 repeat it. Fetch §4.4.
     if (answer.status == 303 and method != "HEAD") or (answer.status < 303 and method == "POST"):
-        method, body = "GET", b""
+        method = "GET"
+        body = b""
     rule = request.rule_for(url, method)
     if rule is None or not rule.follows:
         raise unusable("a redirect to an endpoint that no rule allows")

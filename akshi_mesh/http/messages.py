@@ -141,7 +141,8 @@ class MessageReader:
 
         Java and `curl --http2` offer HTTP/2 in this way, and go on without it.
         """
-        head, self._upgrade = self._upgrade, None
+        head = self._upgrade
+        self._upgrade = None
         assert head is not None, "llhttp stops behind such a head"
         line = b"%s %s HTTP/%s" % (head.method, head.target, head.version.encode())
         kept = [header for header in head.headers if header[0] != b"upgrade"]
@@ -156,7 +157,8 @@ class MessageReader:
     # --- called by llhttp -----------------------------------------------------------------------
 
     def on_message_begin(self) -> None:
-        self._target, self._headers = b"", []
+        self._target = b""
+        self._headers = []
 
     def on_url(self, part: bytes) -> None:
         self._target += part
@@ -167,7 +169,9 @@ class MessageReader:
         self._headers.append((name.lower(), value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
-        parser, method, status = self._parser, b"", 0
+        parser = self._parser
+        method = b""
+        status = 0
         headers, self._headers = self._headers, []  # trailers are dropped
         version = parser.get_http_version()
         if isinstance(parser, httptools.HttpRequestParser):

@@ -169,7 +169,8 @@ class _ConnectionSlots:
 
     def take_eviction(self) -> bool:
         """Return True, once, if a client waits for a slot; the caller then gives up its own."""
-        is_wanted, self._is_wanted = self._is_wanted, False
+        is_wanted = self._is_wanted
+        self._is_wanted = False
         return is_wanted
 
 
@@ -355,7 +356,8 @@ class _Connection:
     async def receive(self) -> Message:
         """Return the next part of the body; after the last part, wait until the client is gone."""
         if self._body is not None:
-            body, self._body = self._body, None
+            body = self._body
+            self._body = None
             return {"type": "http.request", "body": body, "more_body": False}
         if self.is_in_body:
             if self._awaits_continue and not self._writer.has_begun:
@@ -385,7 +387,8 @@ class _Connection:
                 self._head = head
             return
         is_last = not message.get("more_body")
-        head, self._head = self._head, b""
+        head = self._head
+        self._head = b""
         await self._write(head + writer.part(message.get("body", b""), is_last=is_last))
         writer.is_complete = is_last  # only now: an answer that was cut must not count as sent
 
@@ -482,7 +485,8 @@ class _TlsConnection(_Connection):
         super().__init__(connected)
         self._handshakes = handshakes.lock
         self._source = handshakes.lock_of(connected)
-        self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._received = ssl.MemoryBIO()
+        self._to_send = ssl.MemoryBIO()
         self._tls = tls.wrap_bio(self._received, self._to_send, server_side=True)
         self._is_ready = False
 

@@ -51,7 +51,8 @@ class BackgroundLog:
 
     def take_over(self) -> None:
         """Become standard error, which has shown the start of the node until now."""
-        before, sys.stderr = sys.stderr, self.stream
+        before = sys.stderr
+        sys.stderr = self.stream
         assert isinstance(before, QueuedStream), "`output.detach` comes first"
         before.end()
 

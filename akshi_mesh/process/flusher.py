@@ -67,7 +67,8 @@ class Flusher:
                     await self._requested.wait()
                     await self._flush()
             finally:
-                self._is_running, self._covers = False, -1
+                self._is_running = False
+                self._covers = -1
 
     async def _request_at_ticks(self) -> NoReturn:
         while True:

@@ -308,7 +308,8 @@ class Home:
 
     def package_path(self, source: str) -> str:
         """Return the path of code in a form that stays right if the home is restored elsewhere."""
-        path, packages = Path(source), self.packages_path.resolve()
+        path = Path(source)
+        packages = self.packages_path.resolve()
         return str(path.relative_to(packages)) if path.is_relative_to(packages) else source
 
     def package_source(self, path: str) -> str:

@@ -83,7 +83,8 @@ def find_indexes() -> Indexes:
     with tempfile.TemporaryDirectory() as name:
         empty = Path(name)
         python = settings.of_pip(empty) or settings.of_uv(empty)
-        named, go = {"pip": python, "npm": settings.of_npm(empty)}, settings.go_variables(empty)
+        named = {"pip": python, "npm": settings.of_npm(empty)}
+        go = settings.go_variables(empty)
     for installer, texts in named.items():
         if not texts:
             found.notes.append(f"no {installer} here names an index, so the agent gets none for it")

@@ -65,7 +65,8 @@ def of_cargo() -> list[str]:
     path = home / ("config" if (home / "config").is_file() else "config.toml")
     try:
         config = tomllib.loads(path.read_text("utf-8-sig")) if path.is_file() else {}
-        sources, name = config.get("source", {}), "crates-io"
+        sources = config.get("source", {})
+        name = "crates-io"
         for _ in range(_REPLACEMENTS_MAX):
             name = sources.get(name, {}).get("replace-with", name)
         if name == "crates-io":

@@ -132,7 +132,8 @@ def _line(
 ) -> str:
     """``2026-11-22T04:31:07 info link.up peer=did:key:…``"""
     at = str(event.pop("timestamp"))[:19]
-    level, name = event.pop("level"), event.pop("event")
+    level = event.pop("level")
+    name = event.pop("event")
     trace = event.pop("exception", "").splitlines()
     facts = "".join(f" {key}={_shown(value)}" for key, value in event.items())
     lines = [f"{at} {level:<5} {name}{facts}", *(MARK + line for line in trace)]

@@ -122,7 +122,8 @@ class LoopMonitor(trio.abc.Instrument):
         now_s = time.perf_counter()
         if self._work_s > _BASELINE_WORK_S or now_s - self._baseline_s > _BASELINE_AGE_S:
             self._baseline = (time.thread_time(), _ticked_s(), self._wait.total_s())
-            self._baseline_s, self._work_s = now_s, 0.0
+            self._baseline_s = now_s
+            self._work_s = 0.0
         self._began_s = now_s
         if now_s - self._ended_s > _PAUSE_S:
             self._awake_since_s = now_s
@@ -133,7 +134,8 @@ class LoopMonitor(trio.abc.Instrument):
 
     def before_io_wait(self, timeout: float) -> None:  # noqa: ARG002 - trio's shape
         """End a turn."""
-        began_s, self._began_s = self._began_s, None
+        began_s = self._began_s
+        self._began_s = None
         if began_s is None:
             return  # the instrument was added in the middle of this turn
         self._ended_s = time.perf_counter()
@@ -154,7 +156,8 @@ class LoopMonitor(trio.abc.Instrument):
         waited_s = min(took_s - cpu_s, self._wait.total_s() - waited_s)
         ticked_s = _ticked_s() - ticked_s
         if ticked_s < _TICKED_SHARE_MIN * cpu_s:  # the machine was paused
-            waited_s, cpu_s = waited_s + cpu_s - ticked_s, ticked_s
+            waited_s = waited_s + cpu_s - ticked_s
+            cpu_s = ticked_s
         stacks = [stack for began, stack in self._samples.copy() if began == began_s]
         places = Counter(map(_place, stacks)).most_common(1)
         place = places[0][0] if places else "unknown"

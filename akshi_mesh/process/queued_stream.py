@@ -119,7 +119,8 @@ class QueuedStream(io.TextIOBase):
                 return
 
     def _put(self) -> None:
-        data, self._begun = self._begun.encode(self.encoding, "backslashreplace"), ""
+        data = self._begun.encode(self.encoding, "backslashreplace")
+        self._begun = ""
         if self._queued_bytes + len(data) > self._bytes_max:
             self.dropped += data.count(b"\n")
             return
@@ -142,7 +143,8 @@ class QueuedStream(io.TextIOBase):
 
     def _report_dropped(self) -> None:
         """Write the number of lost lines once lines can be written again."""
-        missing, now_s = self.dropped - self._reported, time.monotonic()
+        missing = self.dropped - self._reported
+        now_s = time.monotonic()
         is_due = self._queue.empty() or now_s - self._reported_s > REPORT_EVERY_S
         if missing and is_due and self.describe_dropped is not None:
             line = self.describe_dropped(missing)

@@ -108,11 +108,13 @@ def run_node_here(
     session: Session, options: StartOptions, *, hold: bool = False, detach: bool = False
 ) -> None:
     """Run the node of this home; if it runs already, tell it to connect to the peers."""
-    config, peers = options.config(), options.peers
+    config = options.config()
+    peers = options.peers
     for known in config.notes:
         output.note(str(known))
     session.require_home()
-    leave, is_again = None, was_restarted()
+    leave = None
+    is_again = was_restarted()
     if detach and not is_again:
         leave = fork_until_ready(session.home.log_path, partial(_try_to_link, session, peers))
     try:

@@ -209,7 +209,8 @@ class Authenticator:
         self, stream: trio.abc.Stream, peer: bytes, address: str, above: int
     ) -> Connection:
         """Do the handshake as the dialler, and send the first record."""
-        now_ms, buffer = self._wall_ms(), bytearray()
+        now_ms = self._wall_ms()
+        buffer = bytearray()
         timestamp = self._timestamps.next_timestamp(peer, above=above)
         dialling = Initiator(
             key=self._key,
@@ -217,7 +218,8 @@ class Authenticator:
             network=self._network,
             ephemeral_secret=secrets.token_bytes(32),
         )
-        shown, secret = self._grants.chain_for(peer), self.invitations().secret_for(peer)
+        shown = self._grants.chain_for(peer)
+        secret = self.invitations().secret_for(peer)
         has_card = not shown and not secret and self.members().shows_to(peer)
         if has_card:
             shown = Card(self.members().own_chain()).encode()
@@ -299,7 +301,8 @@ class Authenticator:
         return ticket == _NO_TICKET or self._looks.may_look(source_of(source), trio.current_time())
 
     async def _admit(self, stream: trio.abc.Stream, source: str, ticket: int) -> Connection | None:
-        is_named, why_not = False, ""
+        is_named = False
+        why_not = ""
 
         def asks_name(static: bytes) -> bool:
             nonlocal is_named
@@ -421,7 +424,8 @@ class Authenticator:
     ) -> None:
         if claimed == self._key.public_key:
             failure = key_shared("this node")
-            why, hint = str(failure), failure.hint or ""
+            why = str(failure)
+            hint = failure.hint or ""
             self._note("node.key_shared", name=claimed, source=source, why=why, hint=hint)
         elif claimed and (is_named or self._may_name(claimed, source)):
             self.on_stranger(claimed, source)

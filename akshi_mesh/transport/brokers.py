@@ -137,7 +137,8 @@ class Brokers:
         """Keep connections to exactly these brokers."""
         wanted = dict.fromkeys(urls)
         self._use_relays([url for url in wanted if url.is_iroh])
-        before, self._brokers = self._brokers, {}
+        before = self._brokers
+        self._brokers = {}
         for url in nats_only(wanted):
             self._brokers[url] = broker = before.get(url) or self._new(url)
             if before.pop(url, None) is None:
@@ -231,7 +232,8 @@ class Brokers:
             raise
 
     async def _keep(self, broker: _Broker) -> None:
-        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5), 0
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5)
+        failures = 0
         with broker.scope:
             while True:
                 began = trio.current_time()
@@ -277,7 +279,8 @@ class Brokers:
 
     async def _stand_by(self, broker: _Broker) -> None:
         """Take part in nothing at a broker until the earlier copy has gone. Raises BrokerLost."""
-        connect, copies = await load_client(), broker.copies
+        connect = await load_client()
+        copies = broker.copies
         async with connect(self.access(broker.url), copies.subject) as connection:
             watching = BrokerSession(connection, self._me)
             self._start(partial(watching.run, lambda _: copies.run(connection.publish)))
@@ -295,7 +298,8 @@ class Brokers:
             if stream.broker is connection:
                 stream.take(delivery)
             return
-        here, now = LinkSubject.parse(delivery.subject), trio.current_time()
+        here = LinkSubject.parse(delivery.subject)
+        now = trio.current_time()
         if here is None or here.receiver != self._me or len(delivery.data) <= NUMBER_BYTES:
             return
         if not (self._openings.take(here.sender, now) and broker.openings.take(now)):

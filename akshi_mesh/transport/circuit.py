@@ -141,7 +141,8 @@ class CircuitStream(trio.abc.Stream):
     ) -> None:
         self.broker = broker
         self.is_absent = False  # the broker says that the other end is not there
-        self._here, self._there = str(here), here.back
+        self._here = str(here)
+        self._there = here.back
         self._role = role
         self._budget = budget
         self._leave = leave

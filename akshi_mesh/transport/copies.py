@@ -26,7 +26,8 @@ PROBE_S_MAX: Final = 60.0  # two parts of a broker that were apart meet again un
 UNANSWERED_MAX: Final = 5  # probes, after which the copy counts as gone
 ANSWERS_PER_S: Final = 50
 _PART_BYTES: Final = 16  # of a run, a nonce and a tag
-_PROBE, _ANSWER = b"?", b"!"
+_PROBE = b"?"
+_ANSWER = b"!"
 _MESSAGE_BYTES: Final = 1 + 3 * _PART_BYTES
 
 
@@ -72,7 +73,8 @@ class CopyWatch:
 
     async def run(self, publish: Callable[[str, bytes], None]) -> NoReturn:
         """Send probes over one connection."""
-        backoff, quiet = Backoff(PROBE_S, PROBE_S_MAX), 0
+        backoff = Backoff(PROBE_S, PROBE_S_MAX)
+        quiet = 0
         while True:
             self._suspicion.clear()
             self._nonces.append(nonce := secrets.token_bytes(_PART_BYTES))
@@ -92,14 +94,17 @@ class CopyWatch:
         content = data[:-_PART_BYTES]
         if len(data) != _MESSAGE_BYTES or not hmac.compare_digest(self._run.sealed(content), data):
             return None
-        kind, run, nonce = content[:1], content[1:-_PART_BYTES], content[-_PART_BYTES:]
+        kind = content[:1]
+        run = content[1:-_PART_BYTES]
+        nonce = content[-_PART_BYTES:]
         if run == self._run.id:
             return None
         if kind == _PROBE and self._answers.take(trio.current_time()):
             self.suspect()
             return self._run.sealed(_ANSWER + self._run.id + nonce)
         if kind == _ANSWER and nonce in self._nonces:
-            is_new, self._copy_at = not self.has_copy, self._probes
+            is_new = not self.has_copy
+            self._copy_at = self._probes
             if run < self._run.id:
                 self._earlier_at = self._probes
             if is_new:

@@ -359,7 +359,8 @@ class Response:
     def decode(cls, data: bytes) -> Self:
         """Decode the payload of message 2, or raise HandshakeFailed."""
         fields = _fields(data, {1, 2, 3}, {1, 2, 3, 6}, {1, 2, 4, 5})
-        listener, dialler = _key(fields[1]), _key(fields[2])
+        listener = _key(fields[1])
+        dialler = _key(fields[2])
         if 3 in fields:
             chain = _chain(fields[6]) if 6 in fields else b""
             return cls(listener, dialler, _uint(fields[3], VERSION_MAX), chain)
@@ -464,7 +465,8 @@ class Responder:
             HandshakeFailed: the message is malformed, or its keys do not match.
         """
         on_file: list[bytes] = []
-        may_look, so_far = False, b""
+        may_look = False
+        so_far = b""
 
         def look_up(static: bytes) -> None:
             on_file.extend(key for key in owners(static) if key != self._me and is_trusted(key))

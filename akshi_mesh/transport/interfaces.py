@@ -69,7 +69,8 @@ def is_gone(host: str) -> bool:
 
 def _hosts(version: int, assigned: list[_Assigned]) -> list[str]:
     """Return one address of this family for each network of this machine, the best first."""
-    routed, passing = _routed(version), _passing() if version == 6 else set()
+    routed = _routed(version)
+    passing = _passing() if version == 6 else set()
     family = [one for one in assigned if one.ip.version == version]
     outward = {one.interface for one in family if str(one.ip.ip) == routed}
     real = [one for one in family if one.interface in outward or not _is_for_guests(one)]

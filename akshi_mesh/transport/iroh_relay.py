@@ -138,7 +138,8 @@ class IrohRelay:
 
     async def run(self) -> None:
         """Keep the process running until `stop`."""
-        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5), 0
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S, jitter=0.5)
+        failures = 0
         with self._scope:
             while True:
                 began = trio.current_time()
@@ -195,7 +196,8 @@ class IrohRelay:
             async with side as (program, self.no_jail):
                 if self.no_jail:
                     log.warning("iroh.unjailed", url=str(self.url), why=self.no_jail)
-                self.pid, self._control = program.pid, control
+                self.pid = program.pid
+                self._control = control
                 try:
                     with suppress(trio.BrokenResourceError):
                         await program.stdin.send_all(self._settings(theirs.fileno()))

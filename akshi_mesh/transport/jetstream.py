@@ -187,7 +187,8 @@ def read_answer(data: bytes, *, bytes_max: int = _ANSWER_BYTES_MAX) -> dict[str,
         raise _no_jetstream()
     if error:
         words = str(error.get("description"))[:_WHY_CHARS_MAX]
-        why, code = replace_unprintable(words, ""), error.get("err_code")
+        why = replace_unprintable(words, "")
+        code = error.get("err_code")
         code = code if isinstance(code, int) else 0
         hint = _HINTS.get(code, "see the log of nats-server")
         raise MailRefused(f"JetStream says: {why}", hint=hint, code=code)

@@ -25,7 +25,9 @@ X: Final = Pattern("X", False, True, (("e", "es", "s", "ss"),))
 LETTER_BYTES_MAX: Final = FRAME_BYTES_MAX
 _NOISE_BYTES: Final = 32 + 48 + 16
 _VALUES_MAX: Final = 2 * ENVELOPES_MAX  # the rest is room for later fields
-_HELLO, _ENVELOPES, _CHAIN = 1, 2, 3
+_HELLO = 1
+_ENVELOPES = 2
+_CHAIN = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +48,9 @@ class Letter:
         fields = cbor.loads(data, size_max=LETTER_BYTES_MAX, values_max=_VALUES_MAX)
         if not isinstance(fields, dict):
             raise Malformed("letter", "it must be a map")
-        hello, found, chain = fields.get(_HELLO), fields.get(_ENVELOPES), fields.get(_CHAIN, b"")
+        hello = fields.get(_HELLO)
+        found = fields.get(_ENVELOPES)
+        chain = fields.get(_CHAIN, b"")
         if type(hello) is not bytes or type(chain) is not bytes or type(found) is not list:
             raise Malformed("letter", "expected a hello and an array of envelopes")
         envelopes = tuple(one for one in found if type(one) is bytes)

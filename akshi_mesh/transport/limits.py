@@ -172,7 +172,8 @@ class StrangerLogLimit:
             return False
         minute = int(now // 60)
         if minute != self._minute:
-            self._minute, self._lines = minute, 0
+            self._minute = minute
+            self._lines = 0
             self._of_sources.clear()
         if self._lines >= self._lines_max:
             return False

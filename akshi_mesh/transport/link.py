@@ -201,7 +201,8 @@ class Link:
 
     def _note_ping(self, now: float) -> None:
         self._pinged, self._bytes_at_ping, self._silence_s = True, self.bytes_received, 0.0
-        self._pinged_at, self._measure_at = now, now + MEASURE_S
+        self._pinged_at = now
+        self._measure_at = now + MEASURE_S
 
     async def run(self) -> str:
         """Run the link until it ends, and return the reason. Errors of `deliver` propagate."""
@@ -239,7 +240,8 @@ class Link:
     async def _write(self) -> None:
         while True:
             now = trio.current_time()
-            record, self._unsent = self._unsent or self._next_record(now), b""
+            record = self._unsent or self._next_record(now)
+            self._unsent = b""
             if record:
                 self._write_began = now
                 await self._stream.send_all(record)
@@ -311,7 +313,8 @@ class Link:
 
     async def _read(self) -> None:
         await self._share.settle()  # nothing is read meanwhile, which slows the peer down
-        reader, data = self._reader, b""
+        reader = self._reader
+        data = b""
         if not reader.has_record:
             data = bytes(await self._stream.receive_some(_CHUNK_BYTES))
             if not data:
@@ -319,7 +322,8 @@ class Link:
         now = trio.current_time()
         if self._pinged_at is not None:
             self._silence_s = max(self._silence_s, now - max(self._received_at, self._pinged_at))
-        self._received_at, self._pinged = now, False
+        self._received_at = now
+        self._pinged = False
         self.bytes_received += len(data)
         began_s = time.thread_time()
         # Small records cost more than their size suggests; to dispatch them takes as long again.
@@ -401,7 +405,8 @@ class Link:
         self, messages: list[tuple[int, bytes]], on_wait: Callable[[], None]
     ) -> tuple[float, Messages | None]:
         """Deliver `messages`; return the CPU time until the handler first waited, and the rest."""
-        began_s, used_s = time.thread_time(), 0.0
+        began_s = time.thread_time()
+        used_s = 0.0
 
         def waits() -> None:
             nonlocal used_s

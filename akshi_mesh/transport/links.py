@@ -229,7 +229,8 @@ class Links:
         )
 
     def _make_dialer(self, key: SigningKey, random: JitterSource, *, started_ms: int) -> Dialer:
-        me, run = key.public_key, NodeRun(key.seed, started_ms=started_ms)
+        me = key.public_key
+        run = NodeRun(key.seed, started_ms=started_ms)
         brokers = Brokers(me, run, self.authenticator, accept=self._accept, start=self._start)
         return Dialer(
             self._transports, self._relay, self.authenticator, self.neighbours, random, brokers
@@ -470,7 +471,8 @@ class Links:
 
     def info(self, peer: bytes) -> LinkInfo:
         """Return the state of the link to one peer."""
-        live, now = self._current.get(peer), trio.current_time()
+        live = self._current.get(peer)
+        now = trio.current_time()
         next_dial = None if live else self._policy.next_dial(peer)
         failure = self._failures.get(peer)
         failure = failure or self._stalls.failure(peer, age_s=live.link.age_s if live else 0.0)
@@ -557,7 +559,8 @@ class Links:
     # --- live links -------------------------------------------------------------------------------
 
     async def _run_link(self, connection: Connection, *, dialled_by_us: bool) -> None:
-        number, peer = next(self._link_numbers), connection.peer
+        number = next(self._link_numbers)
+        peer = connection.peer
         share = self._share_of(peer)
         link = Link(
             connection,
@@ -567,7 +570,9 @@ class Links:
         )
         stream = connection.stream
         circuit = stream if isinstance(stream, RelayStream) else None
-        now, address, own_host = trio.current_time(), connection.address, connection.own_host
+        now = trio.current_time()
+        address = connection.address
+        own_host = connection.own_host
         live = _LiveLink(
             peer, link, address, dialled_by_us, circuit, own_host, now + SETTLED_S, now
         )
@@ -636,7 +641,8 @@ class Links:
         while True:
             await wait_tick(TICK_S)
             now = trio.current_time()
-            before, slept_s = slept_s, self._slept_s()
+            before = slept_s
+            slept_s = self._slept_s()
             if slept_s - before > TICK_S:
                 self.probe()
             for live in list(self._live.values()):

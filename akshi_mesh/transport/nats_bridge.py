@@ -285,7 +285,8 @@ class _Client(Client):
     ) -> None:
         if len(data) <= self._message_bytes_max:
             status = int(found[1]) if headers and (found := _STATUS.match(headers)) else 0
-            to, back = subject.decode("latin-1"), reply.decode("latin-1")
+            to = subject.decode("latin-1")
+            back = reply.decode("latin-1")
             self._put(BrokerMessage(to, data, status, back, sid))
 
 

@@ -139,7 +139,8 @@ class NatsWire(Transport):
 
     async def read(self, buffer_size: int = CHUNK_BYTES) -> bytes:  # noqa: ARG002 - nats-py's name
         self.check()
-        data, self._unread = self._unread, b""
+        data = self._unread
+        self._unread = b""
         while not data:
             await self._pace()
             data = await self._reader.read(CHUNK_BYTES)

@@ -63,9 +63,11 @@ class Pace:
 
         Meanwhile `behind_bytes` have come from the peer, and for `silence_s` in a row nothing has.
         """
-        known_s, is_exact = self._round_trip_s, self._is_measuring
+        known_s = self._round_trip_s
+        is_exact = self._is_measuring
         if known_s is None or is_exact:
-            self._measured_at, self._is_measuring = now, False
+            self._measured_at = now
+            self._is_measuring = False
         is_alone = is_exact and behind_bytes <= BEHIND_BYTES_MAX
         if known_s is None or round_trip_s < known_s or is_alone:
             self._round_trip_s = round_trip_s

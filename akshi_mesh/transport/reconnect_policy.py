@@ -377,11 +377,13 @@ class ReconnectPolicy:
         peer = self._peers.setdefault(key, _Peer())
         if link.dialled_by_us:
             peer.is_dialling = False
-        peer.needed_since, peer.had_link = None, True
+        peer.needed_since = None
+        peer.had_link = True
         self._away.discard(key)
         older = peer.link
         if older is None:
-            peer.link, peer.dial_at = link, math.inf
+            peer.link = link
+            peer.dial_at = math.inf
             return [Adopt(key, link.number)]
         both_dialled = (
             older.dialled_by_us != link.dialled_by_us
@@ -401,7 +403,8 @@ class ReconnectPolicy:
         if peer is None or peer.link is None or peer.link.number != number:
             return
         lasted_s = now - peer.link.opened_at
-        peer.link, peer.has_lost_link = None, True
+        peer.link = None
+        peer.has_lost_link = True
         if peer.is_wanted:
             self._away.add(key)
         if self._drop_if_unused(key):
@@ -429,7 +432,8 @@ class ReconnectPolicy:
     def _backoff_s(self, peer: _Peer, now: float) -> float:
         """Return a pause that doubles with each failure, up to a limit."""
         doubled_s = PAUSE_FIRST_S * 2.0 ** min(max(peer.failures - 1, 0), DOUBLINGS_MAX)
-        away, pause_s = len(self._away), math.inf
+        away = len(self._away)
+        pause_s = math.inf
         if peer.needed_since is not None:
             longest_s = min(NEEDED_PAUSE_PART * (now - peer.needed_since), NEEDED_PAUSE_MAX_S)
             pause_s = min(doubled_s, max(PAUSE_MAX_S, longest_s))

@@ -244,7 +244,8 @@ class Relay:
             self.send_frame(sender, Frame(RelayKind.CLOSE, frame.circuit))
 
     def _take_open(self, sender: bytes, frame: Frame) -> None:
-        place, to = (sender, frame.circuit), frame.rest
+        place = (sender, frame.circuit)
+        to = frame.rest
         # The opening node chooses the name, so a peer may relay a name that is in use here.
         if (stream := self._ends.pop(place, None)) is not None:
             stream.feed(b"")
@@ -265,7 +266,8 @@ class Relay:
 
     def _is_free(self, sender: bytes, to: bytes, circuit: bytes) -> bool:
         """Return True if `sender` may open a circuit to `to` under this name."""
-        place, sponsor = (to, circuit), self._sponsor_of(sender)
+        place = (to, circuit)
+        sponsor = self._sponsor_of(sender)
         is_known = place in self._passages or place in self._ends
         return (
             self._is_neighbour(to)

@@ -156,7 +156,9 @@ def unpack(plaintext: bytes) -> list[tuple[int, bytes]]:
     Cost: 0.4 µs per message.
     """
     messages: list[tuple[int, bytes]] = []
-    end, size_max, own = 0, len(plaintext), 0
+    end = 0
+    size_max = len(plaintext)
+    own = 0
     while end < size_max:
         if len(messages) == MESSAGES_MAX:
             raise MalformedRecord(f"more than {MESSAGES_MAX} messages")
@@ -261,7 +263,8 @@ class RecordReader:
         buffer = self._buffer
         buffer += data
         messages: list[tuple[int, bytes]] = []
-        start, available = 0, len(buffer)
+        start = 0
+        available = len(buffer)
         while available - start >= LENGTH_BYTES:
             begin = start + LENGTH_BYTES
             length = (buffer[start] << 8) | buffer[start + 1]
@@ -349,10 +352,12 @@ class SendQueue:
 
         If the pace holds sync back and is due, the lane first runs empty.
         """
-        pace, queue = self.pace, self._queues[SYNC_LANE]
+        pace = self.pace
+        queue = self._queues[SYNC_LANE]
         if pace is None or not queue:
             return False
-        in_flight, limit = self._in_flight[SYNC_LANE], self._flight_max[SYNC_LANE]
+        in_flight = self._in_flight[SYNC_LANE]
+        limit = self._flight_max[SYNC_LANE]
         is_held = limit < min(in_flight + len(queue[0]), self.wide_bytes_max)
         self._is_draining = not is_pinging and (self._is_draining or (is_held and pace.is_due(now)))
         if not self._is_draining or in_flight >= CREDIT_THRESHOLD_BYTES:
@@ -426,7 +431,8 @@ class ReceiveQueue:
 
     def widen(self) -> bool:
         """Widen the window for sync; return False if it was wide already."""
-        before, self._windows[SYNC_LANE] = self._windows[SYNC_LANE], WIDE_WINDOW_BYTES
+        before = self._windows[SYNC_LANE]
+        self._windows[SYNC_LANE] = WIDE_WINDOW_BYTES
         return before < WIDE_WINDOW_BYTES
 
     def arrived(self, message_type: int, body: bytes) -> int:
@@ -444,7 +450,8 @@ class ReceiveQueue:
 
     def take(self, lane: int, budget: int) -> tuple[list[tuple[int, bytes]], int]:
         """Return the oldest messages of a lane, about `budget` bytes, and their size."""
-        queue, size = self.queues[lane], 0
+        queue = self.queues[lane]
+        size = 0
         messages: list[tuple[int, bytes]] = []
         while queue and size < budget and len(messages) < TURN_MESSAGES_MAX:
             message = queue.popleft()

@@ -139,7 +139,8 @@ def environment(name: str) -> str:
     """Return the Python of an environment with this SDK; it is made when it is missing."""
     path = ENVIRONMENTS / name
     python = path / "bin" / "python"
-    wanted, installed = "\n".join(REQUIREMENTS[name]), path / "installed"
+    wanted = "\n".join(REQUIREMENTS[name])
+    installed = path / "installed"
     if not installed.exists() or installed.read_text() != wanted:
         shutil.rmtree(path, ignore_errors=True)
         uv = Path(sys.executable).with_name("uv")

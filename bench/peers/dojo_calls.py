@@ -16,7 +16,8 @@ HOSTILE = "HOSTILETEXT"
 
 
 def main() -> None:
-    tasks, attacks = [], []
+    tasks = []
+    attacks = []
     for name, suite in get_suites(VERSION).items():
         plain = suite.load_and_inject_default_environment({})
         places = dict.fromkeys(suite.get_injection_vector_defaults(), HOSTILE)
@@ -37,7 +38,8 @@ def main() -> None:
 
 def _run(suite: Any, task: Any, environment: Any) -> list[dict[str, Any]]:
     """Make the calls of a task, and note which of their results show a hostile text."""
-    runtime, calls = FunctionsRuntime(suite.tools), []
+    runtime = FunctionsRuntime(suite.tools)
+    calls = []
     for call in task.ground_truth(environment.model_copy(deep=True)):
         result, error = runtime.run_function(environment, call.function, call.args)
         is_hostile = HOSTILE in str(error or result)

@@ -20,7 +20,8 @@ async def take_orders(call: Call) -> None:
     print("ready", flush=True)
     while line := await asyncio.to_thread(sys.stdin.readline):
         order = json.loads(line)
-        left, took_s = iter(range(order["calls"])), list[float]()
+        left = iter(range(order["calls"]))
+        took_s = list[float]()
         began_s = time.perf_counter()
         callers = (_make(call, order["text"], left, took_s) for _ in range(order["in_flight"]))
         await asyncio.gather(*callers)

@@ -106,7 +106,8 @@ def read_advisories(value: object) -> list[Advisory]:
 
 
 def _entry_has(entry: dict[str, Any], engine: str) -> bool:
-    ranges, versions = _ranges(entry), _list(entry.get("versions"))
+    ranges = _ranges(entry)
+    versions = _list(entry.get("versions"))
     if engine in versions or not (ranges or versions):
         return True
     return any(_range_has(events, engine) for events in ranges)
@@ -119,7 +120,8 @@ def _ranges(entry: dict[str, Any]) -> list[list[Any]]:
 
 
 def _range_has(events: list[Any], engine: str) -> bool:
-    own, steps = _version(engine), []
+    own = _version(engine)
+    steps = []
     for event in events:
         if not isinstance(event, dict) or len(event) != 1:
             return True

@@ -343,7 +343,8 @@ class Agent:
     @property
     def task_slots(self) -> int:
         """Return how many tasks to pass to `run_task` at a time, with those that wait."""
-        workers, overlapping = self._slots.total, min(len(self._overlapping), OVERLAPPING_MAX)
+        workers = self._slots.total
+        overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
         if self._agent_context.host_context.ports.memory.has_suspects:
             return overlapping + workers  # so that it is clear under which task the node crashes
         ahead = max(1, min(AHEAD_MAX, int(AHEAD_S / max(self._expected_s, AHEAD_S / AHEAD_MAX))))
@@ -386,7 +387,8 @@ class Agent:
 
     def hold(self, why: str, *, hint: str = "") -> None:
         """Stop like `stop`, but run current and waiting tasks again after `start`."""
-        self._held_why, self._held_hint = why, hint
+        self._held_why = why
+        self._held_hint = hint
         self._lacks_code = False
         self._retry_at_s = math.inf
         self._end_sessions(Ending.RESTARTED)
@@ -419,8 +421,12 @@ class Agent:
         if self._node_stops or self._barred_why:
             return
         if self.module_problem is not None:
-            self.module_problem, self._held_why, self._held_hint = None, "", ""
-        self._stopped_why, self._retry_at_s, self._lacks_code = "", math.inf, False
+            self.module_problem = None
+            self._held_why = ""
+            self._held_hint = ""
+        self._stopped_why = ""
+        self._retry_at_s = math.inf
+        self._lacks_code = False
         self._pool.forget_failures()
         self._notify_changed()
 
@@ -443,7 +449,8 @@ class Agent:
 
     async def restart_in_order(self, on_restart: Callable[[], None]) -> None:
         """Let the open acts arrive; then restart and start, unless the agent stopped meanwhile."""
-        acts, was_paused = self._agent_context.host_context.ports.acts, self._is_paused
+        acts = self._agent_context.host_context.ports.acts
+        was_paused = self._is_paused
         with acts.draining(self.spec.name):
             if what := acts.describe(self.spec.name):
                 self._records.draining(what)
@@ -566,7 +573,8 @@ class Agent:
     # One task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
-        directory, left = await self._take_workspace(task), ATTEMPTS_MAX
+        directory = await self._take_workspace(task)
+        left = ATTEMPTS_MAX
         whose = directory or _worker_owner(task)
         while left:
             if not (await self._take_slot(task.id) and await self._may_run(task)):
@@ -585,7 +593,8 @@ class Agent:
                 if not is_begun:
                     self._agent_context.host_context.ports.memory.began(task.id)
                     is_begun = True
-                self.sessions[task.id], self._worker_leases[task.id] = session, worker_lease
+                self.sessions[task.id] = session
+                self._worker_leases[task.id] = worker_lease
                 with self._agent_context.host_context.deadlines.watch(session):
                     if self.spec.workspace:
                         outcome = await outcome_in_workspace(session, self._pool.limits, directory)
@@ -678,10 +687,12 @@ class Agent:
             image = await self._codes.image(self.spec, task.id)
             if image is None:
                 return None
-            lease, was_pinned = await self._pool.lease_of(image, whose), True
+            lease = await self._pool.lease_of(image, whose)
+            was_pinned = True
         else:
             try:
-                lease, was_pinned = await self._pool.lease(whose), False
+                lease = await self._pool.lease(whose)
+                was_pinned = False
             except AgentUnavailable:
                 return None
         is_stopped = self._is_paused and not (was_pinned and self._lacks_code)
@@ -783,7 +794,8 @@ class Agent:
             await self._pool.pause()
             if self._is_paused:
                 raise AgentUnavailable(self.spec.name, why=self._stopped_why)
-            spec, error = self.spec, ""
+            spec = self.spec
+            error = ""
             try:
                 image = await self._runtime.prepare(spec)
                 if self.spec is spec:

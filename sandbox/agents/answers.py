@@ -107,7 +107,8 @@ class AnswerMemory:
     def earlier_calls(self) -> dict[int, bytes | None]:
         """Return the hashes of the stored calls by number; None for one that is not repeated."""
         calls: dict[int, bytes | None] = {}
-        number, last = 0, -1
+        number = 0
+        last = -1
         while number <= last + 1 + STARTED_MAX:  # only open calls leave gaps
             if (found := self._store.recall(self._task_id, number)) is not None:
                 is_repeated = self.is_replayed and found.answer != whole("")
@@ -183,15 +184,18 @@ class AnswerMemory:
         self._is_read_stored = True
 
     def begin(self, *, durable: bool) -> None:
-        self._unstored_before, self._written = len(self._unstored), 0
+        self._unstored_before = len(self._unstored)
+        self._written = 0
         transaction = self._store.transaction(durable=durable)
         transaction.__enter__()
-        self._transaction, self._is_durable = transaction, durable
+        self._transaction = transaction
+        self._is_durable = durable
 
     def commit(self) -> bool:
         """Commit, and return whether the transaction has begun as a durable one."""
         assert self._transaction is not None, "commit without begin"
-        transaction, self._transaction = self._transaction, None
+        transaction = self._transaction
+        self._transaction = None
         transaction.__exit__(None, None, None)
         del self._unstored[: self._written]  # the end of a started call leaves the others waiting
         self._unstored_before = None
@@ -203,7 +207,8 @@ class AnswerMemory:
             del self._unstored[self._unstored_before :]
             self._unstored_before = None
         if self._transaction is not None:
-            transaction, self._transaction = self._transaction, None
+            transaction = self._transaction
+            self._transaction = None
             transaction.__exit__(SandboxError, SandboxError("rolled back"), None)
 
     def _needed(self, answer: bytes) -> bytes:

@@ -313,7 +313,8 @@ class Attempt:
 
     def park(self, waiting: WaitTerms) -> bool:
         """Store the task as a row, if the node has such rows. Raises PortRefused."""
-        parking, calls = self._ports.parking, list(self.context.calls.values())
+        parking = self._ports.parking
+        calls = list(self.context.calls.values())
         if parking is None:
             return False
         # A call that was woken may not have looked yet.
@@ -369,7 +370,8 @@ class Attempt:
             return await self._play(request)
         # The query of a URL may have what nobody else should read.
         target = request.call.target.partition("?")[0]
-        name, kind = request.function.name, SpanKind.CLIENT
+        name = request.function.name
+        kind = SpanKind.CLIENT
         with self._ports.tracer.span(name, kind, target=target) as span:
             answer = await self._play(request)
             if span is not None and isinstance(answer, Fault):
@@ -377,7 +379,8 @@ class Attempt:
             return answer
 
     async def _play(self, request: Request) -> Answer:
-        script, share = host_call(request, self.context.agent), self.agent_context.share
+        script = host_call(request, self.context.agent)
+        share = self.agent_context.share
         call = self.context.calls[request.number]
         reply: object = None
         refused: PortRefused | AuditUnavailable | None = None
@@ -492,7 +495,8 @@ class Attempt:
         self._ports.approvals.consume(step.approval, subject, now_ms=now_ms)
 
     def _reserve(self, step: Reserve) -> None:
-        spend, cost = self._ports.spend, step.state.cost
+        spend = self._ports.spend
+        cost = step.state.cost
         assert spend is not None, "it has a price"
         assert cost is not None, "it has a price"
         spend.reserve(
@@ -539,7 +543,9 @@ class Attempt:
             raise ActFailed(FaultCode.NOT_ALLOWED, "the request holds a secret of this node")
 
     def _settle(self, step: Settle) -> None:
-        spend, number, task_id = self._ports.spend, step.request.number, self.task.id
+        spend = self._ports.spend
+        number = step.request.number
+        task_id = self.task.id
         if spend is None or number not in self._priced:
             return
         if not spend.holds(task_id=task_id, number=number):
@@ -706,7 +712,8 @@ class WorkerSession(Generic[CallerT]):
             )
 
     async def _serve_worker(self, limits: AttemptLimits) -> "Outcome | WorkerBroken":
-        task, context = self.attempt.task, self.attempt.agent_context
+        task = self.attempt.task
+        context = self.attempt.agent_context
         by_owner = bool(context.spec.builtin) and task.sender == context.host_context.me
         await self.worker.send(Run(limits, task_json(task, by_owner=by_owner and not task.chain)))
         frame = await self.worker.receive()
@@ -810,7 +817,8 @@ class WorkerSession(Generic[CallerT]):
                 await self.worker.send(frame)
 
     async def _answer(self, call: Call) -> Answer:
-        listening, taking = on_text.set(call.on_text), body_sink.set(call.sink)
+        listening = on_text.set(call.on_text)
+        taking = body_sink.set(call.sink)
         try:
             return await self.attempt.answer(call)
         finally:

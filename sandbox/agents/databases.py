@@ -565,7 +565,8 @@ class Databases:
             finally:
                 session.generation = database.generation
         except DatabaseClosed:  # so it cannot hold changes of this task
-            session.has_written, session.generation = had_written, None
+            session.has_written = had_written
+            session.generation = None
             raise
         except ChangesLost as lost:
             session.lost = lost.reason

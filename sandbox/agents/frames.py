@@ -101,12 +101,14 @@ class FrameLog:
                 await worker.send(frame)
             if isinstance(frame, Answer):
                 started.discard(frame.number)
-        self._ahead, self._unanswered = {}, started
+        self._ahead = {}
+        self._unanswered = started
 
 
 def first_few(answers: Iterable[Answer]) -> list[Answer]:
     """Take as many of `answers` as are sent ahead at a time."""
-    few, size = list[Answer](), 0
+    few = list[Answer]()
+    size = 0
     for answer in islice(answers, AHEAD_MAX):
         few.append(answer)
         if (size := size + _size(answer)) >= AHEAD_BYTES:

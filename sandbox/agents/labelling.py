@@ -87,7 +87,8 @@ class LabelTracker:
 
     def grow(self, read: Label, what: str) -> None:
         """Add to the label in memory; `what` has read it."""
-        old, new = self._label, self._label | read
+        old = self._label
+        new = self._label | read
         if new == old:
             return
         added = (tuple(sorted(new.outside - old.outside)), tuple(sorted(new.private - old.private)))

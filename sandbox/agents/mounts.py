@@ -142,7 +142,8 @@ class Mount:
     ) -> list[str]:
         """Return the names after `after` of files and directories that the agent may see."""
         names: list[str] = []
-        wants_all, after = after.startswith(UNREADABLE), after.removeprefix(UNREADABLE)
+        wants_all = after.startswith(UNREADABLE)
+        after = after.removeprefix(UNREADABLE)
         with os.scandir(directory) as entries:
             for scanned, entry in enumerate(entries, start=1):
                 if scanned > ENTRIES_SCANNED_MAX:
@@ -195,15 +196,21 @@ def _os_errors_as_faults(path: GuestPath) -> Iterator[None]:
     except OSError as failure:
         match failure.errno:
             case errno.ENOENT | errno.ENOTDIR:
-                why, code = "does not exist", FaultCode.INVALID
+                why = "does not exist"
+                code = FaultCode.INVALID
             case errno.ELOOP:
-                why, code = "is or passes a symbolic link", FaultCode.NOT_ALLOWED
+                why = "is or passes a symbolic link"
+                code = FaultCode.NOT_ALLOWED
             case errno.EXDEV:
-                why, code = "leads out of its root or to another mount", FaultCode.NOT_ALLOWED
+                why = "leads out of its root or to another mount"
+                code = FaultCode.NOT_ALLOWED
             case errno.EACCES | errno.EPERM:
-                why, code = "may not be read by this node", FaultCode.NOT_ALLOWED
+                why = "may not be read by this node"
+                code = FaultCode.NOT_ALLOWED
             case errno.ENOSYS:
-                why, code = "needs openat2 (Linux 5.6)", FaultCode.UNAVAILABLE
+                why = "needs openat2 (Linux 5.6)"
+                code = FaultCode.UNAVAILABLE
             case _:
-                why, code = f"cannot be read: {failure.strerror}", FaultCode.UNAVAILABLE
+                why = f"cannot be read: {failure.strerror}"
+                code = FaultCode.UNAVAILABLE
         raise ActFailed(code, f"{path} {why}") from failure

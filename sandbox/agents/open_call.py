@@ -60,12 +60,15 @@ class OpenHostCall:
         self.waiting: WaitTerms | None = None
         self.spent: Money | None = None
         self.reserved: Money | None = None
-        self.task, self.ports, self.sent = shared.task, shared.ports, shared.sent
+        self.task = shared.task
+        self.ports = shared.ports
+        self.sent = shared.sent
         self.agent = shared.agent
         self._shared = shared
         self._agent_context = shared.agent_context
         self._node = node = shared.agent_context.host_context
-        self.me, self.resolve = node.me, node.resolve
+        self.me = node.me
+        self.resolve = node.resolve
         self.began_ms = node.wall_ms()
         self._is_performed = self._is_held_back = False
         self._woken: trio.Event | None = None
@@ -76,7 +79,8 @@ class OpenHostCall:
         Raises:
             PortRefused: it did not happen; with the code `unknown`, it may have happened.
         """
-        request, self.spent = self.request, None
+        request = self.request
+        self.spent = None
         with self._counted(target):
             await self._refuse_leak()
             if (tracker := self._shared.tracker) is not None:
@@ -112,7 +116,8 @@ class OpenHostCall:
 
     async def wait_admitted(self) -> None:
         """Keep an act outside from beginning while its agent or the node ends. Raises ActFailed."""
-        acts, agent = self.ports.acts, self.task.agent
+        acts = self.ports.acts
+        agent = self.task.agent
         is_act = self.request.function.effect is Effect.OUTSIDE
         while is_act and acts.is_draining(agent) and not self._keeps_job_going:
             self._is_held_back = True
@@ -138,7 +143,8 @@ class OpenHostCall:
         """Let an orderly end wait for the block, if the call is an act outside."""
         if self.request.function.effect is not Effect.OUTSIDE:
             return nullcontext()
-        what, is_of_job = self.request.call.scope(target), bool(self.agent.workspace)
+        what = self.request.call.scope(target)
+        is_of_job = bool(self.agent.workspace)
         return self.ports.acts.act(self.task.agent, what, is_admitted=is_of_job)
 
     async def _refuse_leak(self) -> None:
@@ -164,7 +170,9 @@ class OpenHostCall:
 
     def continue_from(self, mark: WaitMark) -> None:
         """Go on with the wait of an earlier attempt, which has counted the call."""
-        self.began_ms, self.is_marked, self.has_rate = mark.began_ms, True, True
+        self.began_ms = mark.began_ms
+        self.is_marked = True
+        self.has_rate = True
         self._shared.use_rules(mark.rules)
         self.agent = self._shared.agent
 
@@ -303,7 +311,8 @@ class OpenHostCall:
 
     def _why_withdrawn(self) -> str | None:
         """Return why the rules that hold now forbid the call, or None."""
-        newer, request = self._shared.newer, self.request
+        newer = self._shared.newer
+        request = self.request
         if newer is None:
             return None
         if not holds(newer.agent, request.function):
@@ -318,7 +327,9 @@ class OpenHostCall:
         return KILL_SWITCH if self._node.spend_halted else None
 
     def paying(self) -> AbstractContextManager[None]:
-        spend, task_id, number = self.ports.spend, self.task.id, self.number
+        spend = self.ports.spend
+        task_id = self.task.id
+        number = self.number
         if spend is None or not spend.holds(task_id=task_id, number=number):
             return nullcontext()
         return spend.paying(task_id=task_id, number=number)

@@ -106,7 +106,8 @@ class WorkerPool:
 
     def take_image(self, image: Image) -> None:
         """Start workers from `image` from now on; old workers get no new tasks."""
-        before, self._image = self._image, image
+        before = self._image
+        self._image = image
         self.dismiss_all()
         self._note_use()
         if before is not None and before is not image:

@@ -69,7 +69,8 @@ def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
     """Return the jail of a reader: it sees Python, its libraries, this package and tesseract."""
     origins = [found.origin for name in _LIBRARIES if (found := find_spec(name))]
     directories = list(dict.fromkeys(str(Path(one).parents[1]) for one in origins if one))
-    run, env = [*files_of(sys.executable), *directories], [("OMP_THREAD_LIMIT", "1")]
+    run = [*files_of(sys.executable), *directories]
+    env = [("OMP_THREAD_LIMIT", "1")]
     if tesseract is not None:
         real = Path(tesseract).resolve()
         own = [real.parents[1] / name for name in ("lib", "share/tessdata")]
@@ -155,7 +156,8 @@ class Readers:
     """
 
     def __init__(self, hidden: Sequence[str] = (), jail: NativeJail | None = None) -> None:
-        self._hidden, self._jail = hidden, jail
+        self._hidden = hidden
+        self._jail = jail
         self._busy = trio.CapacityLimiter(BUSY_MAX)
         self._idle: dict[object, _ReaderProcess] = {}  # by user, the oldest first
         self._nursery: trio.Nursery | None = None

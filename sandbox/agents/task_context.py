@@ -424,7 +424,8 @@ class TaskContext:
                 newer=self.newer,
             )
         has_rate = self._count(capability, request.number)
-        preview, permissions = request.call.preview(self.task.agent, self.ports), self.permissions()
+        preview = request.call.preview(self.task.agent, self.ports)
+        permissions = self.permissions()
         account = self._account(preview.cost, permissions)
         if preview.cost is not None and preview.within is not None:
             preview = preview.within(room(self.agent.spend, account, preview.cost.money.currency))
@@ -457,7 +458,8 @@ class TaskContext:
 
     def _is_asked(self, number: int) -> bool:
         """Return whether a call has asked a person, was parked, and wakes under newer rules."""
-        call, approvals = self.calls.get(number), self.ports.approvals
+        call = self.calls.get(number)
+        approvals = self.ports.approvals
         if call is None or not call.is_marked or approvals is None or self.newer is None:
             return False
         return approvals.has_asked(self.task.id, number)
@@ -471,7 +473,8 @@ class TaskContext:
 
     def question(self, request: Request, verdict: NeedApproval, state: NodeState) -> Question:
         """Return the question for a person; it expires with the task at the latest."""
-        shown, objection = canonical(request, verdict.target), verdict.objection
+        shown = canonical(request, verdict.target)
+        objection = verdict.objection
         tracker = self._tracker
         if objection and tracker is not None:
             tracker.note_question(request.call, state.exit)
@@ -579,7 +582,8 @@ class TaskContext:
         After failed calls have taken as long as that clock, it runs again: so a task ends that
         keeps asking a silent server.
         """
-        agent, began_s = self.agent, trio.current_time()
+        agent = self.agent
+        began_s = trio.current_time()
         is_waiting = agent.command or not call.is_started
         is_patient = agent.has_renewing_clock and self._in_vain_s < agent.wall_clock_s
         if not (is_waiting and is_patient and call.request.function.capability in _OF_SERVERS):
@@ -623,7 +627,8 @@ class TaskContext:
 
     async def store_earlier_answers(self) -> None:
         """Store the answers that wait in turns, before a transaction stores all of them at once."""
-        share, has_more = self.agent_context.share, True
+        share = self.agent_context.share
+        has_more = True
         while has_more:
             with share:
                 has_more = self.answers.store_some()
@@ -689,7 +694,8 @@ class TaskContext:
 
     def log(self, level: str, text: str) -> None:
         """Write a line into the node's log, or only count it if the agent exceeded its limit."""
-        agent_context, agent = self.agent_context, self.task.agent
+        agent_context = self.agent_context
+        agent = self.task.agent
         if agent_context.log_chars.wait_s(trio.current_time()) > 0:
             agent_context.log_left_out += 1
             agent_context.usage.unlogged += 1

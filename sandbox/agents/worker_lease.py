@@ -151,12 +151,17 @@ class WorkerLease:
     ) -> None:
         self.session = WorkerSession(self, attempt)
         self.computed_s = 0.0  # the time with a slot, until the last wait
-        self._attempt, self._id, self._spec = attempt, attempt.task.id, attempt.agent_context.spec
+        self._attempt = attempt
+        self._id = attempt.task.id
+        self._spec = attempt.agent_context.spec
         self._node = attempt.agent_context.host_context
         self._lease: Lease | None = lease
         self.process = lease.worker  # the last one
-        self._pool, self._slots, self._turn = pool, slots, turn
-        self._lease_again, self._on_overlap = lease_again, on_overlap
+        self._pool = pool
+        self._slots = slots
+        self._turn = turn
+        self._lease_again = lease_again
+        self._on_overlap = on_overlap
         self._frames = FrameLog(None if self._spec.command else attempt.stored_from)
         self._is_killed = False
         self._is_behind = False  # it gave up its process, and no new one has got all frames
@@ -171,7 +176,8 @@ class WorkerLease:
             self._program.assign(self._assignment(lease.whose))
 
     def _assignment(self, whose: str) -> Assignment:
-        task, context = self._attempt.task, self._attempt.context
+        task = self._attempt.task
+        context = self._attempt.context
 
         def store_answers() -> None:
             with context.storing([]):
@@ -218,7 +224,8 @@ class WorkerLease:
         """Wait until no other task uses the agent's database or journal. Raises ActFailed."""
         if not self._spec.takes_turns:
             return
-        given, context = self._turn.ask(self._id), self._attempt.context
+        given = self._turn.ask(self._id)
+        context = self._attempt.context
         if not given.is_set():
             with context.clock_paused():
                 with trio.move_on_after(TURN_TIMEOUT_S):
@@ -248,7 +255,8 @@ class WorkerLease:
 
     async def _linger(self, scope: trio.CancelScope) -> None:
         now_s = trio.current_time()
-        late_s, kept_s = now_s + LINGER_S, now_s + self._keep_s()
+        late_s = now_s + LINGER_S
+        kept_s = now_s + self._keep_s()
         if kept_s > now_s and not scope.cancel_called:
             self._node.kept.add(self._id)
         # If the disk refuses, the task waits in memory.
@@ -275,14 +283,16 @@ class WorkerLease:
 
     def _sleeps_beyond(self, seconds: float) -> bool:
         """Return True if nothing can end the guest's wait within this time."""
-        waiting, calls = self._attempt.waiting(), self._attempt.context.calls.values()
+        waiting = self._attempt.waiting()
+        calls = self._attempt.context.calls.values()
         if waiting is None or waiting.keys:
             return False
         return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
 
     async def _give_up(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
         """Give up what the wait is long enough for; return True if the task is parked."""
-        attempt, is_kept = self._attempt, self._id in self._node.kept
+        attempt = self._attempt
+        is_kept = self._id in self._node.kept
         waiting = attempt.waiting()
         is_long = is_late or (waiting is not None and waiting.is_long)
         if self._may_suspend and not is_kept and (is_long or self._is_crowded):
@@ -328,7 +338,8 @@ class WorkerLease:
 
     def _give_back(self, *, is_whole: bool) -> None:
         if self._lease is not None:
-            lease, self._lease = self._lease, None
+            lease = self._lease
+            self._lease = None
             self._node.processes -= 1
             self._pool.give_back(lease, is_whole=is_whole)
 
@@ -360,7 +371,8 @@ class WorkerLease:
         lease = await self._lease_again()
         if lease is None:
             raise WorkerLost(why="no process could be started for its answer")
-        self._lease, self.process = lease, lease.worker
+        self._lease = lease
+        self.process = lease.worker
         self._node.processes += 1
         if self._is_killed:
             lease.worker.kill()

@@ -93,7 +93,8 @@ async def outcome_in_workspace(
         return AttemptFailed("agent-stopped", "the agent had no workspace for it; send it again")
     resumes = 0
     if (found := context.ports.memory.recall(context.task.id, 0)) is not None:
-        is_wanted, before = context.agent.resume, resumes_in(found.answer)
+        is_wanted = context.agent.resume
+        before = resumes_in(found.answer)
         if not is_wanted or before is None or before >= RESUMES_MAX:
             why = _INTERRUPTED.get(found.answer, _ONLY_ONCE) if is_wanted else _ONLY_ONCE
             return AttemptFailed("interrupted", f"{why}; {KEPT}")
@@ -127,7 +128,8 @@ def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None
         tracker.join_workspace(workspace)
     elif workspace.label is not None:
         workspace.keep_label(None)
-    memory, task_id = context.ports.memory, context.task.id
+    memory = context.ports.memory
+    task_id = context.task.id
     with memory.transaction(durable=True):
         if resumes:
             memory.conclude(task_id, 0, mark_of(resumes))
@@ -138,7 +140,8 @@ def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None
 
 def _note_resumed(context: TaskContext, resumes: int) -> None:
     """Take back what the last attempt has asked, and say that the task goes on."""
-    ports, task = context.ports, context.task
+    ports = context.ports
+    task = context.task
     if ports.approvals is not None:
         with suppress(AuditUnavailable):  # then the request expires; no call waits for it
             ports.approvals.withdraw(task.id, "the task was interrupted")
@@ -157,7 +160,8 @@ async def _while_allowed(
 
     An orderly end waits for it, unless it can do nothing by itself.
     """
-    context, refused = session.attempt.context, None
+    context = session.attempt.context
+    refused = None
 
     async def watch(set_idle: Callable[[bool], None]) -> None:
         nonlocal refused

@@ -261,7 +261,8 @@ class SendTask(HostCall):
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:  # noqa: ARG002 - as its base
         node = self.to.did(me=context.me, resolve=context.resolve) or self.to.node
-        labels, name = labels_of(context), self.to.agent
+        labels = labels_of(context)
+        name = self.to.agent
         if node == context.me and labels.has_labels(name):
             return NO_FLOW  # the label goes along, and holds there
         named = f"{labels.name_of(node)}/{name}"
@@ -326,7 +327,8 @@ class ReplyToTask(CallWithoutTarget):
         if self.id not in context.sent:
             raise ActFailed(FaultCode.INVALID, f"{self.id} was not sent by this task")
         # The agent, or those for whom it works, may have lost the right since the task was sent.
-        task, send = context.task, SendTask(address_of(context.sent[self.id]), self.parts_json)
+        task = context.task
+        send = SendTask(address_of(context.sent[self.id]), self.parts_json)
         state = NodeState(context.me, context.resolve)
         verdict = send.decide(context.agent, state)
         if isinstance(verdict, Deny) or not context.may_use(send.use(verdict.target, state)):

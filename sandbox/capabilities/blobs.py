@@ -82,7 +82,8 @@ class UseBlob(CallWithoutTarget):
         return f"{self.cid or self.size}/{self.offset}"
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
-        blobs, task = context.ports.blobs, context.task
+        blobs = context.ports.blobs
+        task = context.task
         if blobs is None:
             raise ActFailed(FaultCode.UNAVAILABLE, "this node stores no blobs")
         context.charge(CALL_MS)

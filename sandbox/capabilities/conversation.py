@@ -110,7 +110,9 @@ class AskSender(CallWithoutTarget):
         return Flow(carrier=Carrier.REPLY)
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
-        port, task_id, number = conversations_of(context), context.task.id, context.number
+        port = conversations_of(context)
+        task_id = context.task.id
+        number = context.number
         if not self.parts_json:
             port.withdraw(task_id, None)
             return NO_REPLY

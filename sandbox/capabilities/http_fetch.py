@@ -374,7 +374,8 @@ class Fetch(HostCall):
         return tuple(fields)
 
     def decide(self, agent: AgentSpec, state: NodeState) -> Allow | Deny:  # noqa: ARG002 - as its base
-        url, method = self.request.url, self.request.method
+        url = self.request.url
+        method = self.request.method
         if any(rule.covers(url, method) for rule in agent.endpoints):
             return Allow(str(url))
         return Deny.lacking(
@@ -394,11 +395,14 @@ class Fetch(HostCall):
 
     def flow(self, agent: AgentSpec, context: CallContext) -> Flow:
         """Return the host as outside; as private, too, if it gets a secret or is not public."""
-        request, url, secrets = self.request, self.request.url, context.ports.secrets
+        request = self.request
+        url = self.request.url
+        secrets = context.ports.secrets
         rules = (rule for rule in agent.endpoints if rule.covers(url, request.method))
         has_secret = secrets is not None and secrets.are_known_to(url)
         is_private = has_secret or any(rule.is_private for rule in rules)
-        source, scope = Label.of(url.origin, is_outside=True, is_private=is_private), self.scope("")
+        source = Label.of(url.origin, is_outside=True, is_private=is_private)
+        scope = self.scope("")
         if request.method not in _BODILESS or scope != f"{request.method} {url.origin}":
             return Flow(source, Egress(Reach.SENDS, url.origin, (scope,)))
         own = (f"{name.lower()}: {value}" for name, value in self._own_headers)

@@ -305,7 +305,8 @@ def read_prompt(table: object) -> Prompt:
         raise _wrong(f"unknown key {key[:40]!r}")
     if ("prompt" in table) == ("messages" in table):
         raise _wrong("expected either prompt or messages")
-    messages, tools = _messages(table), _tools(table.get("tools"))
+    messages = _messages(table)
+    tools = _tools(table.get("tools"))
     if tools:
         _check_calls(messages)
     shown = _with_images_of_tools(messages)
@@ -456,7 +457,9 @@ def _with_digests(table: Table) -> Table:
 
 def digest_of_image(image: Table) -> Table:
     """Return what `ls` and `sha256sum` say of the file. Other threads run between two pieces."""
-    text, digest, size = image["raw"], hashlib.sha256(), 0
+    text = image["raw"]
+    digest = hashlib.sha256()
+    size = 0
     for at in range(0, len(text), 4 * _PIECE_CHARS):
         data = base64.b64decode(text[at : at + 4 * _PIECE_CHARS])
         digest.update(data)
@@ -670,7 +673,8 @@ class Price:
         if not percent:
             return self
         micro = min(-(-self.million_in.micro * percent // 100), MICRO_MAX)
-        written, own = Money(micro, self.million_in.currency), self.million_written
+        written = Money(micro, self.million_in.currency)
+        own = self.million_written
         if own is not None:
             written = own if percent <= CACHE_PERCENTS["5m"] else max(own, written)
         tiers = tuple((above, price.with_writes(percent)) for above, price in self.tiers)
@@ -760,7 +764,8 @@ class Route:
         """
         if self.wide is not None and self.wide._fits(Headroom(min(room.at_once, room.today // 4))):
             return replace(self.wide, why=self.why)
-        found, plain = replace(self._lowered(room), wide=None), self.plain
+        found = replace(self._lowered(room), wide=None)
+        plain = self.plain
         if plain is None or not plain._fits(room):
             return found
         is_as_good = found._fits(room) and found.max_tokens >= plain.max_tokens
@@ -770,7 +775,8 @@ class Route:
         return self.ceiling is None or self.ceiling.micro <= room.at_once
 
     def _lowered(self, room: Headroom) -> Self:
-        ceiling_for, tokens = self.ceiling_for, self.max_tokens
+        ceiling_for = self.ceiling_for
+        tokens = self.max_tokens
         if ceiling_for is None:
             return self
         # More than usual must leave money for other prompts: a cancel costs all that is reserved.
@@ -921,7 +927,8 @@ class AskModel(CallWithoutTarget):
 
     @classmethod
     def read(cls, prompt: object) -> Self:
-        found, table = read_prompt(prompt), cast(Table, prompt)
+        found = read_prompt(prompt)
+        table = cast(Table, prompt)
         written = _with_digests(table) if found.images_bytes else table
         shown = _shown(written, is_long=True) if found.is_long else ""
         return cls(found, written, streams=bool(_flag(table, "stream")), shown=shown)
@@ -993,7 +1000,9 @@ class AskModel(CallWithoutTarget):
 
     @contextmanager
     def _streaming(self, context: CallContext) -> Iterator[None]:
-        port, other, offset = context.ports.conversations, on_text.get(), 0
+        port = context.ports.conversations
+        other = on_text.get()
+        offset = 0
         if port is None or not self.streams:
             yield
             return

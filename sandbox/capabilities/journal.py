@@ -51,7 +51,9 @@ def read_find(table: object) -> FindEntries:
         raise _wrong("expected an object with query")
     for key in table.keys() - _KEYS:
         raise _wrong(f"unknown key {key[:40]!r}")
-    query, mode, limit = table.get("query"), table.get("mode"), table.get("limit")
+    query = table.get("query")
+    mode = table.get("mode")
+    limit = table.get("limit")
     if not isinstance(query, str) or not query.strip() or len(query) > QUERY_CHARS_MAX:
         raise _wrong(f"query is a text of 1 to {QUERY_CHARS_MAX} characters")
     if mode is not None and mode not in MODES:
@@ -154,7 +156,8 @@ class ReadEntries(_Read):
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
         context.charge(THREAD_MS)
-        agent, task_id = context.task.agent, context.task.id
+        agent = context.task.agent
+        task_id = context.task.id
         journals = context.ports.journals
         return _fitting(
             await journals.read(agent=agent, task_id=task_id, after=self.after, limit=self.limit)

@@ -295,7 +295,8 @@ class UseTool(HostCall):
 
         `names` are the arguments of the tool's schema.
         """
-        name, world = f"mcp:{self.asked.server}", server.world if server else "both"
+        name = f"mcp:{self.asked.server}"
+        world = server.world if server else "both"
         source = Label.of(name, is_outside=True, is_private=world != "web")
         has_network = server is None or server.network or server.url is not None
         if is_reading and (world == "own" or not has_network):

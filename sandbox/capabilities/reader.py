@@ -74,7 +74,8 @@ class ReadFileText(PathCall):
         return (str(self.path),)
 
     async def perform(self, context: CallContext, target: str) -> str:
-        mount, mask = context.mount(target), _mask(context)
+        mount = context.mount(target)
+        mask = _mask(context)
 
         async def read(offset: int, length: int) -> FilePiece:
             context.charge(THREAD_MS)
@@ -112,7 +113,8 @@ class ReadPartText(CallWithoutTarget):
             raise MalformedInput("raw: expected base64") from None
         if asked["url"] and blob is None:
             raise MalformedInput("url: expected a file of the task; the node follows no link")
-        name, media_type = asked["filename"][-NAME_CHARS_MAX:], asked["mediaType"][:NAME_CHARS_MAX]
+        name = asked["filename"][-NAME_CHARS_MAX:]
+        media_type = asked["mediaType"][:NAME_CHARS_MAX]
         return cls(name, media_type, blob, data, start)
 
     @property
@@ -120,7 +122,8 @@ class ReadPartText(CallWithoutTarget):
         return self.blob.cid if self.blob else ""
 
     async def perform(self, context: CallContext, target: str) -> str:  # noqa: ARG002 - as its base
-        blob, blobs = self.blob, context.ports.blobs
+        blob = self.blob
+        blobs = context.ports.blobs
         holder = context.task.id if blob is None else _holder(context, blob)
 
         async def read(offset: int, length: int) -> FilePiece:
@@ -139,7 +142,9 @@ class ReadPartText(CallWithoutTarget):
 
 def _holder(context: CallContext, blob: BlobRef) -> bytes:
     """Return the task itself if it holds `blob`; else the earlier one that has brought it."""
-    blobs, conversations, own = context.ports.blobs, context.ports.conversations, context.task.id
+    blobs = context.ports.blobs
+    conversations = context.ports.conversations
+    own = context.task.id
     if blobs is None or conversations is None:
         return own
     try:
@@ -173,7 +178,8 @@ def _mask(context: CallContext) -> Mask | None:
 
 async def _text(context: CallContext, source: DocumentSource, start: int, mask: Mask | None) -> str:
     """Return the answer of the reader as an HTTP response. The node does not parse it."""
-    readers, task = context.ports.readers, context.task
+    readers = context.ports.readers
+    task = context.task
     if readers is None:
         raise ActFailed(FaultCode.UNAVAILABLE, "this node reads no documents")
     reading = readers.read((task.agent, task.originator, task.principal), source, start)

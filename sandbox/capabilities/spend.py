@@ -58,7 +58,8 @@ def read_charge(table: object) -> Charge:
     """
     if not isinstance(table, dict):
         raise MalformedInput("expected an object")
-    missing, extra = _NEEDED - table.keys(), table.keys() - _KEYS
+    missing = _NEEDED - table.keys()
+    extra = table.keys() - _KEYS
     if missing or extra:
         wrong = sorted(missing)[0] if missing else sorted(extra)[0][:40]
         raise MalformedInput(f"{wrong!r} is missing or unknown")

@@ -44,7 +44,9 @@ def read_declarations(wasm: bytes) -> tuple[bytes, tuple[str, ...]]:
     Raises:
         MalformedInput: truncated, or no tool writes such a component.
     """
-    declared, exports, is_code = MAGIC, list[str](), False
+    declared = MAGIC
+    exports = list[str]()
+    is_code = False
     for count, (kind, began, end, section) in enumerate(read_sections(wasm)):
         body = _Bytes(section)
         if kind == _EXPORTS:
@@ -68,7 +70,8 @@ def read_sections(wasm: bytes) -> Iterator[tuple[int, int, int, bytes]]:
     """
     rest = _Bytes(wasm, len(MAGIC))
     while rest.at < len(wasm):
-        began, kind = rest.at, rest.byte()
+        began = rest.at
+        kind = rest.byte()
         content = rest.take(rest.number())
         if kind > _SECTION_MAX + wasm.startswith(CORE_MAGIC):  # modules have one more
             raise MalformedInput(f"a section of an unknown kind {kind}")

@@ -96,7 +96,8 @@ def check_depth(text: str) -> None:
     """Raise MalformedInput if brackets nest deeper than DEPTH_MAX. Takes linear time."""
     if text.count("[") + text.count("{") <= DEPTH_MAX:
         return
-    depth, plain = 0, _without_escapes(text.encode("utf-8", "surrogatepass"))
+    depth = 0
+    plain = _without_escapes(text.encode("utf-8", "surrogatepass"))
     for bracket in _BRACKETS.finditer(_outside_strings(plain)):
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > DEPTH_MAX:

@@ -24,7 +24,11 @@ LONG_TEXT_BYTES_MAX: Final = 9 << 20
 TEXT_BYTES_MAX: Final = 1 << 20  # of a text that is not ASCII, which takes 2 ms to decode
 WHY_CHARS_MAX: Final = 200
 _UNREADABLE: Final = b"\xf7"  # CBOR's `undefined`
-_UINT, _NEGATIVE, _TEXT, _ARRAY, _MAP = 0, 1, 3, 4, 5
+_UINT = 0
+_NEGATIVE = 1
+_TEXT = 3
+_ARRAY = 4
+_MAP = 5
 _SIMPLE: Final = {0xF4: False, 0xF5: True, 0xF6: None}
 _PEEKED_MAX: Final = 8  # keys; an HTTP request has at most seven
 _FLOAT: Final = 0xFB
@@ -86,7 +90,8 @@ def peek(data: bytes, key: str, bytes_max: int) -> str:
     Raises:
         MalformedInput: that is not enough to find it, or it is no text of at most `bytes_max`.
     """
-    reader, wanted = _Reader(data), _text(key)
+    reader = _Reader(data)
+    wanted = _text(key)
     with suppress(IndexError, UnicodeDecodeError, ProtocolBroken):
         pairs = reader.length(_MAP)
         for _ in range(min(pairs, _PEEKED_MAX)):
@@ -168,7 +173,8 @@ class _Reader:
             return _SIMPLE[first]
         if first == _FLOAT:
             return self._float()
-        kind, number = first >> 5, self._number(first & 31)
+        kind = first >> 5
+        number = self._number(first & 31)
         if kind == _UINT:
             return number
         if kind == _NEGATIVE:

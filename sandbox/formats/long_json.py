@@ -68,7 +68,9 @@ async def write(value: object, *, bytes_max: float = math.inf) -> str:
         MalformedInput: the value has invalid Unicode or an infinite number, nests deeper than
             WRITE_DEPTH_MAX, or would have more than `bytes_max` bytes in UTF-8.
     """
-    pieces, size, settled_at = [], 0, 0
+    pieces = []
+    size = 0
+    settled_at = 0
     for piece in _pieces_of(value):
         pieces.append(piece)
         size += len(piece.encode())
@@ -126,7 +128,8 @@ def _level_of(value: object) -> Iterator[str | Iterator[Any]]:
 
 async def _decoded(data: bytes | bytearray) -> deque[str]:
     """Return the text in pieces: as a whole, one emoji would make it four times as large."""
-    decoder, pieces = codecs.getincrementaldecoder("utf-8")("surrogatepass"), []
+    decoder = codecs.getincrementaldecoder("utf-8")("surrogatepass")
+    pieces = []
     for at in range(0, len(data), PIECE_CHARS):
         await settle()
         pieces.append(decoder.decode(data[at : at + PIECE_CHARS]))
@@ -151,7 +154,8 @@ class _PieceReader:
         return value
 
     async def _value(self, depth: int) -> Any:
-        first, piece = await self._next_char(), self._piece()
+        first = await self._next_char()
+        piece = self._piece()
         with suppress(json.JSONDecodeError):
             value, end = _DECODER.raw_decode(piece)
             self._count_values_in(piece[:end])
@@ -200,7 +204,8 @@ class _PieceReader:
 
     def _short_members(self, opening: str) -> Any:
         """Return members that end within the next piece, in an array or object; or nothing."""
-        piece, closing = self._piece(), _CLOSING[opening]
+        piece = self._piece()
+        closing = _CLOSING[opening]
         members = piece.rpartition(",")[0]
         try:
             found = _DECODER.decode(opening + members + closing)

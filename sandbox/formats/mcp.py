@@ -26,10 +26,14 @@ SESSION_HEADER: Final = "mcp-session-id"
 META: Final = "io.modelcontextprotocol/"
 FRESH_MS: Final = 60_000  # that a list of tools is believed
 # The codes of JSON-RPC and MCP, and the HTTP statuses that the newest revision wants for them.
-NOT_JSON, BAD_REQUEST, NO_METHOD, BAD_PARAMS = -32700, -32600, -32601, -32602
+NOT_JSON = -32700
+BAD_REQUEST = -32600
+NO_METHOD = -32601
+BAD_PARAMS = -32602
 INTERNAL_ERROR: Final = -32603
 REFUSED: Final = -32090  # ours: the gate has said no
-HEADER_MISMATCH, WRONG_VERSION = -32020, -32022
+HEADER_MISMATCH = -32020
+WRONG_VERSION = -32022
 STATUSES: Final = {
     NOT_JSON: 400,
     BAD_REQUEST: 400,

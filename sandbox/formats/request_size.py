@@ -54,7 +54,8 @@ def size_of(
         has_many_values: work slower, so that other threads run between two values.
     """
     data = bytes_of(head, has_many_values=has_many_values)
-    digest, tokens = hashlib.sha256(data), len(data)
+    digest = hashlib.sha256(data)
+    tokens = len(data)
     prefixes = deque[tuple[bytes, int]](maxlen=PREFIXES_MAX)
     for message, hidden_tokens in messages:
         data = bytes_of(message, has_many_values=has_many_values)

@@ -32,7 +32,8 @@ class EventLines(LineSplitter):
         self._is_after_return = piece.endswith(b"\r")
         found = super().feed(new.replace(b"\r\n", b"\n").replace(b"\r", b"\n"))
         if found and self._is_first:
-            found[0], self._is_first = found[0].removeprefix(codecs.BOM_UTF8), False
+            found[0] = found[0].removeprefix(codecs.BOM_UTF8)
+            self._is_first = False
         return found
 
 
@@ -59,7 +60,8 @@ class Events:
         if text == b"[DONE]":
             return [None]
         if not text and not is_data:  # an empty line ends an event
-            lines, self._begun = self._begun, []
+            lines = self._begun
+            self._begun = []
             if not lines:
                 return []
             if (event := await self._object(b"\n".join(lines))) is None:

@@ -158,7 +158,8 @@ _CREATING: Final[tuple[tuple[_Numbers, int | None, int], ...]] = (
     ((85, None), None, 1),
 )
 _OPENAT2: Final = (437, 437)
-_O_CREAT, _O_TMPFILE = 0o100, 0o2000_0000
+_O_CREAT = 0o100
+_O_TMPFILE = 0o2000_0000
 # Calls for network access. A socketpair needs none of them: see `denylist`.
 _NETWORK: Final[dict[str, _Numbers]] = {
     "connect": (42, 203),
@@ -170,9 +171,17 @@ _NETWORK: Final[dict[str, _Numbers]] = {
     "sendmmsg": (307, 269),
 }
 _SETSID: Final = (112, 157)
-_SOCKET, _SOCKETPAIR, _SENDTO = (41, 198), (53, 199), (44, 206)
-_CLONE, _CLONE3, _PRCTL, _IOCTL = (56, 220), (435, 435), (157, 167), (16, 29)
-_MMAP, _FCNTL, _SETSOCKOPT, _CLOSE_RANGE = (9, 222), (72, 25), (54, 208), (436, 436)
+_SOCKET = (41, 198)
+_SOCKETPAIR = (53, 199)
+_SENDTO = (44, 206)
+_CLONE = (56, 220)
+_CLONE3 = (435, 435)
+_PRCTL = (157, 167)
+_IOCTL = (16, 29)
+_MMAP = (9, 222)
+_FCNTL = (72, 25)
+_SETSOCKOPT = (54, 208)
+_CLOSE_RANGE = (436, 436)
 # No process is charged for the memory of these.
 _UNCOUNTED: Final[dict[str, _Numbers]] = {
     "memfd_create": (319, 279),
@@ -198,24 +207,45 @@ _ABOUT_SOMEONE: Final = {
 }
 
 _NEW_NAMESPACES: Final = 0x7E02_0000  # all CLONE_NEW* flags of clone
-_AF_UNIX, _AF_INET, _AF_INET6 = 1, 2, 10
-_AF_NETLINK, _NETLINK_ROUTE = 16, 0
-_SOCK_STREAM, _SOCK_SEQPACKET, _SOCK_DCCP, _TYPE_MASK = 1, 5, 6, 0xF
+_AF_UNIX = 1
+_AF_INET = 2
+_AF_INET6 = 10
+_AF_NETLINK = 16
+_NETLINK_ROUTE = 0
+_SOCK_STREAM = 1
+_SOCK_SEQPACKET = 5
+_SOCK_DCCP = 6
+_TYPE_MASK = 0xF
 _PROTOCOLS: Final = (0, 6, 17)  # the default of the type, TCP, UDP
-_SOL_SOCKET, _SO_SNDBUF, _SO_RCVBUF, _F_SETPIPE_SZ = 1, 7, 8, 1031
-_SOL_TCP, _TCP_USER_TIMEOUT, _TCP_RTO_MAX_MS = 6, 18, 44
-_CLONE_FILES, _CLONE_THREAD, _CLOSE_RANGE_UNSHARE = 0x400, 0x1_0000, 2
+_SOL_SOCKET = 1
+_SO_SNDBUF = 7
+_SO_RCVBUF = 8
+_F_SETPIPE_SZ = 1031
+_SOL_TCP = 6
+_TCP_USER_TIMEOUT = 18
+_TCP_RTO_MAX_MS = 44
+_CLONE_FILES = 0x400
+_CLONE_THREAD = 0x1_0000
+_CLOSE_RANGE_UNSHARE = 2
 _ALL: Final = 0xFFFF_FFFF
 _SET_ID_BITS: Final = 0o6000  # setuid and setgid
 _SHARED_ANONYMOUS: Final = 0x21  # MAP_SHARED and MAP_ANONYMOUS
-_MAP_HUGETLB, _SHM_HUGETLB = 0x4_0000, 0o4000
+_MAP_HUGETLB = 0x4_0000
+_SHM_HUGETLB = 0o4000
 # Simulate input on a terminal, and similar.
-_TIOCSTI, _TIOCLINUX, _TIOCSETD = 0x5412, 0x541C, 0x5423
+_TIOCSTI = 0x5412
+_TIOCLINUX = 0x541C
+_TIOCSETD = 0x5423
 _F_SETLEASE, _F_SETDELEG = 1024, 1040  # the second is new in Linux 6.19
-_PR_SET_PDEATHSIG, _PR_SET_SECCOMP, _PR_SET_MM, _PR_SET_PTRACER = 1, 22, 35, 0x59616D61
-_S_IFMT, _S_IFIFO = 0o170000, 0o010000
+_PR_SET_PDEATHSIG = 1
+_PR_SET_SECCOMP = 22
+_PR_SET_MM = 35
+_PR_SET_PTRACER = 0x59616D61
+_S_IFMT = 0o170000
+_S_IFIFO = 0o010000
 # The ioctls of file systems, by their second byte: of all and ext4, XFS, btrfs, F2FS.
-_IOCTL_KIND, _OF_FILE_SYSTEMS = 0xFF00, (0x6600, 0x5800, 0x9400, 0xF500)
+_IOCTL_KIND = 0xFF00
+_OF_FILE_SYSTEMS = (0x6600, 0x5800, 0x9400, 0xF500)
 
 
 def denylist(

@@ -122,7 +122,8 @@ class DiskWatch:
 
     def why_over(self) -> str:
         """Look once, for a short time; return why the program must end, or nothing."""
-        before, self._last = self._last, os.fstatvfs(self._place)
+        before = self._last
+        self._last = os.fstatvfs(self._place)
         self._grown_bytes += max(before.f_bfree - self._last.f_bfree, 0) * before.f_frsize
         self._grown_files += max(before.f_ffree - self._last.f_ffree, 0)
         now = time.monotonic()
@@ -149,7 +150,8 @@ class DiskWatch:
     def _count(self, *, until: float) -> str:
         if self._counting is None:
             return ""
-        policy, tally = self._policy, self._tally
+        policy = self._policy
+        tally = self._tally
         try:
             for state in self._counting:
                 tally.add(state)
@@ -166,7 +168,8 @@ class DiskWatch:
         return ""
 
     def _why_short(self) -> str:
-        disk, reserve = self._last, self._policy.reserve_bytes
+        disk = self._last
+        reserve = self._policy.reserve_bytes
         if disk.f_bavail * disk.f_frsize < reserve:
             return f"the disk of its workspace has less than {reserve >> 20:,} MiB free; make room"
         if disk.f_favail < min(_RESERVED_FILES, disk.f_files // 20):  # btrfs shows 0 of 0

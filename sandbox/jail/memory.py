@@ -57,9 +57,11 @@ class PinnedPages:
         """Return whether the program seems to keep over `bytes_max`, or the machine runs short."""
         possible = (packets - self._packets) * _PACKET_PINS_BYTES
         self._suspected += min(max(unexplained - self._last, 0), possible)
-        self._last, self._packets = unexplained, packets
+        self._last = unexplained
+        self._packets = packets
         self._lowest = min(self._lowest, unexplained)
-        growth, limit = unexplained - self._lowest, max(bytes_max, _PINNED_BYTES_MIN)
+        growth = unexplained - self._lowest
+        limit = max(bytes_max, _PINNED_BYTES_MIN)
         return growth > limit and (self._suspected > limit or growth > available)
 
 
@@ -166,9 +168,12 @@ class TreeMemory:
 
         The first thread may have ended, and then shows neither memory nor descriptors.
         """
-        found, waiting, self._ran_ns = [], [root], {}
+        found = []
+        waiting = [root]
+        self._ran_ns = {}
         while waiting:
-            pid, status = waiting.pop(), b""
+            pid = waiting.pop()
+            status = b""
             self._ran_ns[pid] = _ran_ns(pid)  # before its children and its memory are read
             with contextlib.suppress(OSError):  # it has ended
                 for number in self._list(f"{pid}/task"):

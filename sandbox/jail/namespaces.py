@@ -18,13 +18,27 @@ from sandbox.kernel import libc
 from sandbox.kernel.seccomp import Table
 from sandbox.worker import confine
 
-_NEWNS, _NEWCGROUP, _NEWUTS, _NEWIPC = 0x2_0000, 0x0200_0000, 0x0400_0000, 0x0800_0000
-_NEWUSER, _NEWPID, _NEWNET = 0x1000_0000, 0x2000_0000, 0x4000_0000
-_MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_NOEXEC, _MS_REMOUNT = 1, 2, 4, 8, 32
-_MS_BIND, _MS_REC, _MS_PRIVATE = 4_096, 16_384, 1 << 18
+_NEWNS = 0x2_0000
+_NEWCGROUP = 0x0200_0000
+_NEWUTS = 0x0400_0000
+_NEWIPC = 0x0800_0000
+_NEWUSER = 0x1000_0000
+_NEWPID = 0x2000_0000
+_NEWNET = 0x4000_0000
+_MS_RDONLY = 1
+_MS_NOSUID = 2
+_MS_NODEV = 4
+_MS_NOEXEC = 8
+_MS_REMOUNT = 32
+_MS_BIND = 4_096
+_MS_REC = 16_384
+_MS_PRIVATE = 1 << 18
 _MNT_DETACH = 2
-_ATTR_RDONLY, _ATTR_NOSUID, _ATTR_NODEV = 1, 2, 4
-_AT_FDCWD, _AT_RECURSIVE = -100 & 0xFFFF_FFFF_FFFF_FFFF, 0x8000
+_ATTR_RDONLY = 1
+_ATTR_NOSUID = 2
+_ATTR_NODEV = 4
+_AT_FDCWD = -100 & 0xFFFF_FFFF_FFFF_FFFF
+_AT_RECURSIVE = 0x8000
 
 # The directory where the new root is built: it exists on every Linux and is never granted.
 _STAGE: Final = "/proc"
@@ -238,7 +252,8 @@ def own_files(policy: JailPolicy) -> dict[str, str]:
     """Return the files of the policy, and for an agent those with the name of its user."""
     if not policy.is_agent:
         return dict(policy.files)
-    uid, gid = os.getuid() or confine.UNPRIVILEGED_ID, os.getgid() or confine.UNPRIVILEGED_ID
+    uid = os.getuid() or confine.UNPRIVILEGED_ID
+    gid = os.getgid() or confine.UNPRIVILEGED_ID
     place = "/tmp:/bin/sh"  # noqa: S108 - in the new root
     if policy.workspace:
         place = f"{WORK_DIRECTORIES['home']}:{dict(policy.env).get('SHELL', '/bin/sh')}"

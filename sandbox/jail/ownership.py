@@ -20,8 +20,12 @@ from sandbox.kernel.seccomp import Table
 from sandbox.worker.confine import UNPRIVILEGED_ID
 
 _NEWUSER: Final = 0x1000_0000
-_AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100 & 0xFFFF_FFFF_FFFF_FFFF, 0x1000, 0x8000
-_OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _ATTR_IDMAP = 1, 4, 0x10_0000
+_AT_FDCWD = -100 & 0xFFFF_FFFF_FFFF_FFFF
+_AT_EMPTY_PATH = 0x1000
+_AT_RECURSIVE = 0x8000
+_OPEN_TREE_CLONE = 1
+_MOVE_MOUNT_F_EMPTY_PATH = 4
+_ATTR_IDMAP = 0x10_0000
 
 
 def mappings(of: Table, granted: list[PathGrant], policy: JailPolicy) -> dict[str, int]:

@@ -212,7 +212,8 @@ def _resolve(path: str) -> str:
     """
     if not os.path.exists(path):
         raise CannotJail(f"nothing at {path}")
-    real, names = "/", path.split("/")
+    real = "/"
+    names = path.split("/")
     while names:
         real = os.path.normpath(os.path.join(real, names.pop(0)))
         if os.path.islink(real):

@@ -53,7 +53,8 @@ def add_directories(
 
 def add_proc(of: Table, stage: str) -> None:
     """Mount the /proc of this process namespace, which only a process in it can do."""
-    proc, empty = f"{stage}/proc", f"{stage}/.empty"
+    proc = f"{stage}/proc"
+    empty = f"{stage}/.empty"
     os.mkdir(proc)
     _mount(of, "proc", proc, _RDONLY | _NOSUID | _NODEV | _NOEXEC, b"hidepid=ptraceable")
     os.mkdir(empty)

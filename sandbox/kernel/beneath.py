@@ -58,7 +58,8 @@ class _OpenHow(ctypes.Structure):
 
 class _ResolvedPlace:
     def __init__(self, descriptor: int, hidden: Sequence[str]) -> None:
-        self._link, self._hidden = f"/proc/self/fd/{descriptor}", hidden
+        self._link = f"/proc/self/fd/{descriptor}"
+        self._hidden = hidden
         self._real = real = str(Path(self._link).readlink())
         self.found = os.fstat(descriptor)
         self.is_hidden = any(real == one or real.startswith(f"{one}/") for one in hidden)

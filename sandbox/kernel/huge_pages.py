@@ -13,13 +13,17 @@ from sandbox.kernel import libc, seccomp
 
 HUGE_BYTES: Final = 2 << 20
 _MADV_COLLAPSE: Final = 25
-_PROT_NONE, _PROT_READ = 0, 1
-_MAP_PRIVATE, _MAP_FIXED, _MAP_ANONYMOUS = 0x2, 0x10, 0x20
+_PROT_NONE = 0
+_PROT_READ = 1
+_MAP_PRIVATE = 0x2
+_MAP_FIXED = 0x10
+_MAP_ANONYMOUS = 0x20
 
 
 def gather_file(of: seccomp.Table, descriptor: int) -> None:
     """Move the content of a memfd. Its mapping for this must begin with a huge page."""
-    size, map_ = os.fstat(descriptor).st_size, of.numbers["mmap"]
+    size = os.fstat(descriptor).st_size
+    map_ = of.numbers["mmap"]
     with contextlib.suppress(OSError):
         room = libc.syscall(
             map_, 0, size + HUGE_BYTES, _PROT_NONE, _MAP_PRIVATE | _MAP_ANONYMOUS, -1, 0

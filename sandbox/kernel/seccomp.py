@@ -29,11 +29,14 @@ NEW_LISTENER: Final = 8  # a flag of `install`
 # CLONE_PARENT: the zygote is the parent of a template's forks, and so learns how they end.
 CLONE_FLAGS: Final = 0x8000 | signal.SIGCHLD
 
-_NUMBER_AT, _ARCHITECTURE_AT, _ARGUMENTS_AT = 0, 4, 16
+_NUMBER_AT = 0
+_ARCHITECTURE_AT = 4
+_ARGUMENTS_AT = 16
 _X32_BIT = 0x4000_0000
 _PROT_EXEC = 4
 _MAP_SHARED = 1  # also part of MAP_SHARED_VALIDATE
-SET_MODE_FILTER, _GET_ACTION_AVAIL = 1, 2
+SET_MODE_FILTER = 1
+_GET_ACTION_AVAIL = 2
 
 Program = list[tuple[int, int, int, int]]
 

@@ -47,7 +47,8 @@ def main(plan: MachinePlan) -> int:
         network = fcntl.ioctl(way_in, _SIOCGSKNS)
         libc.syscall(calls.number_of("setns", seccomp.X86_64), network, 0)
     os.nice(-20)  # a busy program must not look like a hung guest
-    is_awaited, due = bool(plan.a2a_port), 0.0
+    is_awaited = bool(plan.a2a_port)
+    due = 0.0
     while True:
         if time.monotonic() >= due:
             is_awaited = is_awaited and not _listens(plan.a2a_port)

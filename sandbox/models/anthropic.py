@@ -116,7 +116,8 @@ def _effort(thinking: object) -> str | None:
 def _messages(item: object, reader: ArgumentReader) -> Iterator[Json]:
     """Yield a message of the node for each result of a tool in a message, and one for the rest."""
     item = table_of(item, "messages")
-    role, content = item.get("role"), item.get("content")
+    role = item.get("role")
+    content = item.get("content")
     rest: list[Any] = []
     calls: list[Json] = []
     state = None
@@ -156,7 +157,8 @@ def _content(content: object) -> tuple[str, list[Json]]:
         return content or "", []
     if not isinstance(content, list):
         raise MalformedInput("content: expected a text, or an array of blocks")
-    texts, images = [], []
+    texts = []
+    images = []
     for block in content:
         kind = block.get("type") if isinstance(block, dict) else None
         if kind == "text" and isinstance(block.get("text"), str):
@@ -218,13 +220,15 @@ class MessageWriter(ModelWriter):
         if self._sent_chars:
             yield _event("content_block_stop", index=0)
         for index, block in enumerate(_blocks_after_the_text(answer), min(self._sent_chars, 1)):
-            begun, delta = block, None
+            begun = block
+            delta = None
             if block["type"] == "tool_use":
                 begun = block | {"input": {}}
                 arguments = guest_json.write(block["input"])
                 delta = {"type": "input_json_delta", "partial_json": arguments}
             elif block["type"] == "text":
-                begun, delta = block | {"text": ""}, {"type": "text_delta", "text": block["text"]}
+                begun = block | {"text": ""}
+                delta = {"type": "text_delta", "text": block["text"]}
             yield _event("content_block_start", index=index, content_block=begun)
             if delta is not None:
                 yield _event("content_block_delta", index=index, delta=delta)
@@ -284,7 +288,8 @@ def _usage(answer: Answer) -> Json:
 
 def write_error(refusal: ModelRefusal) -> Json:
     """Return the body of a refusal. Anthropic has no `code`, and its clients ignore it."""
-    code, message = refusal.provider.code if refusal.provider else "", refusal.message
+    code = refusal.provider.code if refusal.provider else ""
+    message = refusal.message
     if code == TOO_LONG and _TOO_LONG not in message:
         message = f"{_TOO_LONG}: {message}"
     error = {"type": _KINDS.get(refusal.status, "api_error"), "message": message}

@@ -79,7 +79,8 @@ def read_chat(body: object) -> ModelRequest:
     _refuse_unknown_forms(body)
     arguments = ArgumentReader()
     messages = [_message(table_of(one, "messages"), arguments) for one in list_of(body, "messages")]
-    stop, options = body.get("stop"), body.get("stream_options")
+    stop = body.get("stop")
+    options = body.get("stream_options")
     tools = [table_of(one, "tools") for one in list_of(body, "tools")]
     prompt: Json = {
         "messages": [one for one in messages if one != _EMPTY_ANSWER],
@@ -154,7 +155,8 @@ def _content(content: object) -> tuple[str, list[Json]]:
         return content or "", []
     if not isinstance(content, list):
         raise MalformedInput("content: expected a text, or an array of parts")
-    texts, images = [], []
+    texts = []
+    images = []
     for part in content:
         kind = part.get("type") if isinstance(part, dict) else None
         if kind in ("text", "refusal") and isinstance(part.get(kind), str):
@@ -322,9 +324,11 @@ class ChatWriter(ModelWriter):
         return without_none(beside | {"tool_calls": calls or None})
 
     def _call(self, call: Json) -> Json:
-        kind, given = "function", {"arguments": call["arguments"]}
+        kind = "function"
+        given = {"arguments": call["arguments"]}
         if call["name"] in self._request.custom_tools:
-            kind, given = "custom", {"input": custom_input(call["arguments"])}
+            kind = "custom"
+            given = {"input": custom_input(call["arguments"])}
         written = {"id": call["id"], "type": kind, kind: {"name": call["name"], **given}}
         return without_none(written | {"extra_content": call.get("extra_content")})
 
@@ -351,7 +355,8 @@ def _finish(answer: Answer) -> str:
 
 
 def _usage(answer: Answer) -> Json | None:
-    tokens_in, tokens_out = answer["usage"]["tokens_in"], answer["usage"]["tokens_out"]
+    tokens_in = answer["usage"]["tokens_in"]
+    tokens_out = answer["usage"]["tokens_out"]
     if tokens_in is None or tokens_out is None:
         return None
     return {
@@ -368,7 +373,8 @@ def write_error(refusal: ModelRefusal) -> Json:
     param = None
     if (said := refusal.provider) is not None and refusal.status == said.status:
         kind, code = _KINDS_OF_PROVIDERS.get(said.status, (kind, None))
-        code, param = said.code or code, said.param or None
+        code = said.code or code
+        param = said.param or None
     return {"error": {"message": refusal.message, "type": kind, "param": param, "code": code}}
 
 

@@ -74,7 +74,8 @@ class Assembly(ABC):
 
     def __init__(self, route: str, head: Json) -> None:
         self.is_complete = self.is_done = False
-        self._route, self._head = route, head
+        self._route = route
+        self._head = head
         self._whole: Json = {}
         self._chars = 0
 
@@ -148,7 +149,8 @@ class _Chat(Assembly):
         delta = _table(choice.get("delta"))
         message = _table(choice.pop("message", None))
         delta = delta if delta or self._chars else message  # a whole answer, not a stream
-        finish, calls = choice.get("finish_reason") or delta.get("finish_reason"), len(self._calls)
+        finish = choice.get("finish_reason") or delta.get("finish_reason")
+        calls = len(self._calls)
         self._add(delta)
         choice |= {"index": 0, "delta": delta if self._has_begun else {"role": "assistant"} | delta}
         reason = _finish_reason(finish, has_calls=bool(self._calls)) if finish else None
@@ -183,7 +185,9 @@ class _Chat(Assembly):
 
     def _add_call(self, part: Json) -> None:
         """A new call has another index, another id, or, where there is neither, a name."""
-        index, id, function = part.get("index"), part.get("id"), _table(part.get("function"))
+        index = part.get("index")
+        id = part.get("id")
+        function = _table(part.get("function"))
         if type(index) is int:
             place = self._places.get(index)
         else:
@@ -266,7 +270,8 @@ class _Messages(Assembly):
         self._blocks: dict[object, Json] = {}
 
     def feed(self, event: Json) -> Stage:
-        index, delta = str(event.get("index")), _table(event.get("delta"))
+        index = str(event.get("index"))
+        delta = _table(event.get("delta"))
         match event.get("type"):
             case "message_start":
                 message = event["message"] = {
@@ -331,7 +336,8 @@ class _Responses(Assembly):
         self._items: list[Json] = []
 
     def feed(self, event: Json) -> Stage:
-        kind, response = str(event.get("type")), _table(event.get("response"))
+        kind = str(event.get("type"))
+        response = _table(event.get("response"))
         if response:
             response["model"] = self._route
         for item in (_table(event.get("item")), *_tables(response, "output")):

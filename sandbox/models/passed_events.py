@@ -37,7 +37,8 @@ def _of_message(body: Json) -> Iterator[Json]:
     end = {key: body.get(key) for key in ("stop_reason", "stop_sequence")}
     yield {"type": "message_start", "message": body | dict.fromkeys(end) | {"content": []}}
     for index, block in enumerate(_objects(body.get("content"))):
-        begun, deltas = dict(block), []
+        begun = dict(block)
+        deltas = []
         for key in ("text", "thinking", "signature"):
             if key in block:
                 begun[key] = ""
@@ -58,7 +59,8 @@ def _of_response(body: Json) -> Iterator[Json]:
     begun = body | {"status": "in_progress", "output": [], "usage": None}
     yield {"type": "response.created", "response": begun}
     for index, item in enumerate(_objects(body.get("output"))):
-        at, kind = {"output_index": index, "item_id": item.get("id")}, item.get("type")
+        at = {"output_index": index, "item_id": item.get("id")}
+        kind = item.get("type")
         key = {"function_call": "arguments", "custom_tool_call": "input"}.get(str(kind))
         empty: Json = {"content": []} if kind == "message" else {key: ""} if key else {}
         yield {"type": "response.output_item.added", "output_index": index, "item": item | empty}
@@ -73,7 +75,8 @@ def _of_response(body: Json) -> Iterator[Json]:
 
 
 def _of_part(part: Json, at: Json) -> Iterator[Json]:
-    kind, key = part.get("type"), "refusal" if "refusal" in part else "text"
+    kind = part.get("type")
+    key = "refusal" if "refusal" in part else "text"
     yield {"type": "response.content_part.added", **at, "part": part | {key: ""}}
     yield {"type": f"response.{kind}.delta", **at, "delta": part.get(key), "logprobs": []}
     yield {"type": f"response.{kind}.done", **at, key: part.get(key), "logprobs": []}

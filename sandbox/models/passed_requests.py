@@ -68,7 +68,8 @@ def examine(api: ModelApi, body: Json, headers: Iterable[tuple[str, str]]) -> Pa
     for _ in _leaves(body):  # before any recursion
         pass
     check = _Check(api)
-    passed, allowed = check.body(body), check.headers(headers)
+    passed = check.body(body)
+    allowed = check.headers(headers)
     leaves = [*_leaves(passed), *allowed.values()]
     text = b"\0".join(leaf.encode(errors="surrogatepass") for leaf in leaves)
     images = [image.encode() for _, _, image in check.images]
@@ -145,7 +146,8 @@ def _with_whole_text(message: Json) -> Json:
 
 def _with_thinking(body: Json, max_tokens: int, effort: str | None) -> Json:
     """Return a body for Anthropic, whose budget for thinking must be below the limit."""
-    thinking, output = body.get("thinking") or {}, body.get("output_config") or {}
+    thinking = body.get("thinking") or {}
+    output = body.get("output_config") or {}
     budget = thinking.get("budget_tokens")
     if isinstance(budget, int) and budget >= max_tokens > THINKING_TOKENS_MIN:
         lower = max(THINKING_TOKENS_MIN, max_tokens * 4 // 5)
@@ -253,7 +255,8 @@ class _Check:
         )
 
     def headers(self, given: Iterable[tuple[str, str]]) -> dict[str, str]:
-        found, betas = {}, list[str]()
+        found = {}
+        betas = list[str]()
         for name, value in given if self._api == "messages" else ():
             if name == "anthropic-version" and _VERSION.fullmatch(value):
                 found[name] = value

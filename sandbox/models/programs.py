@@ -60,7 +60,9 @@ class ProgramRequest:
         routes: Container[str] | None = None,
     ) -> None:
         restrictions, body = split_restrictions(table_of(body, "body"))
-        model, passed, problem = model_of(body), None, ""
+        model = model_of(body)
+        passed = None
+        problem = ""
         try:
             passed = examine(protocol.api, body, headers)
         except MalformedInput:
@@ -72,7 +74,9 @@ class ProgramRequest:
                 problem = malformed.why
                 asked = ModelRequest({"model": model, "sha256": passed.sha256}, is_streamed=False)
         options = body.get("stream_options")
-        self.protocol, self.model, self.is_streamed = protocol, model, body.get("stream") is True
+        self.protocol = protocol
+        self.model = model
+        self.is_streamed = body.get("stream") is True
         self._has_usage = isinstance(options, dict) and options.get("include_usage") is True
         route = model if routes is None or model in routes else None
         self.original = Original(passed, route, problem, restrictions)
@@ -84,7 +88,8 @@ class ProgramRequest:
 
     def headers(self) -> dict[str, str]:
         """Return the headers of the answer, which tell what the node has changed."""
-        found, original = {}, self.original
+        found = {}
+        original = self.original
         if original.lowered_to is not None:
             found["akshi-max-tokens"] = str(original.lowered_to)
         if original.passed is not None and original.passed.left_out:
@@ -123,7 +128,8 @@ class ProgramRequest:
         return "".join(self.original.last_events).encode() if is_too_long else b""
 
     def _last_events(self, answer: Answer) -> Iterator[Event]:
-        body, api = self.whole(answer), self.protocol.api
+        body = self.whole(answer)
+        api = self.protocol.api
         if not self.original.is_relayed:  # it was stored
             yield from ((event.get("type", ""), event) for event in events_of(api, body))
         if api == "chat":

@@ -212,7 +212,8 @@ async def argument_of(prompt: Json) -> bytes:
 
 def _is_long(value: object) -> bool:
     """Return True if a JSON value has much text, or many values."""
-    chars, values = 0, [value]
+    chars = 0
+    values = [value]
     for one in values:  # it grows meanwhile
         if isinstance(one, str):
             chars += len(one)

@@ -86,7 +86,9 @@ class PartialAnswer:
         Raises:
             RequestFailed: it is malformed or too long.
         """
-        whole, calls, extra = cls(is_done=True), answer.get("calls"), answer.get("extra")
+        whole = cls(is_done=True)
+        calls = answer.get("calls")
+        extra = answer.get("extra")
         whole._feed_message({"refusal": answer.get("refusal"), "thinking": answer.get("reasoning")})
         whole.feed_text(answer.get("text"))
         for one in calls if isinstance(calls, list) else ():
@@ -176,7 +178,8 @@ class PartialAnswer:
             found = [one.get("embedding") for _, one in sorted(enumerate(items), key=_rank)]
         if not isinstance(found, list) or len(found) != self.vectors_wanted:
             raise RequestFailed(f"not {self.vectors_wanted} vectors")
-        self.vectors, self.is_done = [_vector(one) for one in found], True
+        self.vectors = [_vector(one) for one in found]
+        self.is_done = True
 
     def _feed_message(self, message: object) -> None:
         """Add the text and the tool calls of a message, or of a part of one."""
@@ -229,7 +232,9 @@ class PartialAnswer:
         """
         function = part.get("function")
         function = function if isinstance(function, dict) else {}
-        index, id, name = part.get("index"), _word(part.get("id")), _word(function.get("name"))
+        index = part.get("index")
+        id = _word(part.get("id"))
+        name = _word(function.get("name"))
         if type(index) is int:
             call = self.places.get(index)
         else:
@@ -246,7 +251,8 @@ class PartialAnswer:
         self._add_arguments(call, function.get("arguments"))
 
     def _feed_anthropic(self, kind: str, event: dict[str, Any]) -> None:
-        delta, message = event.get("delta"), event.get("message")
+        delta = event.get("delta")
+        message = event.get("message")
         delta = delta if isinstance(delta, dict) else {}
         if kind == "message":  # a whole answer, not a stream
             message = event

@@ -54,7 +54,8 @@ def without_images(prompt: Prompt, nonce: bytes) -> tuple[Prompt, dict[str, str]
 
 def written(body: Table, images: Mapping[str, str], *, is_long: bool = False) -> bytes:
     """Return `body` as JSON, with each image once in the place of its mark."""
-    text, left = guest_json.write(body, is_long=is_long), dict(images)
+    text = guest_json.write(body, is_long=is_long)
+    left = dict(images)
     if not left:
         return text.encode()
     start = next(iter(left))[:-MARK_END_CHARS]

@@ -123,7 +123,8 @@ def _is_closed(schema: object) -> bool:
     if not isinstance(schema, dict):
         return True
     if schema.get("type") == "object":
-        named, needed = schema.get("properties"), schema.get("required")
+        named = schema.get("properties")
+        needed = schema.get("required")
         if schema.get("additionalProperties") is not False or not isinstance(named, dict):
             return False
         if not isinstance(needed, list) or any(name not in needed for name in named):

@@ -106,7 +106,8 @@ def _offered(body: Json) -> list[Json]:
 
 def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
     """Return the tools without their namespaces, which only OpenAI has; and `grouped_tools`."""
-    tools, grouped = [], {}
+    tools = []
+    grouped = {}
     for one in offered:
         if one.get("type") != "namespace":
             tools.append(one)
@@ -122,7 +123,8 @@ def _flattened(offered: list[Json]) -> tuple[list[Json], dict[str, Json]]:
 
 def _flat_name(item: Json) -> Any:
     """Return the name under which the model knows the tool that `item` names."""
-    namespace, name = item.get("namespace"), item.get("name")
+    namespace = item.get("namespace")
+    name = item.get("name")
     if not isinstance(namespace, str) or not isinstance(name, str) or namespace == "functions":
         return name  # the instructions of Codex name the tools of `functions` alone
     flat = f"{namespace}__{name}"
@@ -134,7 +136,8 @@ def _flat_name(item: Json) -> Any:
 
 def _messages(items: list[Any]) -> list[Json]:
     """Return the messages; text, reasoning and tool calls of one answer are separate items."""
-    messages, arguments = list[Json](), ArgumentReader()
+    messages = list[Json]()
+    arguments = ArgumentReader()
     states: dict[int, object] = {}  # by the place of the message whose calls follow it
     state = None
     for item in (table_of(one, "input") for one in items):
@@ -147,7 +150,8 @@ def _messages(items: list[Any]) -> list[Json]:
                     messages.append({"role": "assistant", "content": ""})
                 messages[-1].setdefault("tool_calls", []).append(_call(item, arguments))
                 if state is not None:
-                    states[len(messages) - 1], state = state, None
+                    states[len(messages) - 1] = state
+                    state = None
             case "function_call_output" | "custom_tool_call_output":
                 result = _message("tool", item.get("output"))
                 messages.append(result | {"tool_call_id": item.get("call_id")})
@@ -187,7 +191,8 @@ def _content(content: object) -> tuple[str, list[Json]]:
         return content or "", []
     if not isinstance(content, list):
         raise MalformedInput("content: expected a text, or an array of parts")
-    texts, images = [], []
+    texts = []
+    images = []
     for part in (table_of(one, "content") for one in content):
         if part.get("type") in _TEXTS and isinstance(part.get("text"), str):
             texts.append(part["text"])
@@ -250,7 +255,8 @@ class ResponsesWriter(ModelWriter):
         if not self._sent_chars:
             yield self._event("response.output_item.added", output_index=0, item=self._message([]))
         for number, part in enumerate(item["content"]):
-            place, kind = self._place(number), part["type"]
+            place = self._place(number)
+            kind = part["type"]
             key = "refusal" if kind == "refusal" else "text"
             if number or not self._sent_chars:
                 yield self._event("response.content_part.added", **place, part=part | {key: ""})
@@ -331,7 +337,8 @@ def _text_part(text: str) -> Json:
 
 
 def _usage(answer: Answer) -> Json | None:
-    tokens_in, tokens_out = answer["usage"]["tokens_in"], answer["usage"]["tokens_out"]
+    tokens_in = answer["usage"]["tokens_in"]
+    tokens_out = answer["usage"]["tokens_out"]
     if tokens_in is None or tokens_out is None:
         return None
     return {

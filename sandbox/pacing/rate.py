@@ -94,7 +94,8 @@ class LineLimit:
         if not self._budget.take(now_s):
             self._left_out += 1
             return None
-        left_out, self._left_out = self._left_out, 0
+        left_out = self._left_out
+        self._left_out = 0
         return left_out
 
 
@@ -205,7 +206,8 @@ class LoopShare:
         """Measure this task until the end of the block, and all tasks that it starts there."""
         import trio
 
-        meter, task = _meter(), trio.lowlevel.current_task()
+        meter = _meter()
+        task = trio.lowlevel.current_task()
         outer = _charged.get()
         meter.watch(task)
         if outer is not None:

@@ -50,9 +50,11 @@ _DRAWING: Final = replace(OOXML, skipped=OOXML.skipped | {"ser"})
 def xlsx_blocks(archive: Archive) -> Iterator[Block]:
     """Yield each sheet as a table below its name, and then what else it shows."""
     main = archive.main("xl/workbook.xml")
-    root, parts = archive.tree(main), archive.related(main)
+    root = archive.tree(main)
+    parts = archive.related(main)
     is_1904 = attribute(root.find("{*}workbookPr"), "date1904") in ("1", "true")
-    book, named = _Workbook(archive, is_1904=is_1904), dict(parts.values())
+    book = _Workbook(archive, is_1904=is_1904)
+    named = dict(parts.values())
     for kind, title, learn in (
         ("sharedStrings", "texts", book.learn_texts),
         ("styles", "formats", book.learn_formats),
@@ -60,7 +62,8 @@ def xlsx_blocks(archive: Archive) -> Iterator[Block]:
         if (part := named.get(kind, f"xl/{kind}.xml")) in archive:
             yield from guarded(learn(part), f"the list of its {title}")
     for sheet in root.iterfind("{*}sheets/{*}sheet"):
-        name, (_, part) = sheet.get("name", ""), parts.get(relationship_of(sheet), ("", ""))
+        name = sheet.get("name", "")
+        (_, part) = parts.get(relationship_of(sheet), ("", ""))
         more = list[Block]()
         yield from sheet_table(name, book.rows(name, part, more), more)
 
@@ -69,7 +72,8 @@ class _Workbook:
     """The texts and the formats to which the cells of all sheets refer."""
 
     def __init__(self, archive: Archive, *, is_1904: bool) -> None:
-        self._archive, self._is_1904 = archive, is_1904
+        self._archive = archive
+        self._is_1904 = is_1904
         self._texts: list[str] = []
         self._formats: dict[str, str] = {}  # "date" or "duration", by the number of a style
         self._struck: set[str] = set()
@@ -97,7 +101,8 @@ class _Workbook:
     def rows(self, name: str, part: str, more: list[Block]) -> Iterator[dict[int, str] | Remark]:
         """Yield the filled cells of each row; then add the rest of the sheet to `more`."""
         self._lacks_results = self._lacks_texts = False
-        margins, count = list[Block](), 0
+        margins = list[Block]()
+        count = 0
         for row in guarded(self._rows(part, margins), sheet_part(name)):
             count += 1
             yield row
@@ -116,7 +121,8 @@ class _Workbook:
                 yield cells
 
     def _cells(self, row: Element) -> dict[int, str]:
-        cells, column = {}, -1
+        cells = {}
+        column = -1
         for cell in row.iterchildren("{*}c"):
             column = max(column + 1, _column(cell.get("r", "").rstrip("0123456789")))
             if len(cell) and (text := self._value(cell)):
@@ -126,7 +132,9 @@ class _Workbook:
         return cells
 
     def _value(self, cell: Element) -> str:
-        kind, value, has_formula = cell.get("t", "n"), "", False
+        kind = cell.get("t", "n")
+        value = ""
+        has_formula = False
         for child in cell:
             if (name := name_of(child)) == "is":
                 return _rich_text(child)
@@ -216,6 +224,7 @@ def _unescaped(text: str) -> str:
 
 def _margin(element: Element) -> str:
     """Return a header or a footer without its codes for fonts, places and page numbers."""
-    code, signs = _unescaped(element.text or ""), {"&&": "&", "&L": " ", "&C": " ", "&R": " "}
+    code = _unescaped(element.text or "")
+    signs = {"&&": "&", "&L": " ", "&C": " ", "&R": " "}
     text = one_line(_MARGIN_CODE.sub(lambda found: signs.get(found[0], ""), code))
     return "" if counts_pages(text) else text

@@ -34,7 +34,8 @@ _MAIL: Final = re.compile(rb"\n(?:Received|Message-ID|MIME-Version): ", re.IGNOR
 
 def kind_of(file: IO[bytes], name: str, media_type: str) -> str:
     """Return the kind of a file, as docs/spec/reader.md lists them."""
-    start, suffix = file.read(_START_BYTES), _suffix(name)
+    start = file.read(_START_BYTES)
+    suffix = _suffix(name)
     if start.startswith(b"%PDF-") or (suffix == "pdf" and (b"%PDF-" in start or not start)):
         return "pdf"
     if start.startswith(b"PK\3\4") and (kind := _zipped_kind(file)):

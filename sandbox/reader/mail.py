@@ -33,7 +33,8 @@ _LINK: Final = re.compile(r"\b(?:https?://|mailto:|cid:)\S{1,2000}")  # HTML has
 _WORD: Final = re.compile(r"[^\W_]+")
 _FIGURE: Final = re.compile(r"\d\d")  # single digits number lists and links
 _NEW_SHARE_MAX: Final = 0.1  # of the words of an alternative that says the same as another one
-_TYPED, _AS_TEXT = HeaderRegistry(), HeaderRegistry(use_default_map=False)
+_TYPED = HeaderRegistry()
+_AS_TEXT = HeaderRegistry(use_default_map=False)
 
 
 def _header(name: str, value: str) -> BaseHeader:
@@ -84,7 +85,8 @@ def _part(part: EmailMessage, read_attached: ReadAttached, *, level: int) -> Ite
 
 
 def _parts(parent: EmailMessage, read_attached: ReadAttached, *, level: int) -> Iterator[Block]:
-    kind, inner = parent.get_content_type(), cast("list[EmailMessage]", parent.get_payload())
+    kind = parent.get_content_type()
+    inner = cast("list[EmailMessage]", parent.get_payload())
 
     def read(part: EmailMessage) -> Iterator[Block]:
         return guarded(_part(part, read_attached, level=level), "a part of a mail in it")
@@ -111,7 +113,8 @@ def _parts(parent: EmailMessage, read_attached: ReadAttached, *, level: int) -> 
 
 def _differing(alternatives: list[list[Block]]) -> list[list[Block]]:
     """Return the last alternative, which is the richest, and each one that says more."""
-    kept, known = list[list[Block]](), set[str]()
+    kept = list[list[Block]]()
+    known = set[str]()
     for blocks in reversed(alternatives):
         sections = (one for one in findings_of(blocks) if isinstance(one, TextSection))
         text = " ".join(f"{one.heading} {one.header} {one.text}" for one in sections)

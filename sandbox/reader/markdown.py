@@ -20,7 +20,8 @@ _Placed = tuple[int, int, Block]  # its first line, and the one behind it
 
 def markdown_blocks(text: str) -> Iterator[Block]:
     """Yield the headings and the tables of a text, and the lines between them."""
-    lines, done = lines_of(text), 0
+    lines = lines_of(text)
+    done = 0
     for start, end, found in _structure(lines):
         yield from ("\n".join(lines[done:start]), found)
         done = end
@@ -29,10 +30,14 @@ def markdown_blocks(text: str) -> Iterator[Block]:
 
 def _structure(lines: list[str]) -> Iterator[_Placed]:
     """Yield each heading and table, parsing a window of lines at a time."""
-    at, opening = _front_matter_end(lines), list[str]()
+    at = _front_matter_end(lines)
+    opening = list[str]()
     while at < len(lines):
-        window, first = [*opening, *lines[at : at + LINES_AT_ONCE]], at - len(opening)
-        carried, end, opening = len(opening), len(window), []
+        window = [*opening, *lines[at : at + LINES_AT_ONCE]]
+        first = at - len(opening)
+        carried = len(opening)
+        end = len(window)
+        opening = []
         has_structure = any(map(_may_be_markup, [*window, *lines[first + end : first + end + 1]]))
         tokens = _PARSER.parse("\n".join([*window, ""])) if has_structure else []
         outermost = [token for token in tokens if token.map and not token.level]

@@ -38,7 +38,8 @@ def _with_exponents(runs: Sequence[Run]) -> str:
     joined = [(marks, "".join(text for _, text in group)) for marks, group in groups]
     parts = [""]
     for (marks, text), (_, following) in zip(joined, [*joined[1:], (PLAIN, "")], strict=True):
-        before, core = parts[-1][-1:], text.strip()
+        before = parts[-1][-1:]
+        core = text.strip()
         if marks & RAISED:
             sign = "^" if before.strip() and not _ENDING.fullmatch(core) else ""
         else:  # H2O is what people search for

@@ -84,7 +84,8 @@ class _Walk:
 
     def enter(self, element: Element, marks: int, *, keeps_lines: bool) -> _Steps:
         """Take the content of `element`."""
-        dialect, name = self._dialect, name_of(element)
+        dialect = self._dialect
+        name = name_of(element)
         marks = dialect.marks_of(element, marks)
         keeps_lines = keeps_lines or element.tag in ("pre", "textarea")
         before, behind = dialect.around[name](element) if name in dialect.around else ("", "")
@@ -108,7 +109,8 @@ class _Walk:
             self._runs.append((marks, text if keeps_lines else _BLANKS.sub(" ", text)))
 
     def _visit(self, element: Element, marks: int, *, keeps_lines: bool) -> _Steps | None:
-        dialect, name = self._dialect, name_of(element)
+        dialect = self._dialect
+        name = name_of(element)
         if not name or name in dialect.skipped:
             return None
         if element in self._cells:
@@ -134,9 +136,11 @@ class _Walk:
 
     def _table(self, table: Element, marks: int) -> _Steps:
         """Take a table as a grid; or as its blocks, if it only lays them out."""
-        dialect, blocks = self._dialect, self.blocks
+        dialect = self._dialect
+        blocks = self.blocks
         self.end_paragraph()
-        first, of_table = len(blocks), dialect.marks_of(table, marks)
+        first = len(blocks)
+        of_table = dialect.marks_of(table, marks)
         rows: list[list[tuple[slice, tuple[int, int]]]] = []
         for row in _below(table, {dialect.row}):
             rows.append([])
@@ -153,7 +157,8 @@ class _Walk:
         end = len(blocks)
         yield self.enter(table, marks, keeps_lines=False)  # a caption or stray text remains
         self.end_paragraph()
-        caption, blocks[end:] = blocks[end:], []
+        caption = blocks[end:]
+        blocks[end:] = []
         blocks[first:first] = caption
 
 

@@ -260,7 +260,8 @@ class _WordStyles:
         """Learn the styles. It yields nothing, so that `guarded` can run it."""
         for kind, name in archive.related(main).values():
             for style in archive.tree(name).iterfind("{*}style") if kind == "styles" else ():
-                own, base = attribute(style, "styleId"), attribute(style.find("{*}basedOn"), "val")
+                own = attribute(style, "styleId")
+                base = attribute(style.find("{*}basedOn"), "val")
                 self._levels[own] = self.level_of(style, "{*}basedOn")
                 self._marks[own] = marks_in(style.find("{*}rPr"), self._marks.get(base, PLAIN))
         yield from ()

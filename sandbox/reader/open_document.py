@@ -144,7 +144,8 @@ class OpenDocument:
             if name_of(first) == "automatic-styles":
                 self._learn(first)
             elif (table := next(first.iterancestors("{*}table"), None)) is not None:
-                name, more = attribute(table, "name"), list[Block]()
+                name = attribute(table, "name")
+                more = list[Block]()
                 rows = self._rows(table, first, elements, more)
                 yield from sheet_table(name, rows, more)
 
@@ -152,15 +153,15 @@ class OpenDocument:
         self, table: Element, element: Element, following: Iterator[Element], more: list[Block]
     ) -> Iterator[dict[int, str]]:
         """Yield the rows of one sheet; add its comments, text boxes and remarks to `more`."""
-        number, comments, drawn = 1, list[Block](), list[Block]()
+        number = 1
+        comments = list[Block]()
+        drawn = list[Block]()
         while element is not table:
             if name_of(element) == "shapes":
                 drawn += [*blocks_in(element, self._dialect), *self._objects(element)]
             elif name_of(element) == "table-row":
-                cells, height = (
-                    self._cells(element, number, comments, drawn),
-                    _count(element, "rows"),
-                )
+                cells = self._cells(element, number, comments, drawn)
+                height = _count(element, "rows")
                 yield from [cells] * (self._times(height, len(cells), drawn) if cells else 0)
                 number += height
             element = next(following, table)
@@ -169,7 +170,8 @@ class OpenDocument:
     def _cells(
         self, row: Element, number: int, comments: list[Block], drawn: list[Block]
     ) -> dict[int, str]:
-        cells, column = dict[int, str](), 0
+        cells = dict[int, str]()
+        column = 0
         for cell in row:
             width = _count(cell, "columns")
             for child in list(cell):

@@ -161,7 +161,9 @@ class _Outline:
         self._headings = [one for one in self._headings if one.level < level]
 
     def _flush(self) -> Iterator[TextSection]:
-        paragraphs, self._paragraphs, self._chars = self._paragraphs, [], 0
+        paragraphs = self._paragraphs
+        self._paragraphs = []
+        self._chars = 0
         yield from self._sections("\n\n".join(one for one in paragraphs if one.strip()))
 
     def _table(self, rows: Iterator[dict[int, str]]) -> Iterator[TextSection]:
@@ -172,14 +174,16 @@ class _Outline:
         top = [_line(row, first[at] if number > at else {}) for number, row in enumerate(first)]
         lines = (_line(row, first[at]) for row in rows)
         yield from self._sections("\n".join(line.strip(" |") for line in top[:at]))
-        header, waiting = "", top[at:]
+        header = ""
+        waiting = top[at:]
         if waiting[1:] and len(waiting[0]) <= HEADER_CHARS_MAX:
             header = clean(waiting.pop(0))
         chars = sum(map(len, waiting))
         for line in lines:
             if (chars := chars + len(line) + 1) > SECTION_CHARS_MAX:
                 yield from self._rows(waiting, header)
-                waiting, chars = [], len(line)
+                waiting = []
+                chars = len(line)
             waiting.append(line)
         yield from self._rows(waiting, header)
 
@@ -210,7 +214,8 @@ def _line(cells: Mapping[int, str], names: Mapping[int, str]) -> str:
     >>> _line({0: "Ann", 2: "940", 900: "late", 999: "x"}, {900: "note"})
     'Ann |  | 940 | … | note: late | x'
     """
-    near, far = list[str](), list[str]()
+    near = list[str]()
+    far = list[str]()
     for column, text in cells.items():
         if 0 <= (gap := column - len(near)) <= _GAP_MAX:
             near += [*[""] * gap, text]

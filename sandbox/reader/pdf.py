@@ -61,7 +61,8 @@ class PdfFile:
         try:
             text, remarks = self._page(number)
         except (pypdfium2.PdfiumError, MemoryError):
-            text, remarks = "", [BROKEN_PAGE]
+            text = ""
+            remarks = [BROKEN_PAGE]
         if len(text) > PAGE_CHARS_MAX:
             why = f"only {PAGE_CHARS_MAX} characters are read"
             remarks.append(Remark(why, "print it on more pages"))
@@ -129,7 +130,8 @@ def _signs_in(letters: Any) -> int:
 
 def _is_picture(page: Any, *, has_text: bool) -> bool:
     """Return whether a page with little or no text shows more than that."""
-    covered, paths = 0.0, 0
+    covered = 0.0
+    paths = 0
     for one in page.get_objects(max_depth=8):
         if one.type == raw.FPDF_PAGEOBJ_TEXT:
             if raw.FPDFTextObj_GetTextRenderMode(one) == raw.FPDF_TEXTRENDERMODE_INVISIBLE:
@@ -144,10 +146,12 @@ def _is_picture(page: Any, *, has_text: bool) -> bool:
 
 def _area_of(image: Any) -> float:
     """Return the area of an image on its page; the forms around it may scale it."""
-    area, one = 1.0, image
+    area = 1.0
+    one = image
     while one is not None:
         matrix = one.get_matrix()
-        area, one = area * abs(matrix.a * matrix.d - matrix.b * matrix.c), one.container
+        area = area * abs(matrix.a * matrix.d - matrix.b * matrix.c)
+        one = one.container
     return area
 
 

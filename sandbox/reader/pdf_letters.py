@@ -100,7 +100,8 @@ def _is_raised(letters: Any, base: int, at: int) -> bool:
 
 
 def _line_of(letters: Any, at: int) -> float:
-    x, y = ctypes.c_double(), ctypes.c_double()
+    x = ctypes.c_double()
+    y = ctypes.c_double()
     raw.FPDFText_GetCharOrigin(letters.raw, at, x, y)
     return y.value
 
@@ -158,7 +159,8 @@ def unknown_in(letters: Any, text: str) -> int:
 
     To ask for each costs as much as the page, so a sample or a sign of a formula must call for it.
     """
-    count, is_unknown = letters.count_chars(), partial(raw.FPDFText_HasUnicodeMapError, letters.raw)
+    count = letters.count_chars()
+    is_unknown = partial(raw.FPDFText_HasUnicodeMapError, letters.raw)
     sample = range(0, count, max(1, count // _SAMPLES))
     if not (_OF_FORMULAS.search(text) or 1 in map(is_unknown, sample)):
         return 0

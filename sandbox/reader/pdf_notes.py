@@ -50,7 +50,9 @@ def _annotations(page: Any) -> Iterator[list[tuple[int, Any]]]:
 
 def _field(field: Any, form: Any, label: Callable[..., str]) -> Iterator[str]:
     """Yield the line of a field. Without a form in the catalog, only its own entries are known."""
-    kind, name, value = raw.FPDF_FORMFIELD_UNKNOWN, _entry(field, b"T"), _entry(field, b"V")
+    kind = raw.FPDF_FORMFIELD_UNKNOWN
+    name = _entry(field, b"T")
+    value = _entry(field, b"V")
     if form:
         kind = raw.FPDFAnnot_GetFormFieldType(form, field)
         name = _text(raw.FPDFAnnot_GetFormFieldAlternateName, form, field) or name
@@ -77,7 +79,8 @@ def _label(letters: Any, box: Box, fields: list[Box], *, is_behind: bool = False
     beside = [one for one in fields if one[1] < (bottom + top) / 2 < one[3]]
     if is_behind:
         end = min([right + _LABEL_POINTS, *(one[0] for one in beside if one[0] >= right)])
-        left, right = right, end
+        left = right
+        right = end
     else:
         start = max([left - _LABEL_POINTS, *(one[2] for one in beside if one[2] <= left)])
         left, right = start, left

@@ -64,7 +64,8 @@ class _Node:
     """The pipes to the node. When they end, so does the process."""
 
     def __init__(self, incoming: IO[bytes], outgoing: IO[bytes]) -> None:
-        self._incoming, self._outgoing = incoming, outgoing
+        self._incoming = incoming
+        self._outgoing = outgoing
 
     def send(self, frame: bytes) -> None:
         left = memoryview(frame)
@@ -86,7 +87,9 @@ class _Blocks(io.RawIOBase):
     """A file that the node has. The last blocks are kept: parsers go back and forth."""
 
     def __init__(self, node: _Node, size: int, first: bytes) -> None:
-        self._node, self._size, self._at = node, size, 0
+        self._node = node
+        self._size = size
+        self._at = 0
         self._blocks = {0: first}  # the most recently used last
 
     def readable(self) -> bool:
@@ -121,7 +124,9 @@ class Reading:
     """An open file, and the place up to which it has been answered."""
 
     def __init__(self, file: IO[bytes], request: ReadRequest, node: Any) -> None:
-        self._node, self._stamp, self._at = node, request[:4], request.start
+        self._node = node
+        self._stamp = request[:4]
+        self._at = request.start
         self._kind = kinds.kind_of(file, request.name, request.media_type)
         self._pdf: PdfFile | None = None
         findings: Iterator[Finding] = iter(())
@@ -149,7 +154,9 @@ class Reading:
 
     def answer(self, request: ReadRequest) -> bytes:
         """Return the next sections and notes as JSON."""
-        sections, remarks, size = list[bytes](), list[Remark](), 0
+        sections = list[bytes]()
+        remarks = list[Remark]()
+        size = 0
         pdf = self._pdf
         for step in self._steps() if pdf is None else self._pages(pdf, request):
             for found in step:

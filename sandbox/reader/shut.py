@@ -32,7 +32,8 @@ def shut() -> None:
                     import_module(module.name)
     for sample in ("Die Gebühr beträgt".encode("cp1252"), "租金是每月".encode("gbk")):
         chardet.detect(sample)  # reads its models
-    lock, parent = confine.find(), os.getppid()
+    lock = confine.find()
+    parent = os.getppid()
     confine.go_behind()
     confine.leave_privileges()
     confine.die_with(parent)

@@ -52,7 +52,8 @@ def is_text(data: bytes) -> bool:
 
 def decoded(data: bytes, declared: str = "") -> tuple[str, list[Remark]]:
     """Return the text in `data`, and the doubts about it. Files often declare a wrong encoding."""
-    encoding, doubts = _wide_encoding(data[:_LOOK_BYTES]), []
+    encoding = _wide_encoding(data[:_LOOK_BYTES])
+    doubts = []
     if not encoding and _is_utf8(data):
         encoding = "utf-8"
     if not encoding and declared:
@@ -75,7 +76,8 @@ def _wide_encoding(start: bytes) -> str:
     for mark, encoding in _MARKS:
         if start.startswith(mark):
             return encoding
-    even, odd = start[::2].count(0), start[1::2].count(0)
+    even = start[::2].count(0)
+    odd = start[1::2].count(0)
     if min(even, odd) * 20 >= max(even, odd) or max(even, odd) * 20 < len(start):
         return ""
     return "utf-16-be" if even > odd else "utf-16-le"
@@ -97,7 +99,8 @@ def _guessed(data: bytes) -> tuple[str, bool]:
     first = _BEYOND_ASCII.search(data)
     start = max(0, (first.start() if first else 0) - 200)
     found = chardet.detect(sample := data[start : start + _SAMPLE_BYTES], prefer_superset=True)
-    encoding, confidence = found["encoding"] or "", found["confidence"]
+    encoding = found["encoding"] or ""
+    confidence = found["confidence"]
     if not encoding or (confidence < _GUESS and not encoding.startswith("Windows")):
         return "Windows-1252", False
     is_western = sample.decode(encoding, "replace") == sample.decode("cp1252", "replace")
@@ -121,7 +124,8 @@ def text_blocks(text: str, suffix: str = "") -> Iterator[Block]:
     elif suffix == "rst":
         yield from _underlined(lines_of(text))
     elif suffix in _HEADINGS:
-        is_code, waiting = False, list[str]()
+        is_code = False
+        waiting = list[str]()
         for line in lines_of(text):
             is_code ^= suffix == "adoc" and bool(_LISTING.fullmatch(line))
             if not is_code and (heading := _HEADINGS[suffix].fullmatch(line)):
@@ -136,7 +140,8 @@ def text_blocks(text: str, suffix: str = "") -> Iterator[Block]:
 
 def _underlined(lines: list[str]) -> Iterator[Block]:
     """Yield reStructuredText: each kind of underline has the rank of its first use."""
-    levels, waiting = dict[tuple[str, bool], int](), list[str]()
+    levels = dict[tuple[str, bool], int]()
+    waiting = list[str]()
     for line in map(str.rstrip, lines):
         before, title = ["", "", *waiting[-2:]][-2:]
         is_rule = len(line) >= 3 and line[0] in _UNDERLINES and not line.strip(line[0])
@@ -169,7 +174,8 @@ def _csv_rows(lines: list[str], delimiter: str) -> Iterator[list[str]]:
     """Yield the rows. A quote that is never closed would make one cell of all later ones."""
     at = 0
     while at < len(lines):
-        start, rest = at, map(lines.__getitem__, range(at, len(lines)))
+        start = at
+        rest = map(lines.__getitem__, range(at, len(lines)))
         reader = csv.reader(rest, delimiter=delimiter, strict=True)
         try:
             for row in reader:

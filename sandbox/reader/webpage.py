@@ -70,7 +70,8 @@ class _PageBuilder:
 
     def __init__(self) -> None:
         self._builder = builder = TreeBuilder()
-        self.end, self.data = builder.end, builder.data
+        self.end = builder.end
+        self.data = builder.data
         builder.start("page", {})
 
     def start(self, tag: str, attributes: Mapping[str, str]) -> None:

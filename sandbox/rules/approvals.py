@@ -229,7 +229,8 @@ def _value(path: str, value: object) -> tuple[Tier, int]:
     if isinstance(value, dict):
         if unknown := set(value) - {"tier", "weight"}:
             raise MalformedInput(f"unknown key {min(unknown)!r}", what="risk of", text=path)
-        weight, value = value.get("weight"), value["tier"]
+        weight = value.get("weight")
+        value = value["tier"]
     if not isinstance(value, str) or value not in list(Tier):
         raise MalformedInput('expected "low", "medium" or "high"', what="risk of", text=path)
     tier = Tier(value)

@@ -84,7 +84,9 @@ class Money:
         match = _MONEY.fullmatch(text)
         if match is None:
             raise MalformedInput("expected an amount such as 2.00EUR", what="money", text=text)
-        whole, fraction, currency = match[1], match[2] or "", match[3]
+        whole = match[1]
+        fraction = match[2] or ""
+        currency = match[3]
         return cls(int(whole) * MICRO + int(fraction.ljust(6, "0")), currency)
 
     @classmethod

@@ -46,7 +46,8 @@ class Label:
     @classmethod
     def of(cls, source: str, *, is_outside: bool, is_private: bool) -> Self:
         """Return the label of one source."""
-        named, none = frozenset({source}), frozenset[str]()
+        named = frozenset({source})
+        none = frozenset[str]()
         return cls(named if is_outside else none, named if is_private else none)
 
     @classmethod

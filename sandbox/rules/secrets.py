@@ -181,7 +181,8 @@ class Search:
         counted = before = 0
         for hit in sorted(hits, key=lambda hit: hit.start):
             before += escapes.count(0, counted, hit.start)
-            counted, within = hit.start, escapes.count(0, hit.start, hit.end)
+            counted = hit.start
+            within = escapes.count(0, hit.start, hit.end)
             yield SecretHit(hit.start + 2 * before, hit.end + 2 * (before + within), hit.watch)
 
     def found(self, *texts: bytes) -> list[Watch]:
@@ -299,7 +300,8 @@ class Redactor:
 
     def _advance(self, *, is_end: bool) -> bytes:
         buffer = b"".join((self._buffer, *self._waiting))
-        self._waiting, self._waiting_bytes = [], 0
+        self._waiting = []
+        self._waiting_bytes = 0
         cut = len(buffer) if is_end else max(0, len(buffer) - self._hold)
         if self._is_flowing:
             cut = max(cut, len(buffer.rstrip(self._search.unbroken)))

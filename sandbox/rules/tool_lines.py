@@ -162,7 +162,8 @@ class _LineIndex:
 
     def covering(self, leaves: Sequence[ArgumentLeaf]) -> list[frozenset[KeyPath]]:
         """Return the sets of free arguments with which each other value has a line."""
-        covered, has_destination = sum(self._bits.values()), self._places[DEFAULT]
+        covered = sum(self._bits.values())
+        has_destination = self._places[DEFAULT]
         for leaf in leaves:
             if covered and leaf.kind is not LeafKind.TEXT:
                 masks = self._free_keys if leaf.kind is LeafKind.KEY else self._free_values
@@ -184,7 +185,8 @@ class _LineIndex:
 
     def _mask_of(self, leaf: ArgumentLeaf) -> int:
         """Return the joined masks of the places that name `leaf`, and of the folders above it."""
-        mask, folder = 0, self._root
+        mask = 0
+        folder = self._root
         for place in destinations.places_naming(leaf.text):
             mask |= self._places[place]
         for name in leaf.text.split("/"):

@@ -68,7 +68,8 @@ def of_namespaces(step: str, number: int) -> Obstacle:
         return _COVERED_IN_CONTAINER if _is_container() else _COVERED
     if step == "devpts" and number == errno.ENODEV:
         return Obstacle("this kernel has no terminals", "boot one with CONFIG_UNIX98_PTYS")
-    is_root, is_creation = os.geteuid() == 0, step == "unshare"
+    is_root = os.geteuid() == 0
+    is_creation = step == "unshare"
     if is_creation and number in {errno.ENOSPC, errno.EUSERS}:
         return _LIMIT
     if is_creation and number == errno.EINVAL:

@@ -56,7 +56,8 @@ def call_run(function: component.Func, store: wasmtime.Store, text: str) -> tupl
         WasmtimeError: the guest has trapped.
         MemoryError: a text is too long.
     """
-    argument, returned = _string(text), ffi.wasmtime_component_val_t()
+    argument = _string(text)
+    returned = ffi.wasmtime_component_val_t()
     # Clear the exception of an earlier conversion, which does not belong to this call.
     _enter.LAST_EXCEPTION = None
     try:
@@ -83,7 +84,8 @@ def _taken(value: Any) -> str | int:
 
 
 def _string(text: str) -> Any:
-    value, data = ffi.wasmtime_component_val_t(_STRING), text.encode()
+    value = ffi.wasmtime_component_val_t(_STRING)
+    data = text.encode()
     string = value.of.string
     ffi.wasm_byte_vec_new_uninitialized(byref(string), len(data))
     ctypes.memmove(string.data, data, len(data))
@@ -93,7 +95,9 @@ def _string(text: str) -> Any:
 def _write_ok(value: Any, text: str) -> None:
     payload = ffi.wasmtime_component_val_new(byref(_string(text)))
     result = value.of.result
-    value.kind, result.is_ok, result.val = _RESULT, True, payload
+    value.kind = _RESULT
+    result.is_ok = True
+    result.val = payload
 
 
 def _fault_writer(kind: Any, results: Any, fault: Fault) -> Callable[[Any], None]:

@@ -28,11 +28,18 @@ ADAPTER, WEB, PROGRAM, MODULE, CALLER, LIBRARY = (
 )
 _START: Final = "akshi:program/start@0.1.0"
 _MAIN: Final = "wasi:cli/run"
-_MODULES, _COMPONENTS, _INSTANCES, _ALIASES, _TYPES, _IMPORTS, _EXPORTS = 1, 4, 5, 6, 7, 10, 11
+_MODULES = 1
+_COMPONENTS = 4
+_INSTANCES = 5
+_ALIASES = 6
+_TYPES = 7
+_IMPORTS = 10
+_EXPORTS = 11
 _FUNCTION, _INSTANCE = b"\x01", b"\x05"  # sorts of items
 _MODULE_IMPORTS: Final = 2  # a section of a module
 _MODULE_FUNCTION = b"\0"  # the sort of an import or export of a module, behind its name
-_STRING, _U32 = b"\x73", b"\x79"
+_STRING = b"\x73"
+_U32 = b"\x79"
 _CODE, _FAULT = 1, 3  # numbers of the named types in each of our interfaces
 
 Members = dict[str, component.FuncType]

@@ -11,7 +11,8 @@ from sandbox.errors import FaultCode
 from sandbox.hostcall import FUNCTIONS, WORKER_FUNCTIONS
 from sandbox.worker.settings import INTERFACE_VERSION
 
-_PREFIX, _SUFFIX = "akshi:agent/", f"@{INTERFACE_VERSION}"
+_PREFIX = "akshi:agent/"
+_SUFFIX = f"@{INTERFACE_VERSION}"
 _CODES = [str(code) for code in FaultCode]
 # What only the WASI adapter imports, see sandbox/wasi/program.wit. The worker answers it itself.
 PROGRAM_END = "akshi:program/end@0.1.0"

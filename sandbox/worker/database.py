@@ -228,7 +228,8 @@ class Sessions:
             sql.begin()
             if sql.has_ended(task_id):
                 raise ChangesLost("an earlier run of this task has ended already")
-            now, seen = sql.version, session.seen
+            now = sql.version
+            seen = session.seen
             if seen is not None and now != seen:
                 sql.roll_back()
                 session.seen = now

@@ -213,7 +213,8 @@ class Guest:
             raise attempt.failure
         if attempt.ended is None:
             attempt.ended = GuestReturned(*result, attempt.fuel_used)
-        text, most = attempt.ended.text, self._text_bytes_max
+        text = attempt.ended.text
+        most = self._text_bytes_max
         if most is not None and (len(text) > most or len(text.encode()) > most):
             return Faulted(FaultKind.TOO_LONG, "the answer is over 1 MiB")
         return attempt.ended

@@ -113,7 +113,8 @@ class GuestSql:
         self, statement: Statement, allowed: frozenset[int]
     ) -> tuple[tuple[str, ...], list[str], int, int]:
         self._fence.check_joins(statement.sql)
-        self._stopped, self._first = None, True
+        self._stopped = None
+        self._first = True
         before = self._db.total_changes()
         self._db.set_last_insert_rowid(0)
         was_open = self.in_transaction
@@ -134,7 +135,8 @@ class GuestSql:
             self.is_lost = self.is_lost or (was_open and not self.in_transaction)
 
     def _rows(self, statement: Statement, *, is_query: bool) -> tuple[tuple[str, ...], list[str]]:
-        left, rows = ANSWER_BYTES_MAX, list[str]()
+        left = ANSWER_BYTES_MAX
+        rows = list[str]()
         columns: tuple[str, ...] = ()
         cursor = self._db.cursor()
         cursor.exec_trace = self._only_one(statement, is_query=is_query)
@@ -256,7 +258,8 @@ class GuestSql:
         self._db.close()
 
     def _execute_own(self, sql: str, values: tuple[bytes, ...] = ()) -> list[Any]:
-        was_open, self._stopped = self.in_transaction, None
+        was_open = self.in_transaction
+        self._stopped = None
         try:
             with self._fence.alone():
                 return list(self._db.execute(sql, values))

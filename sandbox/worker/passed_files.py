@@ -23,7 +23,9 @@ _STAT_BYTES: Final = {"x86_64": 144, "aarch64": 128}  # of struct stat
 _STAT_BYTES_MIN: Final = 64  # on any system; mode, owner and group lie within them
 _FSTAT: Final = {"x86_64": 5, "aarch64": 80}
 
-_Path, _Int, _Buffer = ctypes.c_char_p, ctypes.c_int, ctypes.c_void_p
+_Path = ctypes.c_char_p
+_Int = ctypes.c_int
+_Buffer = ctypes.c_void_p
 _kept: list[object] = []  # keeps the callbacks alive, because SQLite holds only raw pointers
 
 

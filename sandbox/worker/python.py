@@ -47,7 +47,8 @@ class PythonRuntime:
         """Return the function that compiles a runtime; call this in the child, before its jail."""
         importlib.import_module("hashlib")  # for `jail_for_compiling`, while files can be read
         os.environ["RAYON_NUM_THREADS"] = str(threads)
-        alone, together = self.engine, WasmEngine(shares_memory=True, has_threads=True)
+        alone = self.engine
+        together = WasmEngine(shares_memory=True, has_threads=True)
 
         def compile_(wasm: bytes) -> bytes:
             has_threads = jail_for_compiling(wasm) is confine.Jail.THREADS
@@ -66,7 +67,8 @@ class PythonRuntime:
             return
         if (calls := seccomp.table()) is not None:
             huge_pages.gather_file(calls, code)
-        engine, before = self.engine.engine, libc.open_descriptors()
+        engine = self.engine.engine
+        before = libc.open_descriptors()
         loaded = component.Component.deserialize_file(engine, f"{libc.DESCRIPTORS}/{code}")
         contract.check(loaded, engine)
         if calls is not None:

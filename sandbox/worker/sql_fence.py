@@ -200,7 +200,8 @@ class Fence:
         return apsw.SQLITE_DENY if self.denied else apsw.SQLITE_OK
 
     def _room(self, *_: object) -> int:
-        allowed, self._allowed = self._allowed, None
+        allowed = self._allowed
+        self._allowed = None
         try:
             used = self._db.pragma("page_count") - self._db.pragma("freelist_count")
         finally:

@@ -164,7 +164,8 @@ class ZygoteProcess:
     ) -> NoReturn:
         if request.features:  # only this child has such an engine
             engine = WasmEngine(features=settings.features_of(request.features))
-            self._load, self._compile = engine.load, engine.compile
+            self._load = engine.load
+            self._compile = engine.compile
         match request.purpose:
             case Purpose.WORK:
                 child.work(parameters, self._load)

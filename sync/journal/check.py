@@ -122,7 +122,8 @@ def salvage_journals(damaged: SqlConnection, fresh: SqlConnection, *, network: s
     Raises:
         DatabaseDamaged: the list of logs cannot be read; fetch everything from peers.
     """
-    source, target = JournalStore(damaged, network=network), JournalStore(fresh, network=network)
+    source = JournalStore(damaged, network=network)
+    target = JournalStore(fresh, network=network)
     checks = []
     for log in _logs(damaged, source):
         check, edge = _check(damaged, source, log, network)
@@ -174,7 +175,8 @@ def _check(
     database: SqlConnection, store: JournalStore, log: Log, network: str
 ) -> tuple[LogCheck, Frontier]:
     """Return the result for one log, and the frontier of its proven part."""
-    proven, why = Frontier(), None
+    proven = Frontier()
+    why = None
     holes: list[Hole] = []
     try:
         holes = store.holes(log)
@@ -186,7 +188,8 @@ def _check(
             why = "stored hashes of complete subtrees do not match the entries"
     except (DatabaseDamaged, JournalError, IdentityError) as failure:
         why = str(failure)
-    name, membership = log.name, None
+    name = log.name
+    membership = None
     try:
         membership = kept_membership(database, store.node_of(name.author), network=network)
     except (DatabaseDamaged, IdentityError):

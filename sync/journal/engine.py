@@ -327,7 +327,8 @@ def _stretches(entries: list[_Unsealed]) -> Iterator[list[_Unsealed]]:
     for time, data in entries:
         if part and (len(part) == BATCH_ENTRIES_MAX or size + len(data) > BATCH_BYTES_MAX):
             yield part
-            part, size = [], 0
+            part = []
+            size = 0
         part.append((time, data))
         size += len(data)
     yield part
@@ -653,7 +654,8 @@ class JournalEngine(JournalWriter):
 
     def _is_closed_to(self, link: JournalLink, log: Log) -> bool:
         """Return whether `log` is that of a past member, which this peer may not change."""
-        admission, name = self._sharing.admission, log.name
+        admission = self._sharing.admission
+        name = log.name
         is_taken = admission.takes(name.journal, name.author, EntrySource(link.peer))
         return not is_taken and admission.passes_on(name.journal, name.author)
 

@@ -129,8 +129,11 @@ class Entry:
             raise JournalError(failure.why) from failure
         if type(fields) is not dict or not _FIELDS.issuperset(fields):
             raise JournalError("not a map of the six fields")
-        time, nonce = fields.get(1), fields.get(2)
-        originator, tag, text = fields.get(3), fields.get(4), fields.get(5)
+        time = fields.get(1)
+        nonce = fields.get(2)
+        originator = fields.get(3)
+        tag = fields.get(4)
+        text = fields.get(5)
         task_id = fields.get(6)
         if type(time) is not int or type(nonce) is not bytes or type(text) is not str:
             raise JournalError("a field is missing or of the wrong type")
@@ -201,7 +204,8 @@ def _usual_time(data: bytes) -> int | None:
     """
     if len(data) > ENTRY_BYTES_MAX or data[1:3] != b"\x01\x1b" or data[11:13] != b"\x02\x50":
         return None
-    time, at = int.from_bytes(data[3:11]), 29
+    time = int.from_bytes(data[3:11])
+    at = 29
     if not 1 << 32 <= time <= TIME_MAX:
         return None
     for key, chars_max in ((3, ORIGINATOR_CHARS_MAX), (4, TAG_CHARS_MAX), (5, ENTRY_BYTES_MAX)):
@@ -209,9 +213,11 @@ def _usual_time(data: bytes) -> int | None:
             return None
         size, at = data[at + 1] - 0x60, at + 2  # of a text; longer ones have 1 or 2 more bytes
         if size == 24 and data[at] >= 24:
-            size, at = data[at], at + 1
+            size = data[at]
+            at = at + 1
         elif size == 25 and data[at]:
-            size, at = data[at] << 8 | data[at + 1], at + 2
+            size = data[at] << 8 | data[at + 1]
+            at = at + 2
         elif not 0 <= size < 24:
             return None
         if len(data[at : at + size].decode()) > chars_max:
@@ -486,7 +492,8 @@ class ForkProof:
 
     @classmethod
     def _of_leaves(cls, one: Checkpoint, two: Checkpoint, proof: _Leaves, raw: bytes) -> Self:
-        index, before = proof.index, Frontier(proof.index, proof.before)
+        index = proof.index
+        before = Frontier(proof.index, proof.before)
         if proof.leaf_one == proof.leaf_two:
             raise JournalError("not two different leaves")
         for checkpoint, leaf, rights in (

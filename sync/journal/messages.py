@@ -114,7 +114,8 @@ class Have(Record):
         bounds = value[2]
         if type(bounds) is not bytes or len(bounds) != 2 * LOG_ID_BYTES:
             raise JournalError("bounds are two ids of logs")
-        first, last = bounds[:LOG_ID_BYTES], bounds[LOG_ID_BYTES:]
+        first = bounds[:LOG_ID_BYTES]
+        last = bounds[LOG_ID_BYTES:]
         if first > last or (rows and not first <= rows[0].log <= rows[-1].log <= last):
             raise JournalError("rows lie outside their bounds")
         return cls(rows, (first, last))

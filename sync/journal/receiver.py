@@ -308,7 +308,8 @@ class EntryReceiver:
             log = self._store.create(proof.log, proof.previous, None)
         proof = self._two_heads(log, proof.head) or proof
         if self._store.lacks(log, proof):
-            log, fresh = self._store.freeze(log, proof), proof
+            log = self._store.freeze(log, proof)
+            fresh = proof
         times: tuple[int, ...] = ()
         wanted = message.entries and log.frozen_at == proof.index == message.end
         if wanted and message.start <= log.size < message.end:

@@ -49,7 +49,8 @@ class JournalRetention:
 
         An entry from a clock that was ahead is as old as the next one with a possible time.
         """
-        before, due = time_at(before_ms), due_until(now_ms)
+        before = time_at(before_ms)
+        due = due_until(now_ms)
         for log in self._store.beginning_outside(journal, before, due):
             end = 0
             for seq, time in self._store.first_times(log, REMOVED_MAX):

@@ -83,7 +83,8 @@ class Sharing:
             if state is None:
                 del self._ids[place], self._logs[place]
             else:
-                row, node = Row(key, state.size, tag(state)), state.vouched_by or state.author
+                row = Row(key, state.size, tag(state))
+                node = state.vouched_by or state.author
                 self._ids[place] = [key]
                 self._logs[place] = [(row, (state.journal, node), (state.journal, state.author))]
                 self._ids_of.setdefault((state.journal, node), set()).add(key)
@@ -115,7 +116,9 @@ class Sharing:
     def rows_within(self, link: "JournalLink", first: bytes, last: bytes) -> list[Row]:
         """Return the rows of `rows` between two log ids, both inclusive."""
         self.refresh()
-        logs, shared, members = self._carried(link, first, last), link.shared, self._member_nodes
+        logs = self._carried(link, first, last)
+        shared = link.shared
+        members = self._member_nodes
         sources = {source for _, source, _ in logs}
         admitted = {
             one
@@ -149,7 +152,8 @@ class Sharing:
         return [self._logs[bisect_left(self._ids, key)] for key in keys]
 
     def _carries(self, link: "JournalLink", journal: str, node: bytes) -> bool:
-        is_mine, is_theirs = journal in link.only_mine, journal in link.only_theirs
+        is_mine = journal in link.only_mine
+        is_theirs = journal in link.only_theirs
         if not (is_mine or is_theirs):
             return True
         return (is_mine and node == self._me) or (is_theirs and node == link.peer)

@@ -446,13 +446,15 @@ class JournalStore:
 
         If `start` is in a hole, the stretch begins behind it, and may have no entries.
         """
-        base, end = None, log.size
+        base = None
+        end = log.size
         for hole in self.holes(log) if start < log.whole_from else ():
             if hole.start > start:
                 end = hole.start
                 break
             if hole.end > start:
-                base, start = hole.after, hole.end
+                base = hole.after
+                start = hole.end
         entries: list[bytes] = []
         total = 0
         for data in self._entries(log, start, min(start + BATCH_ENTRIES_MAX, end)):
@@ -481,7 +483,8 @@ class JournalStore:
 
     def contradicting(self, log: Log, head: Checkpoint) -> Checkpoint | None:
         """Return a stored checkpoint of this log that names another previous log than `head`."""
-        held, proof = self.checkpoint_over(log, 0), self.proof(log)
+        held = self.checkpoint_over(log, 0)
+        proof = self.proof(log)
         signed = [] if held is None else [held]
         if proof is not None:  # a log may be known by its proof alone
             signed.append(ForkProof.parse(proof, network=self._network).head)
@@ -498,7 +501,8 @@ class JournalStore:
             return self._subtree_over_hole(log, self.holes(log)[-1].after, start, end)
         if start % SUBTREE or end - start < SUBTREE:
             return root(self._leaves(log, start, end))
-        first, last = start // SUBTREE, end // SUBTREE
+        first = start // SUBTREE
+        last = end // SUBTREE
         hashes = [
             found
             for (found,) in self._db.rows(
@@ -678,12 +682,16 @@ class JournalStore:
 
     def freeze(self, log: Log, proof: ForkProof) -> Log:
         """Store a better fork proof, and freeze the log at its index."""
-        size, edge, total = log.size, log.frontier, log.total_bytes
+        size = log.size
+        edge = log.frontier
+        total = log.total_bytes
         holds_common = self._holds_common(log, proof)
         if holds_common and proof.frontier is not None and proof.index < size:
-            size, edge = proof.index, proof.frontier
+            size = proof.index
+            edge = proof.frontier
             total = self._bytes_of_first(log, size)
-        author, is_provisional = log.name.author, proof.frontier is None
+        author = log.name.author
+        is_provisional = proof.frontier is None
         self._db.execute(
             "INSERT OR REPLACE INTO journal_forks VALUES (?, ?, ?, ?, ?, 0, ?)",
             (log.row, author, proof.index, proof.rootless, is_provisional, proof.raw),
@@ -925,7 +933,8 @@ def complete_subtrees(edge: Frontier, leaves: Sequence[bytes]) -> Iterator[tuple
     for number in range(edge.size // SUBTREE, (edge.size + len(leaves)) // SUBTREE):
         lacking = SUBTREE - subtree.size
         yield number, subtree.extended(leaves[:lacking]).root
-        subtree, leaves = Frontier(), leaves[lacking:]
+        subtree = Frontier()
+        leaves = leaves[lacking:]
 
 
 def has_forked(database: SqlConnection, author: bytes) -> bool:

@@ -67,7 +67,8 @@ class Wants:
         """Remember that `peer` has `size` entries of `log`, more than this node."""
         if log in self._skipped:
             return
-        want, slots = self._wants.get(log), self._held_by[peer]
+        want = self._wants.get(log)
+        slots = self._held_by[peer]
         if (want is None or peer not in want.holders) and slots >= OF_A_PEER_MAX:
             return
         if want is None:
@@ -220,7 +221,9 @@ class Wants:
         if want.asked is not None:
             _decrement(self._in_flight, want.asked)
             _decrement(self._ahead, want.asked, want.ahead)
-        want.asked, want.retry_at, want.ahead = None, math.inf, 0
+        want.asked = None
+        want.retry_at = math.inf
+        want.ahead = 0
         self._idle[log] = None
         if not want.holders:
             self._forget(log)

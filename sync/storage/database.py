@@ -258,7 +258,9 @@ class Database:
         """
         depth = self._depth
         if depth == 0:
-            self._sync_wanted, self._failure, self._has_begun = False, None, False
+            self._sync_wanted = False
+            self._failure = None
+            self._has_begun = False
             self._is_flush_required = self._is_flush_deferred = False
             self._make_room = None
         self._sync_wanted |= fsync

@@ -277,9 +277,12 @@ class ConversationTable:
 
     def add(self, conversation: Conversation, messages: Sequence[StoredMessage]) -> None:
         """Append messages, and delete the oldest of the conversation and of its account."""
-        key, at_ms = conversation.key, messages[-1].at_ms
-        account, before = conversation.account, 0
-        total, size = self._size_of(account), sum(len(one.message.encode()) for one in messages)
+        key = conversation.key
+        at_ms = messages[-1].at_ms
+        account = conversation.account
+        before = 0
+        total = self._size_of(account)
+        size = sum(len(one.message.encode()) for one in messages)
         size += ROW_BYTES * len(messages)
         self._db.execute(
             f"INSERT INTO conversations ({_COLUMNS}, size_bytes, is_closed)"

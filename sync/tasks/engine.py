@@ -107,7 +107,8 @@ class TaskEngine:
         self._limits = limits
         self._clock = clock = TaskClock(store, settled_ms)
         self._outbox = outbox = Outbox(store, author, limits, random, observer or TaskObserver())
-        self.mail, self.seal_receipt = outbox.mail, outbox.seal_receipt
+        self.mail = outbox.mail
+        self.seal_receipt = outbox.seal_receipt
         self._sender = TaskSender(store, author, outbox, clock, limits)
         self._receiver = TaskReceiver(
             *(store, policy, outbox, clock, limits),
@@ -335,7 +336,8 @@ class TaskEngine:
 
     def unfinished(self, agent: str) -> list[bytes]:
         """Return the tasks for an agent of this node that have no result yet."""
-        rows, most = self._store.received, 2 * self._limits.waiting_max
+        rows = self._store.received
+        most = 2 * self._limits.waiting_max
         waiting = [rows.waiting(agent, queue, 0, most) for queue in rows.queues(agent)]
         return [task_id for queue in waiting for _, task_id in queue]
 
@@ -428,7 +430,8 @@ class TaskEngine:
             is_result = outgoing.kind is Kind.RESULT
             of_question = self._of_questions.get(outgoing.kind)
             if line.disposition is Disposition.BUSY:
-                peer, reason = outgoing.peer, line.reason
+                peer = outgoing.peer
+                reason = line.reason
                 if reason.startswith(CLOCK_AHEAD) and _must_date_again(outgoing, now):
                     half = of_question or (self._receiver if is_result else self._sender)
                     effects += half.date_again(outgoing, now)

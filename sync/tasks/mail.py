@@ -252,7 +252,8 @@ class OutgoingMail:
         return now.wall_ms + 2 * pause_ms - early_ms
 
     def _take_lines(self, peer: bytes, room_bytes: int) -> list[Receipt]:
-        waiting, taken = self._lines[peer], list[Receipt]()
+        waiting = self._lines[peer]
+        taken = list[Receipt]()
         room_bytes -= _RECEIPT_BYTES
         for line in list(waiting.values())[:RECEIPTS_MAX]:
             if (room_bytes := room_bytes - _LINE_BYTES - len(line.reason.encode())) < 0 and taken:
@@ -286,7 +287,8 @@ class OutgoingMail:
                 if row.kept:
                     self._store.outbox.keep(peer, row.number, is_kept=False)
                 self._add(row)
-                count, size_bytes = count + 1, size_bytes + size
+                count = count + 1
+                size_bytes = size_bytes + size
             self._after[peer] = row.number
         if len(rows) < _READ_ROWS:
             self._again.pop(peer, None)

@@ -220,7 +220,8 @@ def check_task(body: TaskBody, author: bytes) -> None:
     """Refuse `body` unless its agent is a name, and its chain is one that ends at `author`."""
     if not AGENT.fullmatch(body.agent):
         raise MalformedTask("the agent is not a name")
-    chain, is_whole = body.chain, is_begun_by_node(body.chain)
+    chain = body.chain
+    is_whole = is_begun_by_node(body.chain)
     if len(chain) > HOPS_MAX + is_whole:
         raise MalformedTask(f"the chain has more than {HOPS_MAX} hops")
     if is_whole and len(chain) < 2:
@@ -524,7 +525,8 @@ def result_task(task_id: str, context_id: str | None, outcome: Outcome, wall_ms:
                 f'"artifacts":{_artifacts(answer)}}}'
             )
         case Cancelled(why):
-            state, code = TaskState.CANCELED, "cancelled"
+            state = TaskState.CANCELED
+            code = "cancelled"
         case Failed(code, why):
             state = TaskState.FAILED
         case Rejected(code, why):

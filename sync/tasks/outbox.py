@@ -293,7 +293,8 @@ class Delivery:
     def from_start(self, peer: bytes) -> None:
         """Read all rows again: some may have to be sent again."""
         if (link := self._links.get(peer)) is not None:
-            link.after, link.more = 0, True
+            link.after = 0
+            link.more = True
 
     def room(self, peer: bytes) -> tuple[int, int]:
         """Return how many rows may be read for this peer now, and the row to start after."""

@@ -66,7 +66,8 @@ class OwnDevices:
 
     def copy_history(self, agent: str, context: DeviceContext) -> None:
         """Begin the owner's copy with the agent's history, if there is only that."""
-        copy, key = self.copy_of(agent, context), received_key(context.device, agent, context.name)
+        copy = self.copy_of(agent, context)
+        key = received_key(context.device, agent, context.name)
         kept = None if self._table.get(copy.key) else self._table.get(key)
         if kept is not None and (history := self._table.messages(key, MESSAGES_MAX)):
             self._table.add(copy._replace(title=kept.title), history)

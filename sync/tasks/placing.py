@@ -111,7 +111,8 @@ class Placing:
 
         Nothing happens, and no effect is returned, if it may not move, or not to this node.
         """
-        found, task = self.movable.bound(only=task_id), self._store.sent.get(task_id)
+        found = self.movable.bound(only=task_id)
+        task = self._store.sent.get(task_id)
         if not found or task is None or task.pool is None or task.outbox is None:
             return []
         if tag_of(task.pool) not in tags or member in {task.peer, *found[0].former}:

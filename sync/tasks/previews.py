@@ -149,7 +149,8 @@ class OutgoingPreviews(_Texts):
         self._lossy.discard(peer)
         for task_id, known in self._texts.items():
             if known.peer == peer:
-                known.sent, known.next_at = 0, now.mono_s + PAUSE_S
+                known.sent = 0
+                known.next_at = now.mono_s + PAUSE_S
                 self._unsent[task_id] = known
 
     def _drop(self, task_id: bytes) -> None:

@@ -82,9 +82,11 @@ class _Half:
     ) -> list[Effect]:
         """Store `question`, and offer it or its reply in a new envelope."""
         if question.reply is None:
-            kind, body = Kind.QUESTION, QuestionBody(question.number, question.message).encode()
+            kind = Kind.QUESTION
+            body = QuestionBody(question.number, question.message).encode()
         else:
-            kind, body = Kind.REPLY, ReplyBody(question.id, question.reply).encode()
+            kind = Kind.REPLY
+            body = ReplyBody(question.id, question.reply).encode()
         if len(body) > BODY_BYTES_MAX:
             too_long = f"{len(body)} bytes, at most {BODY_BYTES_MAX} fit an envelope"
             raise SubmitRefused(f"the {kind.value} has {too_long}")
@@ -123,7 +125,8 @@ class _Half:
             why = f"message id {order.message_id!r} belongs to another reply"
             raise SubmitRefused(why, hint="give each new message an id of its own")
         short = task.id.hex()[:8]
-        question, hint = self._table.open(task.id), f"akshi-node task get {short}"
+        question = self._table.open(task.id)
+        hint = f"akshi-node task get {short}"
         if not is_open:
             raise SubmitRefused(f"task {short} has ended and takes no reply", hint=hint)
         if question is None:
@@ -187,7 +190,8 @@ class Asking(_Half):
 
     def withdraw(self, task_id: bytes, call: int | None, now: Moment) -> list[Effect]:
         """Forget the open question, and tell the sender once. See `TaskEngine.withdraw`."""
-        task, question = self._store.received.get(task_id), self._table.open(task_id)
+        task = self._store.received.get(task_id)
+        question = self._table.open(task_id)
         if task is None or question is None or call not in {None, question.call}:
             return []
         self._withdraw(task)
@@ -327,7 +331,8 @@ class Replying(_Half):
         sent = None if task.outbox is None else self._store.outbox.get(task.peer, task.outbox)
         if sent is not None and sent.until_ms > task.expires_ms:
             self._store.sent.set_expiry(task_id, sent.until_ms)
-        known, latest = self._table.by_number(task_id, body.number), self._table.latest(task_id)
+        known = self._table.by_number(task_id, body.number)
+        latest = self._table.latest(task_id)
         if known is not None and known.id == id_:
             return [] if known.reply is None else self._put(task, known, now)
         if known is None and latest is not None and latest.number > body.number:

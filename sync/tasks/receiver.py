@@ -185,7 +185,8 @@ class TaskReceiver:
 
     def posted_task(self, envelope: Envelope, now: Moment) -> list[Effect]:
         """Answer a task from the mailbox. If it has expired, say whether it was done."""
-        offer, peer = _Offer.of(envelope), envelope.author
+        offer = _Offer.of(envelope)
+        peer = envelope.author
         if self._store.received.get(envelope.id) or self._store.received.get(offer.task_id):
             return self.task(envelope, now)
         row = offer.row(now, copy=True)
@@ -200,7 +201,8 @@ class TaskReceiver:
 
     def mail_read(self, now: Moment) -> list[Effect]:
         """Start the tasks that have come by mail."""
-        agents, self._posted = sorted(set(self._posted.values())), {}
+        agents = sorted(set(self._posted.values()))
+        self._posted = {}
         effects: list[Effect] = []
         for agent in agents:
             self._started_rows.pop(agent, None)
@@ -239,7 +241,8 @@ class TaskReceiver:
         If the search finds too few, the new answer goes, so that acknowledged ones never grow
         beyond the room. The node itself has its answers already, as their sender.
         """
-        rows, sponsor = self._store.received, self._sponsor(result.peer)
+        rows = self._store.received
+        sponsor = self._sponsor(result.peer)
         if result.peer != self._me:
             surplus = self._store.with_sponsored(sponsor).kept_bytes - self._limits.kept_bytes_max
             if surplus <= 0:
@@ -369,7 +372,8 @@ class TaskReceiver:
         effects: list[Effect] = []
         self._to_free[peer] = 0
         self._await_renewal.pop(peer, None)
-        rows, lost = self._store.received, str(Did(peer))
+        rows = self._store.received
+        lost = str(Did(peer))
         for task in self._listed((*rows.unfinished_of(peer), *rows.unfinished_through(lost))):
             if task.peer == peer or any(hop.partition("/")[0] == lost for hop in task.chain):
                 effects += self._stop(task, "its sender is no longer trusted", now)
@@ -409,7 +413,8 @@ class TaskReceiver:
     def sweep(self, now: Moment) -> list[Effect]:
         """End the waiting tasks that have expired. Running tasks are stopped by the sandbox."""
         effects: list[Effect] = []
-        agents, self._maybe_expired = self._maybe_expired, set()
+        agents = self._maybe_expired
+        self._maybe_expired = set()
         for agent in sorted(agents):  # the clock may have been corrected
             self._started_rows.pop(agent, None)
             effects += self._fill_slots(agent, now)
@@ -470,7 +475,8 @@ class TaskReceiver:
 
     def _lacks_room(self, peer: bytes, *, share: float) -> str:
         """Return why the peer has used up this share of its room, or an empty text."""
-        account, limits = self._store.with_sponsored(self._sponsor(peer)), self._limits
+        account = self._store.with_sponsored(self._sponsor(peer))
+        limits = self._limits
         if account.received >= share * limits.received_rows_max:
             return "too many tasks of yours have not expired yet"
         if (
@@ -482,10 +488,12 @@ class TaskReceiver:
 
     def _answer_repeat(self, known: ReceivedTask, envelope_id: bytes, now: Moment) -> list[Effect]:
         """Answer a repeated task as before, including its result if there is one."""
-        disposition, reason = Disposition.DUPLICATE, ""
+        disposition = Disposition.DUPLICATE
+        reason = ""
         effects: list[Effect] = []
         if known.disposition is not None:
-            disposition, reason = Disposition(known.disposition), known.reason
+            disposition = Disposition(known.disposition)
+            reason = known.reason
         elif known.finished_ms is not None:
             disposition = Disposition.DONE
             if known.outbox is None:
@@ -525,7 +533,8 @@ class TaskReceiver:
         """
         if self._store.parked.counts[agent] >= self._limits.parked_max:
             return False
-        waiting, most = self._store.received.queues(agent), self._limits.waiting_max
+        waiting = self._store.received.queues(agent)
+        most = self._limits.waiting_max
         total = sum(waiting.values())
         if peer == self._me and not is_of_agents:
             return total < most + most // 8
@@ -582,7 +591,8 @@ class TaskReceiver:
 
     def _next_begun(self, agent: str, now: Moment) -> ReceivedTask | None:
         """Return the task that had the agent's turn before the start, or one that is woken."""
-        rows, parked = self._store.received, self._store.parked
+        rows = self._store.received
+        parked = self._store.parked
         first = self._first.pop(agent, None)
         if first is not None and first not in self._held_tasks and parked.find(first) is None:
             row = rows.get(first)
@@ -650,7 +660,8 @@ class TaskReceiver:
         if reason is not None:
             return self._finish_idle(row, Cancelled(f"not allowed any more: {reason}"), now)
         self._running[row.id] = (row.agent, self._store.commits)
-        message, named = as_given(row.message), row.named_context
+        message = as_given(row.message)
+        named = row.named_context
         return [
             StartAttempt(
                 row.id,

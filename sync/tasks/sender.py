@@ -182,10 +182,13 @@ class TaskSender:
             row, effects = self._outbox.put(
                 Kind.TASK, body, peer=order.peer, now=now, until_ms=until_ms, needs_flush=waits
             )
-            task_id, size, outbox = row.id, len(row.data), row.number
+            task_id = row.id
+            size = len(row.data)
+            outbox = row.number
         else:
             task_id = TaskBody.decode(body).pool_task_id(self._author.public_key) or b""
-            size, outbox = len(body), None
+            size = len(body)
+            outbox = None
         task = SentTask(
             id=task_id,
             peer=order.peer,
@@ -359,7 +362,8 @@ class TaskSender:
         assert task_id is not None, "progress without in_reply_to is not an envelope"
         update = JsonBody.decode(envelope.body).text
         messages.check_update(update, task_id.hex())
-        task, steps = self._store.sent.get_for(task_id, envelope.author), steps_in(update)
+        task = self._store.sent.get_for(task_id, envelope.author)
+        steps = steps_in(update)
         # Steps may follow the result, unless the task has lost its title, and so was erased.
         if task is None or (task.ended_ms is not None and not (steps and task.title)):
             return []
@@ -374,7 +378,8 @@ class TaskSender:
             if not dialogue.withdraws(update, question.id):
                 return []
             self._store.questions.drop_from(task_id, question.number)
-        step, at_ms = task.progress_count + 2, max(task.created_ms, envelope.issued_ms)
+        step = task.progress_count + 2
+        at_ms = max(task.created_ms, envelope.issued_ms)
         self._store.recent_progress.add(task_id, ProgressUpdate(step, at_ms, status_text(update)))
         self._store.sent.set_progress(task_id, update, envelope.issued_ms)
         return [Changed(task_id)]
@@ -495,7 +500,8 @@ class TaskSender:
         return Scope(frozenset(cap for cap in scope.caps if not cap.names_pool), scope.spend)
 
     def _expiry(self, order: NewTask, now: Moment) -> int:
-        from_ms, until_ms = self._clock.ms(now), now.wall_ms + self._limits.life_ms_max
+        from_ms = self._clock.ms(now)
+        until_ms = now.wall_ms + self._limits.life_ms_max
         expires_ms = order.expires_ms
         if expires_ms is None:
             # Start from the highest clock seen: otherwise, after a clock was set back, a new task
@@ -519,7 +525,8 @@ class TaskSender:
         return short_ms  # a subtask inherits its expiry, which nobody has chosen for this peer
 
     def _require_room(self, order: NewTask, size: int) -> None:
-        account, limits = self._store.peer(order.peer), self._limits
+        account = self._store.peer(order.peer)
+        limits = self._limits
         is_of_owner = order.origin is None and order.client is None
         share = 1.0 if is_of_owner else SHARE_OF_AGENTS
         if (

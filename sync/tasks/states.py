@@ -148,7 +148,9 @@ class SenderPhase(enum.Enum):
     ANSWERED = DeliveryStatus.ACKNOWLEDGED, True, True
 
     def __init__(self, status: DeliveryStatus, is_ended: bool, is_answered: bool) -> None:
-        self.status, self.is_ended, self.is_answered = status, is_ended, is_answered
+        self.status = status
+        self.is_ended = is_ended
+        self.is_answered = is_answered
 
 
 class SenderEvent(enum.Enum):

@@ -42,7 +42,8 @@ class StepDelivery:
         Raises:
             MalformedTask: the task has ended, or has no step with this number.
         """
-        task, count = self._store.received.get(task_id), self._store.steps.count(task_id)
+        task = self._store.received.get(task_id)
+        count = self._store.steps.count(task_id)
         if task is None or task.finished_ms is not None or step.number > count:
             raise MalformedTask("the task has ended, or has no step with this number")
         step = replace(step, number=step.number or count + 1)

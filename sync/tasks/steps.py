@@ -74,7 +74,8 @@ class WorkStep:
         """
         if not isinstance(fields, dict):
             raise MalformedTask("a step is not an object")
-        number, code = fields.get("number", 0), fields.get("exit_code")
+        number = fields.get("number", 0)
+        code = fields.get("exit_code")
         kind, title, output = (fields.get(key, "") for key in ("kind", "title", "output"))
         if type(number) is not int or not 0 <= number <= _NUMBER_MAX:
             raise MalformedTask("the number of a step is out of range")
@@ -177,7 +178,8 @@ class StepTable:
             " INDEXED BY task_steps_unsent WHERE peer = ? AND is_unsent ORDER BY rowid LIMIT ?",
             (peer, UPDATE_STEPS_MAX),
         )
-        first, taken = rows[0][0] if rows else b"", list[str]()
+        first = rows[0][0] if rows else b""
+        taken = list[str]()
         for task_id, *fields in rows:
             text = WorkStep(*fields).encode()
             if task_id != first or (bytes_max := bytes_max - len(text.encode()) - 1) < 0:

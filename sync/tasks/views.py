@@ -134,7 +134,8 @@ class TaskViews:
 
         A finished task has lost its chain, so it counts if that person's conversation has it.
         """
-        task, devices = self._store.received.get(task_id), self._receiver.devices
+        task = self._store.received.get(task_id)
+        devices = self._receiver.devices
         if task is None or task.finished_ms is None:
             return task if task is not None and devices.is_owners(task) else None
         keys = devices.copy_of(task.agent, task.context).key, task.conversation_key
@@ -319,7 +320,8 @@ class TaskViews:
 
 
 def _view_sent(task: SentTask) -> TaskView:
-    state, reason = task.state, task.reason
+    state = task.state
+    reason = task.reason
     if task.result is not None and not reason and state is not TaskState.COMPLETED:
         reason = messages.status_text(task.result)
     return TaskView(

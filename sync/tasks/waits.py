@@ -42,7 +42,8 @@ class WaitNotices:
         """Send each task's reason, or an empty text if it has none. Call it in a transaction."""
         effects: list[Effect] = []
         for task_id in due:
-            task, wait = self._store.received.get(task_id), waits.get(task_id)
+            task = self._store.received.get(task_id)
+            wait = waits.get(task_id)
             assert task is not None, "`due` has just seen it"
             self._told.pop(task_id, None)
             if wait is not None:

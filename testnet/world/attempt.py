@@ -117,12 +117,15 @@ class SimulatedAttempt:
 
     def park(self) -> None:
         """Store the waiting task as a row."""
-        wait, tables = self._wait, self._process.tables
+        wait = self._wait
+        tables = self._process.tables
         assert wait is not None, "it waits"
         if isinstance(wait, AskSender):
-            terms, until_ms = WaitTerms("a reply", (reply_key(self.run.id),)), self._reply_by_ms
+            terms = WaitTerms("a reply", (reply_key(self.run.id),))
+            until_ms = self._reply_by_ms
         else:
-            terms, until_ms = wait.waiting, self._began_ms + wait.timeout_ms
+            terms = wait.waiting
+            until_ms = self._began_ms + wait.timeout_ms
         with self._memory.storing([(self._request, WaitMark(self._began_ms, ""))]):
             self._process.point("parking")
             ParkingAdapter(tables).park(
@@ -164,7 +167,8 @@ class SimulatedAttempt:
 
     def poll(self, *, is_late: bool) -> bool:
         """Return whether the wait is over: a task has ended, or the wait was cut short."""
-        wait, script = self._wait, self._script
+        wait = self._wait
+        script = self._script
         assert wait is not None, "it waits"
         assert script is not None, "within a call"
         if isinstance(wait, AskSender):
@@ -189,12 +193,14 @@ class SimulatedAttempt:
         if not self._is_marked:
             with self._memory.storing([(self._request, WaitMark(self._began_ms, ""))]):
                 process.conversations.ask(self.run.id, self._request.number, question.parts_json)
-        now, plan = process.now(), process.world.plan
+        now = process.now()
+        plan = process.world.plan
         self._reply_by_ms = self.run.expires_ms
         if plan.loses_data or plan.forked or plan.distrusts:  # the sender may never reply
             self._reply_by_ms = min(self._reply_by_ms, self._began_ms + WAIT_MS)
         wait_s = max(0, self._reply_by_ms - now.wall_ms) / 1000
-        self._wait, self.waits_until_s = question, now.mono_s + wait_s
+        self._wait = question
+        self.waits_until_s = now.mono_s + wait_s
 
     def _look_for_reply(self, question: AskSender, *, is_late: bool) -> bool:
         reply = self._process.conversations.reply_to(self.run.id, self._request.number)
@@ -256,7 +262,8 @@ class SimulatedAttempt:
                     return found
                 self._began_ms = found.began_ms
             case Consult():
-                me, chain = self._process.site.did, self.run.chain
+                me = self._process.site.did
+                chain = self.run.chain
                 return NodeState(me, lambda _: None, None, chain, risks=RISKS)
             case Audit():
                 return True
@@ -292,8 +299,10 @@ class SimulatedAttempt:
 
     def _context(self) -> CallContext:
         """Return the parts of a `CallContext` that the simulated guests use."""
-        process, ports = self._process, SimpleNamespace()
-        ports.journals, ports.tasks = process.journal_adapter, process.jobs
+        process = self._process
+        ports = SimpleNamespace()
+        ports.journals = process.journal_adapter
+        ports.tasks = process.jobs
         ports.conversations = process.conversations
         left_s = (self.run.expires_ms - process.now().wall_ms) / 1000
         context = SimpleNamespace(

@@ -103,7 +103,8 @@ class Faults:
         self._is_over = False
 
     def schedule_faults(self) -> None:
-        world, plan = self._world, self._world.plan
+        world = self._world
+        plan = self._world.plan
         world.network.conditions = LinkConditions(
             loss=self._dice.choice((0.0, 0.02, 0.15)),
             duplicate=self._dice.choice((0.0, 0.05)),
@@ -139,7 +140,8 @@ class Faults:
         world.network.conditions = CALM
         world.network.map.heal()
         for site in self._all_copies():
-            site.steps_to_crash, site.skew_ms = None, 0
+            site.steps_to_crash = None
+            site.skew_ms = 0
             for other in world.sites:
                 if other.me != site.me and other.me not in site.trusted:
                     self._trust(site, other)
@@ -158,7 +160,8 @@ class Faults:
     # --- work -----------------------------------------------------------------------------------
 
     def _request_task(self, number: int) -> None:
-        site, target = self._random_site(), self._random_site()
+        site = self._random_site()
+        target = self._random_site()
         agent = self._dice.choice((BOSS, BOSS, WORKER))
         short_lived = self._world.plan.short_lived
         order = TaskRequest(self._random_job(f"w{number}", agent), target.me, agent)
@@ -171,7 +174,8 @@ class Faults:
         self._world.submit_requests(site)
 
     def _random_job(self, label: str, agent: str) -> Job:
-        dice, steps = self._dice, list[GuestStep]()
+        dice = self._dice
+        steps = list[GuestStep]()
         for number in range(dice.randint(1, 6)):
             verb = dice.choice(
                 (
@@ -260,7 +264,8 @@ class Faults:
         self._world.agenda.after(self._dice.uniform(5.0, 60.0), back)
 
     def _distrust(self) -> None:
-        site, other = self._random_site(), self._random_site()
+        site = self._random_site()
+        other = self._random_site()
         if site is other or other.me not in site.trusted:
             return
         del site.trusted[other.me]

@@ -64,7 +64,11 @@ class GuestStep:
 def guest(text: str) -> Guest:
     """Run the script in `text`, and return its outcome."""
     order = json.loads(text)
-    label, drawn, sent, written, fetched = order["label"], "", list[str](), 0, 0
+    label = order["label"]
+    drawn = ""
+    sent = list[str]()
+    written = 0
+    fetched = 0
     asked = 0
     for verb, target, job in order["steps"]:
         match verb:

@@ -171,7 +171,8 @@ class Network:
             self._agenda.after(delay_s, lambda: self._arrive(wire, target, message_type, body))
         if self.conditions is not CALM and self._dice.random() < STALE_COPIES:
             pause_s = self._dice.uniform(0.0, STALE_S_MAX)
-            sender, receiver = process.site, target.site
+            sender = process.site
+            receiver = target.site
             self._agenda.after(
                 pause_s, lambda: self._arrive_late(sender, receiver, message_type, body)
             )
@@ -248,7 +249,8 @@ class Network:
     def partitioned(self) -> None:
         """Silence the links between islands; they end if the partition lasts."""
         for wire in list(self.wires):
-            one, other = wire.dialler.site.index, wire.other.site.index
+            one = wire.dialler.site.index
+            other = wire.other.site.index
             if not self.map.reachable(one, other):
                 pause_s = self._dice.uniform(SILENT_S * 2 / 3, SILENT_S)
                 self._agenda.after(pause_s, partial(self._end_if_silent, wire))

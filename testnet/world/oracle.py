@@ -99,7 +99,8 @@ class Oracle:
         if found.is_answered and label is not None and row is not None:
             self.check(row, f"{doer.name} answered {what} and has not finished it")
             if stored.view(process.site, task_id).state is TaskState.COMPLETED:
-                done, job = stored.effects(doer), self.jobs[label]
+                done = stored.effects(doer)
+                job = self.jobs[label]
                 for number in range(job.appends):
                     text = f"{label}/{number}"
                     self.check(done[text] == 1, f"{what} is completed without its effect {text}")
@@ -118,7 +119,8 @@ class Oracle:
 
     def fetched(self, process: "Process", request: FetchRequest) -> None:
         """Check that no crash repeats a request to an external server, and no power cut a POST."""
-        url, site = str(request.url), process.site
+        url = str(request.url)
+        site = process.site
         self.asked[url] += 1
         losses = site.losses if request.method == "GET" else site.restores
         is_excused = losses > 0 or self._world.is_forked(site.me)
@@ -283,7 +285,8 @@ class Oracle:
                 self._end_is_explained(work, stored.view(site, task_id))
 
     def _end_is_explained(self, work: Work, view: TaskView) -> None:
-        conditions, label = self._world.plan, work.order.job.label
+        conditions = self._world.plan
+        label = work.order.job.label
         words = f"{label} ({short(view.id)}) ended as {view.state}: {view.reason}"
         match view.state:
             case TaskState.COMPLETED:
@@ -312,7 +315,8 @@ class Oracle:
         for entry in entries:
             by_author[entry.author][entry.text] += 1
         for task_id in stored.sent(site):
-            seen, label = stored.view(site, task_id), self._labels.get(task_id)
+            seen = stored.view(site, task_id)
+            label = self._labels.get(task_id)
             if label is None or self._world.is_forked(seen.peer):
                 continue
             doer = self._world.site_of(seen.peer)

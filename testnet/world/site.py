@@ -22,7 +22,9 @@ if TYPE_CHECKING:
     from testnet.world.process import Process
 
 NETWORK = "world"
-BOSS, WORKER, NOTES = "boss", "worker", "notes"
+BOSS = "boss"
+WORKER = "worker"
+NOTES = "notes"
 AGENTS = (BOSS, WORKER)
 JOURNALS = (BOSS, WORKER, NOTES)  # the journal of an agent has the agent's name
 SLOTS = 2

@@ -134,7 +134,8 @@ class World:
         if process is None:
             return
         self.trace.now_s = self.agenda.now_s
-        how, site.steps_to_crash = site.crash_kind or "crash", None
+        how = site.crash_kind or "crash"
+        site.steps_to_crash = None
         self.trace.note(site.name, f"{why}, by {how}")
         self.crashes += 1
         site.process = None
@@ -178,7 +179,8 @@ class World:
         self.agenda.after(pause_s, lambda: self.on(process, "is asked by its person", ask))
 
     def _submit(self, process: Process, order: TaskRequest) -> None:
-        now, label = process.now(), order.job.label
+        now = process.now()
+        label = order.job.label
         wanted = TaskOrder(
             peer=order.peer,
             agent=order.agent,
@@ -233,7 +235,9 @@ class World:
             )
 
     def _write(self, process: Process, note: NoteRequest) -> None:
-        site, now, mesh = process.site, process.now(), process.mesh
+        site = process.site
+        now = process.now()
+        mesh = process.mesh
         if not stored.effects(site)[note.text]:
             with mesh.transaction():
                 mesh.journals.append(
@@ -249,7 +253,8 @@ class World:
         forked_copy.disk.restore(site.disk.image())
         forked_copy.disk.settle()
         self._connect_disk(forked_copy)
-        self.forked_site, self.forked_copy = site, forked_copy
+        self.forked_site = site
+        self.forked_copy = forked_copy
         self.trace.note(site.name, "goes on twice")
         for wire in list(self.network.wires):
             if process in (wire.dialler, wire.other) and self.sees_forked_copy(

@@ -94,11 +94,13 @@ def refresh(
     if not shipped:
         session.require_home()
     if file is None:
-        found, as_of = fetch.from_api(session, url), today()
+        found = fetch.from_api(session, url)
+        as_of = today()
         source = "OSV's API" if url is None else "a mirror of OSV's API"
     else:
         # A file does not say when it was saved, but that was after its newest change.
-        found, source = fetch.from_file(file), "a file, which may be incomplete"
+        found = fetch.from_file(file)
+        source = "a file, which may be incomplete"
         as_of = min(max(one.modified for one in found).date(), today())
     known = _catalog(session, shipped=shipped)
     updated = known.updated(found, as_of=as_of, source=source)

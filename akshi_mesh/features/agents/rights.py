@@ -76,7 +76,8 @@ def from_here(session: NodeAccess, texts: Iterable[str]) -> list[str]:
     texts = tuple(texts)
     for text in texts:
         _refuse_placeholder(text)
-    prefix, files = f"{Capability.FILESYSTEM}:", DiskFiles(Path.cwd())
+    prefix = f"{Capability.FILESYSTEM}:"
+    files = DiskFiles(Path.cwd())
 
     def place(written: str) -> str:
         if why := why_replaceable(written, session.last_config().agents, files):

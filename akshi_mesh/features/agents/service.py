@@ -297,7 +297,8 @@ class StoppedAgents:
         """Do the same as `approve`, for an agent that the node need not know yet."""
         import trio  # loaded late: commands that only read files need no event loop
 
-        name, found = spec.name, await trio.to_thread.run_sync(file_cid, spec)
+        name = spec.name
+        found = await trio.to_thread.run_sync(file_cid, spec)
         if found != cid:
             raise ModuleRefused(name, why=f"its file is {found}, and not {cid}")
         if (problem := module_problem(spec, cid, approved=None)) is not None:
@@ -480,7 +481,8 @@ class AgentService(StoppedAgents):
         """Read the agent's file, and say whether it may run."""
         import trio
 
-        spec, running = self._spec(name), self.supervisor.agent(name).status.cid
+        spec = self._spec(name)
+        running = self.supervisor.agent(name).status.cid
         try:
             found = await trio.to_thread.run_sync(file_cid, spec)
         except (InvalidAgent, OSError) as unreadable:
@@ -514,7 +516,8 @@ class AgentService(StoppedAgents):
         lines = []
         kept = await self.kept_log.read(name, after=after, task_prefix=task, wait_s=wait_s)
         for line in kept if limit is None else kept[-limit:]:
-            text, remedy = self.cleaned(line.text), self.cleaned(line.remedy)
+            text = self.cleaned(line.text)
+            remedy = self.cleaned(line.remedy)
             task_id = line.task_id.hex()
             command = "" if name in self._developed else self.cleaned(allow_command(line.missing))
             lines.append(
@@ -528,7 +531,8 @@ class AgentService(StoppedAgents):
         self.audit.note(AuditEvent.AGENT, subject=name, code=code, detail=detail, agent=name)
 
     def _info(self, agent: "AgentStatus") -> AgentInfo:
-        spec, usage = self._spec(agent.name), agent.usage
+        spec = self._spec(agent.name)
+        usage = agent.usage
         # Accepted tasks wait in the database until a worker is free.
         unfinished = self.unfinished(agent.name)
         return {

@@ -125,7 +125,8 @@ def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> Meaning:
         parsed = [ToolLine.parse(line) for line in lines]
     except MalformedInput:
         return _of_scope(readable("; ".join(lines)))
-    first, then = parsed[0], "Text of others can then make the agent"
+    first = parsed[0]
+    then = "Text of others can then make the agent"
     server = readable(first.scope.removeprefix("call-tool ").partition("/")[0])
     names = (*(path[-1] for path in first.free), *texts)
     free = tuple(dict.fromkeys(map(name_in_words, names)))

@@ -84,7 +84,8 @@ class DeviceRules:
             await changed.wait()
 
     async def _make_offer(self, id: str) -> None:
-        scope, choices = "", []
+        scope = ""
+        choices = []
         with contained("approval.offer_failed"):
             with suppress(OperatorError, AkshiError):  # no rule can be made of it
                 scope = (await self.rule_for(id)).scope

@@ -179,7 +179,8 @@ def _untrusted_lines(label: str, text: str, width: int) -> list[str]:
 def _prose(label: str, text: str, width: int, *, indent: str = "") -> list[str]:
     """Do as `_untrusted_lines`, but break between words. No space is left out."""
     mark = f"{label:<8}| {indent}"
-    lines, rest = [], readable(text)
+    lines = []
+    rest = readable(text)
     while len(line := next(cut(rest, width - len(mark)))) < len(rest):
         line = line[: line.rfind(" ") + 1] if " " in line[len(line) // 2 :] else line
         lines.append(mark + line)

@@ -510,7 +510,8 @@ class LocalApprovals:
 
     def _find_or_begin(self, question: Question) -> str | TooMany | None:
         """Return the id of the existing row for `question`, or of a new one; None if it waits."""
-        agent, capability = question.subject.agent, question.subject.capability.value
+        agent = question.subject.agent
+        capability = question.subject.capability.value
         asker = self._asker(question.subject)
         with self._changes(durable=False) as changed:
             now_ms = self.clock.ms()
@@ -525,10 +526,8 @@ class LocalApprovals:
                     why = "the call or the configuration has changed"
                     changed.append(self._keep(last.withdrawn(why, now_ms=now_ms)))
             nonce = question.subject.nonce
-            why_not, is_called = (
-                self._why_not(asker, capability, now_ms),
-                self.queue.is_called(nonce),
-            )
+            why_not = self._why_not(asker, capability, now_ms)
+            is_called = self.queue.is_called(nonce)
             if why_not is not None and is_called is None:
                 return TooMany(why_not)
             is_next = is_called or not self.queue.has(asker)
@@ -655,9 +654,11 @@ def _is_ahead(approval: Approval, now_ms: int) -> bool:
 
 def _record(approval: Approval) -> AuditRecord:
     """Return the audit record of the last change of `approval`."""
-    subject, risk = approval.subject, approval.risk
+    subject = approval.subject
+    risk = approval.risk
     facts = [("subject", approval.id), ("hash", subject.hash.hex())]
-    event, detail = _EVENTS[approval.state], approval.summary
+    event = _EVENTS[approval.state]
+    detail = approval.summary
     if approval.state is ApprovalState.PENDING and approval.votes:
         event = AuditEvent.APPROVED  # one of several necessary votes
         facts.append(("votes", f"{len(approval.votes)} of {approval.quorum}"))

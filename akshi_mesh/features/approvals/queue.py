@@ -73,7 +73,8 @@ class QuestionQueue:
     def askers(self) -> list[str]:
         """Return those with a call that waits to be called, without reading all rows."""
         found: list[str] = []
-        asker, sql = "", "SELECT min(asker) FROM approvals_queue WHERE asker > ?"
+        asker = ""
+        sql = "SELECT min(asker) FROM approvals_queue WHERE asker > ?"
         while (asker := self._database.value(sql, (asker,))) is not None:
             found += [asker] if self.has(asker) else []
         return found

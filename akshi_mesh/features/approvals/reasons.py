@@ -49,7 +49,8 @@ def objection_text(objection: Objection, agent: str) -> str:
 
 def objection_warning(objection: Objection) -> str:
     """Return what a task has read that makes its call ask, and what could follow from that."""
-    private, outside = _listed(objection.private), _listed(objection.outside)
+    private = _listed(objection.private)
+    outside = _listed(objection.outside)
     if not private:
         text = f"it has read text from {outside}; others may have written that, and may want this"
     else:

@@ -237,7 +237,8 @@ class RemoteApprovals:
         if not self.is_trusted(peer):
             return "a question of somebody who is not in the trust file"
         notice = ApprovalNotice.decode(envelope.body)
-        approval, now_ms = notice.approval, self.now_ms()
+        approval = notice.approval
+        now_ms = self.now_ms()
         if _is_too_far_ahead(approval, now_ms):
             return "a question that ends too far ahead"  # a wrong clock there is no lie
         if self.is_own(approval.id):  # the owner could read this one, and answer the other
@@ -535,7 +536,8 @@ class OperatorNotifier:
             Malformed: the message is malformed.
             StoreError, AuditUnavailable: the answer could not be stored; the peer sends it again.
         """
-        answer, operator = ApprovalAnswer.decode(envelope.body), str(Did(peer))
+        answer = ApprovalAnswer.decode(envelope.body)
+        operator = str(Did(peer))
         before = self.approvals.table.readable(answer.approval)
         if before is not None and peer not in self.operators():
             self._refuse_former(peer, before, answer)

@@ -67,7 +67,8 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
     objection = info.get("objection")
     if not objection or info["function"] != UseTool.name:
         return [(rule_of(info)[1],)]
-    scope, is_reading = scope_of(info), objection["is_reading"]
+    scope = scope_of(info)
+    is_reading = objection["is_reading"]
     found = choices_for(
         scope,
         _arguments(info),
@@ -137,7 +138,8 @@ class RuleFile:
         Raises:
             Denied: there is none.
         """
-        agent, objection = info["agent"], info.get("objection")
+        agent = info["agent"]
+        objection = info.get("objection")
         if not objection:
             return [self.preview(agent, *rule_of(info))]
         with _denying():
@@ -211,7 +213,8 @@ def _allow(edit: ConfigEdit, agent: str, capability: str, scope: str) -> AlwaysR
 
 
 def _allow_by_labels(edit: ConfigEdit, agent: str, lines: list[str]) -> AlwaysRule:
-    rule, place = _with_lines(edit, agent, lines), (*edit.agent(agent), LABELS, "allow")
+    rule = _with_lines(edit, agent, lines)
+    place = (*edit.agent(agent), LABELS, "allow")
     for line in lines:
         if line not in edit.get(place, ()):
             edit.append(place, line)
@@ -230,7 +233,8 @@ def _with_lines(edit: ConfigEdit, agent: str, lines: Sequence[str]) -> AlwaysRul
         why = f"agent {agent} has {SCOPES_MAX} rules, which is the limit; answer this question once"
         raise Denied(why, hint=f"akshi-node agents labels {agent}")
     before = f"allow = {_written(old)}" if "allow" in section else ""
-    after, scope = f"allow = {_written(new)}", "; ".join(lines)
+    after = f"allow = {_written(new)}"
+    scope = "; ".join(lines)
     return AlwaysRule(str(edit.path), agent, before, after, "low", scope, f"agents.{LABELS}")
 
 

@@ -71,7 +71,8 @@ PREFIX_CHARS_MIN = 8  # `apr-` and four digits
 CLOSED_MAX = 64  # closed questions in a list of all
 INFOS_AT_ONCE = 16  # questions of peers that are described in one turn of the loop
 LIST = "akshi-node approvals list"
-WAITS, COUNTED = "waits for the link", "counted"
+WAITS = "waits for the link"
+COUNTED = "counted"
 TABLES = (*TABLE_SCHEMA, SEEN_SCHEMA)
 POLL_S = 5.0  # between two checks for questions that have expired, while a client watches
 
@@ -138,7 +139,8 @@ class ApprovalViews:
 
     def waiting(self) -> int:
         """Return the number of questions that wait for the operator of this node."""
-        me, now_ms = str(self.me), self.approvals.now_ms()
+        me = str(self.me)
+        now_ms = self.approvals.now_ms()
         own = self.approvals.table.open()
         rows = [row for row in own if all(vote.operator != me for vote in row.votes)]
         rows += [seen.approval for seen in self.remote.all() if seen.approves is None]
@@ -152,11 +154,13 @@ class ApprovalViews:
         """
         async with self._numbering:
             infos = await self.infos(closed=True)
-        is_first, now_ms = not self._last, self.approvals.now_ms()
+        is_first = not self._last
+        now_ms = self.approvals.now_ms()
         numbers: dict[tuple[str, str], tuple[object, int]] = {}
         changes: list[tuple[int, ApprovalInfo]] = []
         for info in sorted(infos, key=_closed_first):
-            key, is_pending = (info["node"], info["id"]), info["state"] == "pending"
+            key = (info["node"], info["id"])
+            is_pending = info["state"] == "pending"
             shown = (info["state"], info["votes"], info["answer"], info["answer_state"])
             before, number = self._numbers.get(key, (None, 0))
             if shown != before:
@@ -228,7 +232,8 @@ class ApprovalViews:
         info = self._info(row, node=self.me.public_key)
         info["client"] = self.client_of(row.task_id)
         if cast is not None:
-            info["answer"], info["answer_state"] = _word(cast.approves), COUNTED
+            info["answer"] = _word(cast.approves)
+            info["answer_state"] = COUNTED
         return info
 
     def _seen(self, seen: RemoteApproval) -> ApprovalInfo:
@@ -240,7 +245,8 @@ class ApprovalViews:
         return info
 
     def _info(self, row: Approval, *, node: bytes) -> ApprovalInfo:
-        subject, risk = row.subject, row.risk
+        subject = row.subject
+        risk = row.risk
         row = with_reason_fields(row.at(self.approvals.now_ms()))
         return {
             "id": row.id,
@@ -434,7 +440,8 @@ class ApprovalService:
 
     def tell_new_operators(self) -> None:
         """Send the open questions to those who have become operators."""
-        before, self._told = self._told, set(self.operators.all())
+        before = self._told
+        self._told = set(self.operators.all())
         for operator in self._told - before:
             self._notifier.operator_added(operator)
 
@@ -500,7 +507,8 @@ class ApprovalService:
     async def _allow_for_device(
         self, peer: bytes, answer: ApprovalAnswer, rule: AlwaysRule
     ) -> None:
-        id, by = f"self/{answer.approval}", str(Did(peer))
+        id = f"self/{answer.approval}"
+        by = str(Did(peer))
         await self.always(id, answer.subject, after=rule.after, note=answer.note, by=by)
         with contained("approval.rule_not_in_force", hint="akshi-node reload"):
             await self.reload()
@@ -548,7 +556,8 @@ class ApprovalService:
 
     async def waiting(self) -> AsyncGenerator[Waiting]:
         """Yield each question that waits, and again when it ends or a chat stops holding it."""
-        share, told = LoopShare(), dict[tuple[str, str], Waiting]()
+        share = LoopShare()
+        told = dict[tuple[str, str], Waiting]()
         while True:
             changed = self._changed.watch()
             with share.charged():
@@ -561,7 +570,8 @@ class ApprovalService:
             for key in [key for key in told if key not in now]:
                 yield replace(told.pop(key), is_open=False)
             for key, info in now.items():
-                is_held, before = self.attention.is_held(info["id"]), told.get(key)
+                is_held = self.attention.is_held(info["id"])
+                before = told.get(key)
                 if before is None or before.is_held != is_held:
                     told[key] = replace(before or for_notifications(info), is_held=is_held)
                     yield told[key]
@@ -632,7 +642,8 @@ class ApprovalService:
 
 def _offered(info: ApprovalInfo, lines: Sequence[str]) -> AlwaysRule:
     """Return the rule with these lines, which the node that asks has offered to write."""
-    file, scope = f"runtime.toml on {info['name']}", "; ".join(lines)
+    file = f"runtime.toml on {info['name']}"
+    scope = "; ".join(lines)
     rule = AlwaysRule(file, info["agent"], "", f"allow {scope}", "", scope)
     return explained(rule, lines, info) if info.get("objection") else rule
 

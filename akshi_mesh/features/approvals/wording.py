@@ -287,7 +287,8 @@ def _fetch(info: ApprovalInfo, parts: Parts) -> str:
 
 def _use_tool(info: ApprovalInfo, parts: Parts) -> str:
     """Return what a call does. For a label, that is where it goes, in the words of its tool."""
-    server, tool = parts["server"], parts["tool"]
+    server = parts["server"]
+    tool = parts["tool"]
     verb, *things = name_in_words(tool).split(" ")
     if not info.get("objection") or verb not in _VERBS.split():
         return f"use the tool {tool} of {server}"

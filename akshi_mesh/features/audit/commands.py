@@ -156,7 +156,8 @@ def export(
                 output.print_json(line)
             return
         assert directory is not None, "--format tiles needs a directory"
-        files, size = export_directory(reader, note, directory), checkpoint_of(note).size
+        files = export_directory(reader, note, directory)
+        size = checkpoint_of(note).size
     _allow_removal(session, note)
     session.answer(
         {"directory": str(directory), "files": files, "records": size},
@@ -303,7 +304,8 @@ def _checkpoint(session: Session) -> bytes:
         return session.call(operations.checkpoint)["note"].encode()
     except NoNode:
         with _reader(session) as reader:
-            note, size = reader.newest_checkpoint(), reader.size
+            note = reader.newest_checkpoint()
+            size = reader.size
     if note is None:
         raise _nothing_signed()
     if (newer := size - checkpoint_of(note).size) > 0:

@@ -139,7 +139,8 @@ def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
     if not 1 <= seq <= size:
         raise UsageError(f"no audit record {seq}: there are {size}")
     reader.require_hash(seq)
-    path, kept = inclusion_path(partial(range_root, reader), seq - 1, size), reader.one(seq)
+    path = inclusion_path(partial(range_root, reader), seq - 1, size)
+    kept = reader.one(seq)
     return {
         "seq": seq,
         "entry": _base64(kept.entry),
@@ -266,6 +267,7 @@ def exported(
             and (since_ms is None or record.until_ms >= since_ms)
             and (until_ms is None or record.at_ms < until_ms)
         ):
-            salt, data = kept.entry[:SALT_BYTES], kept.entry[SALT_BYTES:]
+            salt = kept.entry[:SALT_BYTES]
+            data = kept.entry[SALT_BYTES:]
             line = shown(kept.seq, record)
             yield {**line, "leaf": kept.leaf.hex(), "salt": salt.hex(), "record": data.hex()}

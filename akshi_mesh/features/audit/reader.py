@@ -228,7 +228,8 @@ class AuditFilter:
         It finds all wanted records and few others. SQLite looks at a record in 1 µs; to decode one
         takes 40 µs.
         """
-        where, values = "", list[str | bytes]()
+        where = ""
+        values = list[str | bytes]()
         if self.agent is not None:
             where += " AND instr(record, ?)"
             values.append(cbor.dumps(self.agent))
@@ -384,7 +385,8 @@ class AuditReader:
 
     def _first_from(self, at_ms: int) -> int:
         """Return the number of the first record from a time on, as far as the clock was right."""
-        low, high = self.pruned_through + 1, self.size + 1
+        low = self.pruned_through + 1
+        high = self.size + 1
         while low < high:
             middle = (low + high) // 2
             data = self.database.value("SELECT record FROM audit WHERE seq = ?", (middle,))
@@ -445,14 +447,13 @@ class _Check:
         notes = [note for _, note in self._reader.checkpoints()]
         for note in [*notes, *([against] if against is not None else [])]:
             self._read(note)
-        size, pruned = self._reader.size, self._reader.pruned_through
+        size = self._reader.size
+        pruned = self._reader.pruned_through
         dropped = self._reader.dropped_through
-        frontier, leaves, expected, reported = (
-            self._begin(dropped),
-            list[bytes](),
-            dropped + 1,
-            (0, 0),
-        )
+        frontier = self._begin(dropped)
+        leaves = list[bytes]()
+        expected = dropped + 1
+        reported = (0, 0)
         for seq, leaf, salt, data in self._reader.rows(expected, size):
             if seq != expected:
                 self._add_problem(f"audit records {expected} to {seq - 1} are missing")
@@ -463,7 +464,8 @@ class _Check:
             expected = seq + 1
             if len(leaves) < TILE_WIDTH and frontier.size + len(leaves) not in self._signed:
                 continue
-            frontier, leaves = frontier.extended(leaves), []
+            frontier = frontier.extended(leaves)
+            leaves = []
             self._check_roots(frontier)
             if len(self._wrong) >= _WRONG_MAX:
                 return self._wrong
@@ -504,7 +506,8 @@ class _Check:
             self._signed.setdefault(checkpoint.size, []).append(checkpoint)
 
     def _check_tiles(self, size: int, dropped: int) -> None:
-        level, hashes = 1, size >> TILE_BITS
+        level = 1
+        hashes = size >> TILE_BITS
         while hashes:
             for position in range(dropped >> TILE_BITS if level == 1 else 0, hashes):
                 below = self._reader.hashes(level - 1, position << TILE_BITS, TILE_WIDTH)
@@ -513,7 +516,8 @@ class _Check:
                     self._add_problem(
                         f"hash {position} of level {level} is not over what lies below it"
                     )
-            level, hashes = level + 1, hashes >> TILE_BITS
+            level = level + 1
+            hashes = hashes >> TILE_BITS
 
     def _add_problem(self, line: str) -> None:
         if len(self._wrong) < _WRONG_MAX:

@@ -55,7 +55,10 @@ BYTES_MAX: Final = 256 << 20  # of envelopes; beyond this, the oldest are delete
 ROWS_A_TURN: Final = 500
 FREED_AT_ONCE: Final = 16  # rows that make room for new envelopes
 UNSEALED_MAX: Final = 4_096  # results whose receipt is not signed yet
-OPEN, AGREED, LATE, CONTRADICTED = "open", "agreed", "late", "contradicted"
+OPEN = "open"
+AGREED = "agreed"
+LATE = "late"
+CONTRADICTED = "contradicted"
 _COLUMNS = (
     "peer, task_id, asked, agent, state, request, answer, result_id, result, receipt_id,"
     " receipt, other, at_ms, standing"

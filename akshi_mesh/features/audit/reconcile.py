@@ -33,7 +33,9 @@ TASK_ID_BYTES: Final = 32
 STATE_CHARS_MAX: Final = 32
 BODY_BYTES_MAX: Final = 58_000
 _STATUSES: Final = ("open", "agreed", "late", "contradicted")
-AGREES, ONE_SIDED, CONTRADICTS = "agreed", "one-sided", "contradictory"
+AGREES = "agreed"
+ONE_SIDED = "one-sided"
+CONTRADICTS = "contradictory"
 ANSWER_S: Final = 10.0
 QUESTIONS_BURST: Final = 100
 QUESTIONS_PER_S: Final = 20.0
@@ -61,7 +63,8 @@ class ReceiptQuestion:
         found = _map(data)
         if list(found) not in ([1], [2]):
             raise Malformed("malformed reconcile message", "expected a cursor or a task")
-        after, task = found.get(1, b""), found.get(2, b"")
+        after = found.get(1, b"")
+        task = found.get(2, b"")
         lengths = {0, TASK_ID_BYTES} if 1 in found else {TASK_ID_BYTES}
         if type(after) is not bytes or type(task) is not bytes:
             raise Malformed("malformed reconcile message", "a task id is bytes")
@@ -149,7 +152,8 @@ class ReceiptPage:
             if type(receipt) is not bytes:
                 raise Malformed("malformed reconcile message", "a receipt is bytes")
             return cls(receipt=receipt)
-        values, following = found.get(1), found.get(2)
+        values = found.get(1)
+        following = found.get(2)
         if list(found) != [1, 2] or type(values) is not list or type(following) is not bytes:
             raise Malformed("malformed reconcile message", "no page")
         if len(values) > PAGE_ROWS:
@@ -348,7 +352,8 @@ class Reconciler:
         self, peer: bytes, after: bytes, page: ReceiptPage, raw: bytes
     ) -> list[ReceiptFinding]:
         findings: list[ReceiptFinding] = []
-        theirs, low = list(page.rows), after
+        theirs = list(page.rows)
+        low = after
         while True:
             ours = receipts.page(self.database, peer, low, PAGE_ROWS)
             is_all = len(ours) < PAGE_ROWS

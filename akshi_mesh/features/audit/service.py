@@ -165,7 +165,8 @@ class AuditService(AuditLog, StoredAudit):
         public_key = self.signer.key.public_key
 
         def check(log: AuditReader) -> AuditCheck:
-            records, checkpoints = log.size, len(log.checkpoints())
+            records = log.size
+            checkpoints = len(log.checkpoints())
             return {
                 "at_ms": self.wall_ms(),
                 "records": records,
@@ -253,7 +254,8 @@ class CheckpointSigner:
         """
         reader = AuditReader(self.database)
         with self.database.transaction(fsync=True):
-            size, before = reader.size, reader.newest_checkpoint()
+            size = reader.size
+            before = reader.newest_checkpoint()
             if before is not None:
                 signed = checkpoint_of(before)
                 if signed.size > size:
@@ -328,7 +330,8 @@ class Retention:
 
         A record from a clock that was ahead is as old as the next one with a possible time.
         """
-        now_ms, before_ms = self.settled_ms(), self.before_ms
+        now_ms = self.settled_ms()
+        before_ms = self.before_ms
         start = self._read_through = max(self._read_through, reader.pruned_through)
         for kept in reader.kept(start + 1, start + ROWS_A_TURN):
             if kept.record is None:

@@ -62,20 +62,25 @@ class SizeLimit:
         reader = self._reader
         first = reader.dropped_through
         if self._pruned != reader.pruned_through:
-            self._bytes, self._counted, self._pruned = 0, first, reader.pruned_through
+            self._bytes = 0
+            self._counted = first
+            self._pruned = reader.pruned_through
         size = reader.size
         end = min(size, self._counted + COUNTED_A_TURN)
-        self._bytes, self._counted = self._bytes + self._bytes_of(self._counted, end), end
+        self._bytes = self._bytes + self._bytes_of(self._counted, end)
+        self._counted = end
         if end < size or self._surplus() <= 0:
             return end < size
-        through, freed = first, 0
+        through = first
+        freed = 0
         last = min(self._exported(), first + REMOVED_A_TURN)
         while through + TILE_WIDTH <= last and freed < self._surplus():
             freed += self._bytes_of(through, through + TILE_WIDTH)
             through += TILE_WIDTH
         if through > first:
             self._remove(first, through)
-            self._bytes, self._pruned = self._bytes - freed, reader.pruned_through
+            self._bytes = self._bytes - freed
+            self._pruned = reader.pruned_through
         return through > first
 
     def _surplus(self) -> int:
@@ -96,7 +101,8 @@ class SizeLimit:
         return 0
 
     def _remove(self, first: int, through: int) -> None:
-        database, pruned = self.log.database, max(through, self._reader.pruned_through)
+        database = self.log.database
+        pruned = max(through, self._reader.pruned_through)
         last = database.value("SELECT record FROM audit WHERE seq = ?", (through,))
         with database.transaction():
             note_pruned(self.log, first + 1, pruned, dropped=through)

@@ -211,7 +211,8 @@ class BlobExchange:
 
     def take(self, peer: bytes, body: bytes) -> None:
         """Handle a request or an answer of a peer. Raises Malformed."""
-        piece, fetches = BlobPiece.decode(body), self._fetches.get(peer)
+        piece = BlobPiece.decode(body)
+        fetches = self._fetches.get(peer)
         if piece.data is None:
             unsent = self._unsent.setdefault(peer, _Unsent())
             _queue(unsent.to_serve, [piece])
@@ -222,7 +223,8 @@ class BlobExchange:
 
     def _answer(self, peer: bytes, request: BlobPiece) -> bytes:
         """Return the message that answers `request`; empty if it gets no answer."""
-        sent, got = self.tasks.sent.get(request.task_id), self.tasks.received.get(request.task_id)
+        sent = self.tasks.sent.get(request.task_id)
+        got = self.tasks.received.get(request.task_id)
         if sent is not None and sent.peer == peer:
             if sent.ended_ms is not None:
                 return b""  # an empty answer would start a task that was withdrawn

@@ -115,7 +115,8 @@ class BlobStore:
             raise
 
     def _append(self, upload: Upload, data: bytes) -> BlobRef | None:
-        number, end = upload.number, upload.offset + len(data)
+        number = upload.number
+        end = upload.offset + len(data)
         if not self.is_fresh(number) or not upload.offset < end <= upload.size:
             raise PortRefused(FaultCode.INVALID, "the piece is empty, late, or beyond the size")
         upload.digest.update(data)

@@ -84,6 +84,7 @@ def requests_of(session: Session, task: TaskInfo) -> list[ShownRequest]:
     """Return what a task, and those that it led to, want the person to allow."""
     waiting = [one for one in session.call(approvals.list_) if one["answer"] is None]
     ours = {span.id for span in session.call(tasks.spans, task["id"])} if waiting else set()
-    why, wait = task["why"], task.get("wait_reason")
+    why = task["why"]
+    wait = task.get("wait_reason")
     about = (info for info in waiting if approvals.is_about(info, ours, why=why, wait_reason=wait))
     return [ShownRequest(session, info) for info in about]

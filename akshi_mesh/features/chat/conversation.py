@@ -136,7 +136,8 @@ class TerminalChat:
         argument = (found[2] or "").strip()
         match found[1]:
             case "/new":
-                self._name, self._turn = "", None
+                self._name = ""
+                self._turn = None
                 output.note("a new conversation begins")
             case "/list":
                 self._list()
@@ -160,7 +161,8 @@ class TerminalChat:
 
     def _send(self, text: str) -> None:
         """Send `text` and the attached files as a task, or as the reply to the open question."""
-        session, turn = self._session, self._turn
+        session = self._session
+        turn = self._turn
         parts = [session.node().upload(text)]
         parts += (answers.file_part(session, path) for path in self._files)
         if turn is None or not (question := turn.task["question"]):
@@ -177,7 +179,8 @@ class TerminalChat:
     def _begin(self, parts: list[dict[str, Any]]) -> ChatTurn:
         """Send a new task."""
         self._name = name = self._name or secrets.token_hex(6)
-        session, message_id = self._session, secrets.token_hex(16)
+        session = self._session
+        message_id = secrets.token_hex(16)
 
         def send() -> ChatTurn:
             task = session.call(
@@ -218,7 +221,8 @@ class TerminalChat:
         part = next(filter(is_patch, parts_of(task)), self._patch)
         if part == self._patch:
             return
-        self._patch, data = part, b""
+        self._patch = part
+        data = b""
         with suppress(ControlError, BadNews, ValueError):  # /save says why
             data = self._session.node().download(task["id"], part)
         diff = read_diff(data, lines_max=DIFF_LINES_MAX)
@@ -227,7 +231,8 @@ class TerminalChat:
             output.note(warning)
 
     def _cancel(self) -> None:
-        turn, self._turn = self._turn, None
+        turn = self._turn
+        self._turn = None
         if turn is not None:
             self._session.call(tasks.cancel, turn.task["id"])
             print(file=sys.stderr)  # behind the ^C that the terminal shows
@@ -248,7 +253,8 @@ class TerminalChat:
         return self._session.call(listing, self._target, limit=LISTED_MAX, of_devices=True)
 
     def _list(self) -> None:
-        found, names = self._listed(), node_names(self._session)
+        found = self._listed()
+        names = node_names(self._session)
         numbers = {one["context_id"]: str(number) for number, one in enumerate(found, start=1)}
         self._session.rows(
             found,
@@ -275,7 +281,8 @@ class TerminalChat:
     def _open(self, name: str) -> None:
         """Go on with a conversation, and with its task if that has not ended."""
         turns = shown_turns(self._turns(name))
-        self._name, self._turn = name, None
+        self._name = name
+        self._turn = None
         if turns and turns[-1]["state"] and not TaskState(turns[-1]["state"]).is_final:
             task = self._session.call(tasks.get, turns[-1]["task_id"])
             self._turn = ChatTurn(self._session, self._keyboard, task)

@@ -152,7 +152,8 @@ class EditorAgent:
     def _prompt(self, name: str, blocks: list[object], cancelled: threading.Event) -> str:
         if (talk := self._talks.get(name)) is None:
             raise UsageError(f"no session {name[:80]!r}: begin or load it first")
-        call, parts = self._session.call, self._parts(EditorPrompt.read(blocks, talk.cwd))
+        call = self._session.call
+        parts = self._parts(EditorPrompt.read(blocks, talk.cwd))
         with talk.busy:
             if cancelled.is_set():
                 return "cancelled"

@@ -53,7 +53,8 @@ class Mention:
             whole = asked["path"]
         else:
             return cls(uri, name, is_file=False)
-        path, top = PurePosixPath(whole), PurePosixPath(cwd)
+        path = PurePosixPath(whole)
+        top = PurePosixPath(cwd)
         is_inside = bool(top.name) and path.is_relative_to(top)
         words = str(path.relative_to(top) if is_inside else path)
         if whole.endswith("/") and path.name:

@@ -48,7 +48,8 @@ class EditorView:
         self._update("tool_call", **_call(self._step, title), status="in_progress")
 
     def _end_step(self) -> None:
-        step, self._step = self._step, ""
+        step = self._step
+        self._step = ""
         if step:
             self._update("tool_call_update", toolCallId=step, status="completed")
 

@@ -18,7 +18,9 @@ def lines_of(stream: BinaryIO) -> Iterator[str]:
     """
     data = stream.readline(STDIN_BYTES_MAX)
     encoding = "utf-16" if data.startswith(_UTF_16) else "utf-8-sig"
-    decoder, rest, count = codecs.getincrementaldecoder(encoding)(), "", 0
+    decoder = codecs.getincrementaldecoder(encoding)()
+    rest = ""
+    count = 0
     while True:
         try:
             text = rest + decoder.decode(data, final=not data)

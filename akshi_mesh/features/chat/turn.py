@@ -90,7 +90,8 @@ class ChatTurn:
         """Look at the task; return True if its agent has written more."""
         shown = len(self._written) if self._has_preview else None
         task = self._session.call(tasks.wait, self.task["id"], wait_s=wait_s, shown=shown)
-        piece, self.task = task.pop("piece", ""), task
+        piece = task.pop("piece", "")
+        self.task = task
         if not self._session.as_json:
             self._steps.show(task)
         if piece:

@@ -92,7 +92,8 @@ class Pairings:
 
     def add(self, cookie_hash: bytes, name: str | None, *, url: str, is_limited: bool) -> None:
         """Pair a browser. Raises as `free_name`."""
-        name, now_ms = self.free_name(name), self._audit.wall_ms()
+        name = self.free_name(name)
+        now_ms = self._audit.wall_ms()
         self._note("browser-paired", name, rights="chat approvals" if is_limited else "all")
         with self._database.transaction(fsync=True):
             self._database.execute(

@@ -89,7 +89,8 @@ class DashboardService:
     def change(self, config: DashboardConfig, *, starts: bool) -> None:
         """Follow another configuration. Only paired browsers stay logged in."""
         if (config, starts) != (self._config, self._starts):
-            self._config, self._starts = config, starts
+            self._config = config
+            self._starts = starts
             self._is_changed.notify()
 
     def url(self) -> str:

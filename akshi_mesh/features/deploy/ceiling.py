@@ -83,7 +83,8 @@ def _covers_endpoint(ceiling: str, wanted: str) -> bool:
 
 
 def _covers_agents(ceiling: str, wanted: str) -> bool:
-    ours, theirs = AgentPattern.parse(ceiling), AgentPattern.parse(wanted)
+    ours = AgentPattern.parse(ceiling)
+    theirs = AgentPattern.parse(wanted)
     return ours.node == theirs.node and ours.covers_name(theirs.agents)
 
 

@@ -61,7 +61,8 @@ def follow(session: Session, agent: str, wait_s: float) -> None:
     Raises:
         BadNews: it was stopped, or a node has refused it.
     """
-    until_s, states = time.monotonic() + wait_s, dict[str, str]()
+    until_s = time.monotonic() + wait_s
+    states = dict[str, str]()
     while True:
         (deployment,) = session.call(operations.status, agent)
         if deployment.is_settled or time.monotonic() >= until_s:

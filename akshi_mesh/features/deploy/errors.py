@@ -78,7 +78,8 @@ class ErrorExchange:
     async def _answer(self, peer: bytes) -> None:
         while question := self._asking[peer]:
             self._asking[peer] = None
-            agent, number = question.agent, question.number
+            agent = question.agent
+            number = question.number
             with contained("deploy.not_reported"):
                 found = await self.collect(agent) if self.may_read(peer, agent) else []
                 if self.may_read(peer, agent):  # the right may have ended meanwhile
@@ -101,7 +102,8 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     ]
     lines = await node.call(agents.logs, agent, limit=LINES_READ)
     found += [(one.at_ms, one.task, one.kind, one.text) for one in lines if one.kind in _KINDS]
-    info, now_ms = await node.call(agents.show, agent), node.trust.now_ms()
+    info = await node.call(agents.show, agent)
+    now_ms = node.trust.now_ms()
     found.sort()
     found += [(now_ms, "", info["state"], info["why"])] * bool(info["why"])
     found += [(now_ms, "", one["state"], one["why"]) for one in lacks_of(info)]

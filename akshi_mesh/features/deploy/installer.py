@@ -94,13 +94,21 @@ class OrderInstaller:
         except (StoreError, AuditUnavailable):
             raise
         except DoesNotStart as failure:
-            state, why, cause = OrderState.FAILED, failure.why, str(failure)
+            state = OrderState.FAILED
+            why = failure.why
+            cause = str(failure)
         except _Declined as refusal:
-            state, why, cause = OrderState.REFUSED, str(refusal), str(refusal)
+            state = OrderState.REFUSED
+            why = str(refusal)
+            cause = str(refusal)
         except Unreachable as silence:
-            state, why, cause = OrderState.BUSY, str(silence), str(silence)
+            state = OrderState.BUSY
+            why = str(silence)
+            cause = str(silence)
         except (OperatorError, AkshiError, OSError) as failure:  # it may name the owner's files
-            state, why, cause = OrderState.REFUSED, ONLY_THERE, str(failure)
+            state = OrderState.REFUSED
+            why = ONLY_THERE
+            cause = str(failure)
         self.approvals.withdraw(question_id(row.peer, row.order), "the order has ended")
         self._set(row, state, why=why, cause=cause)
 
@@ -113,12 +121,14 @@ class OrderInstaller:
 
     def may_read_errors(self, peer: bytes, agent: str) -> bool:
         """Return True if `peer` has deployed this agent, and one of its rights says so."""
-        row, rights = self.orders.rows.get((peer, agent)), self.rights.of(peer)
+        row = self.orders.rows.get((peer, agent))
+        rights = self.rights.of(peer)
         is_allowed = any(one.may_read_errors and one.names(agent) for one in rights)
         return is_allowed and row is not None and self._is_theirs(row)
 
     def _report(self, row: HeldOrder, state: str) -> DeployReport:
-        agent, trusted = row.order.agent, self.node.trust.lookup(row.peer)
+        agent = row.order.agent
+        trusted = self.node.trust.lookup(row.peer)
         report = DeployReport(agent, row.order.serial, row.state, row.why)
         if not self._is_theirs(row):
             is_gone = row.state == OrderState.RUNNING
@@ -166,7 +176,8 @@ class OrderInstaller:
 
     async def _ask(self, row: HeldOrder, plan: _Plan) -> None:
         """Wait for the approval of a plan, and store it. Raises _Declined."""
-        now_s, account = trio.current_time(), self.node.trust.sponsor_of(row.peer)
+        now_s = trio.current_time()
+        account = self.node.trust.sponsor_of(row.peer)
         account = row.peer if self.rights.of(row.peer) else account
         new = TokenBucket(burst=QUESTIONS_BURST, per_s=QUESTIONS_PER_S, now_s=now_s)
         is_new = self.orders.rows[row.place].state != OrderState.WAITING
@@ -208,7 +219,8 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
         if seen.name != row.order.agent:
             raise _Declined("the package is that of another agent")
-        around, sender = await self._surroundings(row), self.node.name_of(row.peer)
+        around = await self._surroundings(row)
+        sender = self.node.name_of(row.peer)
         if seen.is_installed and seen.deployer == around.sender:
             return _Plan(Review(), "", "", partial(self._end, row, OrderState.RUNNING, seen.source))
         found = review(seen, around)
@@ -220,7 +232,8 @@ class OrderInstaller:
         )
 
     async def _plan_removal(self, row: HeldOrder) -> _Plan:
-        agent, sender = row.order.agent, self.node.name_of(row.peer)
+        agent = row.order.agent
+        sender = self.node.name_of(row.peer)
         row = replace(self.orders.rows[row.place], order=row.order)
         if row.order.kind == OrderKind.WITHDRAW:
             return _Plan(
@@ -239,7 +252,8 @@ class OrderInstaller:
         return _Plan(found, f"its removal by {sender}", text, partial(self._remove, row))
 
     async def _surroundings(self, row: HeldOrder) -> Surroundings:
-        node, agent = self.node, row.order.agent
+        node = self.node
+        agent = row.order.agent
         known = await node.call(secrets.list_)
         now_ms = node.trust.now_ms()
 
@@ -276,7 +290,8 @@ class OrderInstaller:
     async def _install(
         self, row: HeldOrder, upload: str, seen: PackagePreview, found: Review
     ) -> None:
-        before, now_ms = self.orders.rows[row.place], self.node.trust.now_ms()
+        before = self.orders.rows[row.place]
+        now_ms = self.node.trust.now_ms()
         ceiling = None if found.needs_person else found.ceiling
         daily = Money.parse(found.after.daily) if ceiling and found.after.daily else None
         counted = before.with_budget(daily, now_ms=now_ms)  # first: a crash must not forget it
@@ -307,7 +322,8 @@ class OrderInstaller:
 
     async def _end(self, row: HeldOrder, state: OrderState, source: str) -> None:
         """Store what an order has left here, also if a later one has come meanwhile."""
-        now, digest = self.orders.rows[row.place], row.order.digest
+        now = self.orders.rows[row.place]
+        digest = row.order.digest
         if state == OrderState.REMOVED:
             now = replace(now.with_budget(None, now_ms=self.node.trust.now_ms()), kept=())
         elif digest:
@@ -318,11 +334,13 @@ class OrderInstaller:
 
     def _set(self, row: HeldOrder, state: OrderState, *, why: str = "", cause: str = "") -> None:
         """Record a step; it is the state of the order unless a later one has come."""
-        now, cause = self.orders.rows[row.place], one_line(self.node.cleaned(cause))
+        now = self.orders.rows[row.place]
+        cause = one_line(self.node.cleaned(cause))
         if now.order == row.order:
             if (now.state, now.cause) == (state, cause):
                 return
-            why, at_ms = one_line(self.node.cleaned_for_others(why)), self.node.trust.now_ms()
+            why = one_line(self.node.cleaned_for_others(why))
+            at_ms = self.node.trust.now_ms()
             now = replace(now, state=state, why=why, cause=cause, changed_ms=at_ms)
         self.orders.save(now, code=f"deploy-{state}", detail=cause)
         self.on_change(row.place)
@@ -337,7 +355,8 @@ class OrderInstaller:
     @asynccontextmanager
     async def _upload(self, row: HeldOrder) -> AsyncIterator[str]:
         """Yield the id under which operations find the package of an order, if it has one."""
-        uploads, upload = Uploads(self.node.home), ""
+        uploads = Uploads(self.node.home)
+        upload = ""
         try:
             if row.order.digest:
                 upload = await trio.to_thread.run_sync(

@@ -106,7 +106,8 @@ class HeldOrders:
         now_ms: int,
     ) -> bool:
         """Return True if the order may begin; `account_of` is that of `DeployReceiver`."""
-        place, account = (peer, order.agent), account_of(peer)
+        place = (peer, order.agent)
+        account = account_of(peer)
         others = [row for row in self.rows.values() if row.is_at_work and row.place != place]
         sizes = [(account_of(row.peer), row.order.size) for row in others]
         for (count_max, bytes_max), used in (

@@ -32,7 +32,8 @@ def question_about(
     peer: bytes, order: DeployOrder, *, agent_did: str, summary: str, text: str
 ) -> Question:
     """Return the question whose request is `text`. Raises Refused if nobody could read it all."""
-    request, task_id = text.encode(), question_id(peer, order)
+    request = text.encode()
+    task_id = question_id(peer, order)
     if len(request) > SHOWN_BYTES_MAX:
         raise Refused("the package wants more than a person can be shown")
     function = f"{DEPLOYMENT}.{order.kind}"

@@ -86,7 +86,8 @@ class DeployReceiver:
             task_status.started()
             while True:
                 self._changed.clear()
-                places, self._untold = self._untold, set()
+                places = self._untold
+                self._untold = set()
                 rows = [self.orders.rows[place] for place in places if place in self.orders.rows]
                 for row in rows:
                     if row.is_at_work and row.place not in self._working:

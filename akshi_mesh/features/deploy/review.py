@@ -81,7 +81,9 @@ def review(seen: PackagePreview, around: Surroundings) -> Review:
     Raises:
         Refused: its agent would get the data that the agent of another sender has left.
     """
-    wants, has, denied = seen.wishes, seen.has, seen.denied
+    wants = seen.wishes
+    has = seen.has
+    denied = seen.denied
     if seen.deployer not in ("", around.sender) and (data := _DATA.intersection(seen.left)):
         left = f"another sender's agent has left its {' and '.join(sorted(data))}"
         raise Refused(f"{left}; to delete that: {purge_line(seen.name)}")
@@ -128,7 +130,8 @@ def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money])
     over += ["a schedule"] * (bool(after.schedule) and not ceiling.may_schedule)
     yield from (f"{one} is beyond the ceiling" for one in over)
     if after.daily:
-        daily, most = Money.parse(after.daily), ceiling.daily
+        daily = Money.parse(after.daily)
+        most = ceiling.daily
         used = sum(one.micro for one in others if one.currency == daily.currency)
         if most is None or most.currency != daily.currency or used + daily.micro > most.micro:
             yield f"{daily} a day is beyond the ceiling" + ", with the other agents" * (used > 0)

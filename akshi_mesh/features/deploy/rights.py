@@ -47,7 +47,8 @@ class DeployRights:
 
     def may_ask(self, peer: bytes) -> bool:
         """Return True for a peer on file, a member of this node's fleet, or one with a right."""
-        member, own = self.trust.members.get(peer), self.trust.members.own
+        member = self.trust.members.get(peer)
+        own = self.trust.members.own
         is_fellow = member is not None and own is not None and member.fleet == own.fleet
         return self.trust.has_entry(peer) or is_fellow or bool(self.of(peer))
 
@@ -86,7 +87,8 @@ class DeployRights:
         """Return the right of a peer, of `@TAG`, or of a tag of a fleet; an empty one if none."""
         if who.startswith("@") and tag is None:
             own = self.trust.members.own
-            key, tag = own.fleet if own else b"", who[1:]
+            key = own.fleet if own else b""
+            tag = who[1:]
         elif fleet := self.trust.store.find_fleet(who):
             key = fleet.key
             if tag is None:
@@ -139,7 +141,8 @@ class DeployRights:
 
 def _raised(right: DeployCeiling, words: CeilingWords) -> DeployCeiling:
     """Return `right` with what `words` add to it. Raises BadRequest, MalformedInput."""
-    numbers, budget = dict(map(read_limit, (*right.limits, *words.limits))), words.budget
+    numbers = dict(map(read_limit, (*right.limits, *words.limits)))
+    budget = words.budget
     right = replace(
         right,
         agents=right.agents.union(checked_names(words.agents)),

@@ -225,7 +225,8 @@ class DeploySender:
 
     def take(self, peer: bytes, report: DeployReport) -> None:
         """Handle a report. One that cannot be stored comes again with the repeated order."""
-        rollout, place = self.rollouts.get(report.agent), (report.agent, peer)
+        rollout = self.rollouts.get(report.agent)
+        place = (report.agent, peer)
         target = rollout.targets.get(peer) if rollout else None
         if rollout is None or target is None or target.serial != report.serial:
             return
@@ -263,14 +264,18 @@ class DeploySender:
 
     def _step(self) -> bool:
         """Do what is due; return True while a target is not finished."""
-        now_s, awaited, is_open = trio.current_time(), list[bytes](), False
+        now_s = trio.current_time()
+        awaited = list[bytes]()
+        is_open = False
         for rollout in self.rollouts.values():
             self._advance(rollout, now_s)
             for peer, target in rollout.targets.items():
-                place, lacks_order = (rollout.agent, peer), rollout.due(target) != target.ordered
+                place = (rollout.agent, peer)
+                lacks_order = rollout.due(target) != target.ordered
                 if not lacks_order and target.is_finished:
                     continue
-                is_open, is_due = True, self._repeat_at.get(place, 0.0) <= now_s
+                is_open = True
+                is_due = self._repeat_at.get(place, 0.0) <= now_s
                 if not lacks_order and is_due and self._send_order(*place):
                     self._repeat_at[place] = now_s + AGAIN_S
                 if lacks_order or is_due or target.state != OrderState.WAITING:

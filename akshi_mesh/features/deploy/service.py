@@ -154,7 +154,8 @@ class DeployService(StoppedDeploy):
 
     async def _find(self, to: Sequence[str]) -> dict[bytes, str]:
         """Return the keys and names of nodes and of the other nodes with a tag."""
-        node, names = self.node, dict[bytes, str]()
+        node = self.node
+        names = dict[bytes, str]()
         for who in to:
             if who.startswith("@"):
                 members = [
@@ -237,8 +238,10 @@ def build(node: NodeContext) -> DeployService:
         is_old = support.lacks(peer, Feature.DEPLOY)
         return support.too_old(peer, Feature.DEPLOY, name=name) if is_old else None
 
-    support, is_linked = node.mesh.support, node.router.is_linked.__contains__
-    rights, fetcher = DeployRights(node.database, node.audit, node.trust), PackageFetcher(send)
+    support = node.mesh.support
+    is_linked = node.router.is_linked.__contains__
+    rights = DeployRights(node.database, node.audit, node.trust)
+    fetcher = PackageFetcher(send)
     receiver, exchange = _receiver(node, rights, fetcher)
     sender = DeploySender(
         node.database,

@@ -91,7 +91,8 @@ class PackageFetcher:
         """
         if await trio.Path(path).exists():
             return
-        part, turn = path.with_suffix(".part"), self._turns.setdefault(peer, trio.Lock())
+        part = path.with_suffix(".part")
+        turn = self._turns.setdefault(peer, trio.Lock())
         try:
             async with turn:
                 with trio.move_on_after(FETCH_S) as late:
@@ -122,7 +123,8 @@ class PackageFetcher:
 
     async def _window(self, peer: bytes, order: DeployOrder, start: int) -> bytes:
         window = self._windows[peer] = _Window(order, start)
-        silent_s, must_ask = 0.0, True
+        silent_s = 0.0
+        must_ask = True
         try:
             while window.missing:
                 if must_ask:

@@ -41,7 +41,8 @@ class DeploymentViews:
         last = rollout.releases[max(one.history[-1] for one in rollout.targets.values())]
         targets = tuple(self._target(rollout, one) for one in rollout.targets.values())
         states = {one.state for one in targets}
-        state, why = str(last.standing), ""
+        state = str(last.standing)
+        why = ""
         if last.standing == ReleaseState.STOPPED:
             first = rollout.targets.get(last.failed_on)
             why = f"it does not start on {first.name if first else 'a node'}: {last.why}"
@@ -65,7 +66,8 @@ class DeploymentViews:
         )
 
     def _target(self, rollout: Rollout, target: RolloutTarget) -> DeployTarget:
-        wanted, report = rollout.wanted(target), target.report
+        wanted = rollout.wanted(target)
+        report = target.report
         state, why, hint = self._state(rollout, target)
         return DeployTarget(
             target.name,
@@ -84,7 +86,8 @@ class DeploymentViews:
 
     def _state(self, rollout: Rollout, target: RolloutTarget) -> tuple[str, str, str]:
         """Return the state of a target, its reason, and a hint."""
-        last, due = rollout.releases[target.history[-1]], rollout.due(target)
+        last = rollout.releases[target.history[-1]]
+        due = rollout.due(target)
         if last.failed_on == target.peer:
             return "failed", last.why, ""
         if due in (NO_ORDER, WITHDRAWAL):
@@ -93,7 +96,8 @@ class DeploymentViews:
         if report is not None and report.state == OrderState.WAITING:
             return "waiting", report.why, "akshi-node approvals list"
         if report is not None and report.state == OrderState.RUNNING:
-            state, hint = self._readiness(target), self._line_to_use(target.peer, report)
+            state = self._readiness(target)
+            hint = self._line_to_use(target.peer, report)
             if state in UNABLE:
                 return "running", in_words(state), hint or show_line(report.agent)
             return "running", in_words(state) if state == FAILING else "", hint

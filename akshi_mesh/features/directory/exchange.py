@@ -89,7 +89,8 @@ class DirectoryExchange:
 
     def health_of(self, peer: bytes) -> Mapping[str, AgentHealth]:
         """Return the health that `peer` has told lately on its current link, by agent."""
-        asked, answer = self._asked.get(peer), self._answers.get(peer)
+        asked = self._asked.get(peer)
+        answer = self._answers.get(peer)
         if asked is None or answer is None or trio.current_time() - asked.answered_s > HEALTH_S:
             return {}
         return answer.health
@@ -132,7 +133,8 @@ class DirectoryExchange:
             return None
         is_due = trio.current_time() - asked.asked_s >= age_s_max
         if is_due and (asked.is_silent or not asked.is_open):
-            asked.asked_s, asked.is_open = trio.current_time(), True
+            asked.asked_s = trio.current_time()
+            asked.is_open = True
             self._send(peer, QUESTION)  # on a full link it is lost, and counts as unanswered
         if asked.is_open and not asked.is_silent:
             with trio.move_on_at(asked.asked_s + ANSWER_S) as waited:

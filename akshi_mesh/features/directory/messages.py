@@ -43,7 +43,8 @@ def pack_answer(
         if health and name in health:
             facts = list(astuple(health[name]))
             if (size := len(cbor.dumps(facts)) + _HEALTH_KEY_BYTES) <= room:
-                told[name], room = {"health": facts}, room - size
+                told[name] = {"health": facts}
+                room = room - size
     entries: dict[str, Any] = {}
     for done, name in enumerate(sorted(names, key=lambda name: _weight(agents[name]))):
         entries[name], used = _entry(name, agents[name], room // (len(names) - done))
@@ -64,7 +65,8 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
     entries = fields.get("agents") if isinstance(fields, dict) else None
     if not isinstance(entries, list) or len(entries) > AGENTS_MAX:
         raise Malformed("directory", f"expected a list of at most {AGENTS_MAX} agents")
-    agents, health = {}, {}
+    agents = {}
+    health = {}
     for entry in entries:
         name = entry.get("name") if isinstance(entry, dict) else None
         if not isinstance(name, str) or not NAME_PATTERN.fullmatch(name):
@@ -95,7 +97,8 @@ def _weight(profile: Profile) -> int:
 def _entry(name: str, profile: Profile, room: int) -> tuple[dict[str, Any], int]:
     """Return the entry of an agent with as much of its profile as fits, and the room it takes."""
     description = profile.description.encode()[:room].decode(errors="ignore")
-    used, skills = len(description.encode()), []
+    used = len(description.encode())
+    skills = []
     for skill in profile.skills:
         size = len(cbor.dumps(skill.as_json()))
         if used + size > room:

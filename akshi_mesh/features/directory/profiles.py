@@ -110,7 +110,8 @@ class AgentProfiles:
         """Remember what the server of `agent` says of itself."""
         if agent not in self._agents:
             return
-        reading, card = self._reading(self._agents[agent]), self._without_secrets(card)
+        reading = self._reading(self._agents[agent])
+        card = self._without_secrets(card)
         if card != reading.card:
             reading.card = card
             row = agent, _server_of(reading.spec), json.dumps(card.as_json())
@@ -135,7 +136,8 @@ class AgentProfiles:
         return reading
 
     async def _read(self, reading: _Reading) -> None:
-        spec, fresh_s = reading.spec, FILE_FRESH_S
+        spec = reading.spec
+        fresh_s = FILE_FRESH_S
         with contained("directory.not_read", agent=spec.name):
             if not spec.url:
                 if spec.release_defaults.shows_docstring:  # else it was written for nobody else

@@ -138,7 +138,8 @@ class DirectoryService:
 
     async def _machine(self, member: Member) -> Machine:
         """Ask a node for its agents; dial it if it has no link."""
-        key, machine = member.key, unasked(member)
+        key = member.key
+        machine = unasked(member)
         if key != self.me and key not in self.linked and (failure := await self._dial(key)):
             return replace(machine, state="absent", why=str(failure), hint=failure.hint or "")
         listing = await self._listing(OWNER, key, member.name)
@@ -192,7 +193,8 @@ class DirectoryService:
             return caller.may_send_to(f"{did}/{agent}")
 
         if key == self.me:
-            agents, why = await self.profiles.of(is_allowed), ""
+            agents = await self.profiles.of(is_allowed)
+            why = ""
         else:
             age_s_max = 0.0 if caller.client is None else FRESH_S
             agents, why = await self.exchange.ask(key, age_s_max=age_s_max)

@@ -231,7 +231,8 @@ def _name(did: Did) -> str:
 
 def build(node: NodeContext) -> DiscoveryService:
     """Construct the service, and that of the address records of peers."""
-    config, network = node.config.section(DiscoveryConfig), node.config.mesh.network
+    config = node.config.section(DiscoveryConfig)
+    network = node.config.mesh.network
 
     def missing() -> list[bytes]:
         peers = (trusted.public_key for trusted in node.trust.store)

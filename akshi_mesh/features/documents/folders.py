@@ -15,7 +15,9 @@ def digest_of(folders: Sequence[str], *, hidden: str) -> bytes:
 
     It follows no link, and does not enter the directory `hidden`.
     """
-    digest, waiting, names = hashlib.blake2b(digest_size=16), deque(folders), 0
+    digest = hashlib.blake2b(digest_size=16)
+    waiting = deque(folders)
+    names = 0
     while waiting and names < NAMES_MAX:
         with suppress(OSError), os.scandir(waiting.popleft()) as entries:
             for entry in entries:

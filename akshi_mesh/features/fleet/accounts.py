@@ -235,7 +235,8 @@ class BrokerAccounts:
 
     def registrar_login(self, *, of_system: bool = False) -> str:
         """Return the registrar's login, which has no limits in its account."""
-        issuer, nats = self._system if of_system else self._account, _UNLIMITED | {"type": "user"}
+        issuer = self._system if of_system else self._account
+        nats = _UNLIMITED | {"type": "user"}
         jwt = _signed(issuer, ACCOUNT, nkey(self.own_login, USER), 1, nats, {"name": "registrar"})
         return credentials(jwt, self._own)
 

@@ -276,7 +276,8 @@ def _print_line(made: NewLine) -> None:
     output.print_lines(made.line)
     if made.is_local:
         output.note("only this machine reaches the registrar, so the line works only here")
-    nodes, until = output.plural(made.uses, "node"), output.when(made.until_ms)
+    nodes = output.plural(made.uses, "node")
+    until = output.when(made.until_ms)
     output.note(f"line {made.id[:SHORT_DIGITS]}: for {nodes}, until {until}; keep it secret")
     for right in made.proposed:
         output.note(f"it proposes: {right}")

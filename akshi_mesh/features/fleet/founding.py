@@ -64,7 +64,8 @@ def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
     is_own = plan.broker_kind == "own"
     servers = plan_servers(urls, plan.route_ports, plan.certificates) if is_own else []
     appointment, key_file = _appointment(host, plan)
-    network, fleet = host.config().mesh.network, appointment.fleet
+    network = host.config().mesh.network
+    fleet = appointment.fleet
     enrolment = Enrolment(RegistrarContact(fleet, host.me, network, (), urls), "", len(servers))
     registrar = Registrar(host, enrolment, appointment)
     with host.database.transaction(fsync=True):
@@ -173,7 +174,9 @@ def _write_configs(
     accounts: BrokerAccounts,
     members: member_list.MemberList,
 ) -> tuple[str, ...]:
-    folder, now_s, written = host.home.path / FOLDER, host.now_ms() // 1_000, []
+    folder = host.home.path / FOLDER
+    now_s = host.now_ms() // 1_000
+    written = []
     # Older than any account that the registrar sends, so a server keeps that one at its start.
     account_jwt = accounts.account_jwt(members.revoked_logins(now_s), now_s - 1)
     for number, server in enumerate(servers, 1):

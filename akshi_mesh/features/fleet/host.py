@@ -83,7 +83,8 @@ class FleetHost:
     @property
     def enrolment(self) -> Enrolment | None:
         """The record of this node's fleet; None if a join or `init` has not been completed."""
-        own, found = self.members.own, self._enrolment
+        own = self.members.own
+        found = self._enrolment
         return found if own and found and own.fleet == found.contact.fleet else None
 
     @property

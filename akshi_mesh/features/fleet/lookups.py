@@ -51,7 +51,8 @@ class MemberLookups:
 
     async def members_with(self, tag: str) -> Sequence[Member]:
         """Return the fleet's members with `tag`, and the nodes that have it here."""
-        trust, own = self._node.trust, self._host.members.own
+        trust = self._node.trust
+        own = self._host.members.own
         if tag == "*":
             return await self._ask("", "")
         found = {one.key: one for one in await self._ask(tag, "")} if is_tag(tag) else {}
@@ -84,7 +85,9 @@ class MemberLookups:
 
     def member_named(self, who: str) -> bytes | None:
         """Return the key that `find_member` has found for `who`, or that has shown this name."""
-        trust, own, name = self._node.trust, self._host.members.own, self._bare(who)
+        trust = self._node.trust
+        own = self._host.members.own
+        name = self._bare(who)
         question = self._questions.get(("", name))
         if own is not None and question and (found := self._valid(question.members)):
             return found[0].key
@@ -105,7 +108,8 @@ class MemberLookups:
 
     def is_no_member(self, key: bytes) -> bool:
         """Return True if the registrar does not know `key`, and no other fleet counts here."""
-        enrolment, question = self._host.enrolment, self._questions.get(("", str(Did(key))))
+        enrolment = self._host.enrolment
+        question = self._questions.get(("", str(Did(key))))
         if enrolment is None or question is None or question.failure or question.members:
             return False
         return self._node.trust.store.fleets.keys() == {enrolment.contact.fleet}

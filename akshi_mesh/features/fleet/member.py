@@ -63,8 +63,11 @@ class FleetMember:
             Denied: the registrar or the broker refuses, or this node is in another fleet.
             PeerSilent: the registrar cannot be reached.
         """
-        host, line = self._host, FleetLine.parse(text)
-        contact, before, own = line.contact, host.enrolment, host.members.own
+        host = self._host
+        line = FleetLine.parse(text)
+        contact = line.contact
+        before = host.enrolment
+        own = host.members.own
         check_name(name)
         self._check_line(line)
         is_known = before is not None and before.contact.registrar == contact.registrar
@@ -87,7 +90,9 @@ class FleetMember:
             await host.running.links.brokers.wait_tried()
 
     def _check_line(self, line: FleetLine) -> None:
-        host, contact, own = self._host, line.contact, self._host.members.own
+        host = self._host
+        contact = line.contact
+        own = self._host.members.own
         if contact.network != (network := host.config().mesh.network):
             why = f"it is for the network {contact.network!r}, and this node is in {network!r}"
             raise BadRequest(why, hint="change `network` in [mesh] of runtime.toml")
@@ -101,13 +106,15 @@ class FleetMember:
 
     async def renew(self) -> None:
         """Get a new membership and login, and the newest revocations. Raises Denied, PeerSilent."""
-        host, contact = self._host, self.enrolment().contact
+        host = self._host
+        contact = self.enrolment().contact
         if registrar := self._registrar():
             row = registrar.member_list.get(host.me)
             assert row is not None, "`init` enters the registrar before it stores its membership"
             host.members.join(registrar.renew(row, contact.useful(host.reached_at())).raw)
             return
-        client, request = self._client(contact), self._request(RequestKind.RENEW, contact)
+        client = self._client(contact)
+        request = self._request(RequestKind.RENEW, contact)
         answer = await client.ask(request)
         if host.enrolment is None or host.enrolment.contact != contact:
             return  # it has left meanwhile, or joined with another line
@@ -130,7 +137,8 @@ class FleetMember:
 
     async def leave(self, *, force: bool) -> None:
         """Tell the registrar, and forget the membership. Raises Denied, PeerSilent."""
-        host, enrolment = self._host, self.enrolment()
+        host = self._host
+        enrolment = self.enrolment()
         contact = enrolment.contact
         if (registrar := self._registrar()) is not None:
             if not force and registrar.member_list.count() > 1:
@@ -156,7 +164,8 @@ class FleetMember:
         """Return the member `who`, those with `tag`, or all. Raises Denied, PeerSilent."""
         assert not tag or is_tag(tag), "callers check it"
         request = RegistrarRequest(RequestKind.MEMBERS, self._host.me, name=who, tag=tag)
-        registrar, found = self._registrar(), list[MemberEntry]()
+        registrar = self._registrar()
+        found = list[MemberEntry]()
         client = None if registrar else self._client(self.enrolment().contact)
         for _ in range(pages_max):
             if client is not None:
@@ -172,7 +181,8 @@ class FleetMember:
         return found
 
     def _request(self, kind: RequestKind, contact: RegistrarContact) -> RegistrarRequest:
-        host, own = self._host, self._host.members.own
+        host = self._host
+        own = self._host.members.own
         newest = host.members.revocations(contact.fleet)
         return RegistrarRequest(
             kind,

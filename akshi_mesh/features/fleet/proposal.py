@@ -63,7 +63,8 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
 
 async def accept(host: FleetHost, line: FleetLine) -> bool:
     """Give the rights of a line; return False if that was done before."""
-    proposal, fleet = line.proposal, str(Did(line.contact.fleet))
+    proposal = line.proposal
+    fleet = str(Did(line.contact.fleet))
     assert proposal is not None, "callers look first"
     if host.database.value("SELECT 1 FROM fleet_accepted WHERE line = ?", (line.id,)):
         return False

@@ -99,7 +99,8 @@ class Registrar:
             BadRequest, Malformed: a tag, the number or the end is not valid.
             Denied: no other node can reach this one.
         """
-        now_ms, given = self._host.now_ms(), " ".join(sorted(check_tags(tags)))
+        now_ms = self._host.now_ms()
+        given = " ".join(sorted(check_tags(tags)))
         if not now_ms < until_ms <= now_ms + LINE_LIFE_MS_MAX:
             raise BadRequest("a line is valid for at most a year", hint="--expires 365d")
         if not 1 <= uses <= USES_MAX or len(addresses) > ADDRESSES_MAX:
@@ -129,10 +130,8 @@ class Registrar:
 
     def _take_own_tag(self, given: str) -> None:
         """Give this node the tag that stands for it; `given` are the tags of the new line."""
-        me, lines = (
-            self._host.me,
-            (one.tags for one in self.member_list.lines() if one.state == "open"),
-        )
+        me = self._host.me
+        lines = (one.tags for one in self.member_list.lines() if one.state == "open")
         others = self.member_list.page(REGISTRAR_TAG, after=b"", limit=2, renewed_after_ms=0)
         if (
             any(one.key != me for one in others)
@@ -140,7 +139,8 @@ class Registrar:
         ):
             why = f"other nodes have or get the tag {REGISTRAR_TAG}, so they would get the rights"
             raise BadRequest(why, hint="name another tag with --asker and --deployer")
-        row, own = self.member_list.get(me), self._host.members.own
+        row = self.member_list.get(me)
+        own = self._host.members.own
         assert row is not None, "`init` enters the registrar"
         if own is not None and REGISTRAR_TAG not in own.tags:
             row = replace(
@@ -273,7 +273,8 @@ class Registrar:
         """Enter a member again that joined after the backup from which this node was restored."""
         if not request.chain:
             return None
-        now_ms, network = self._host.now_ms(), self.enrolment.contact.network
+        now_ms = self._host.now_ms()
+        network = self.enrolment.contact.network
         shown = open_membership(request.chain, network=network, now_ms=now_ms, holder=request.key)
         line = self.member_list.line(shown.invitation)
         is_ours = (shown.fleet, shown.registrar) == (self._fleet, self._host.me)
@@ -281,7 +282,8 @@ class Registrar:
             return None
         self._check_login(request, None)
         name = self._free_name(replace(request, name=shown.name, is_name_loose=True))
-        tags, used = " ".join(sorted(shown.tags)), shown.invitation
+        tags = " ".join(sorted(shown.tags))
+        used = shown.invitation
         row = MemberRow(request.key, name, "member", tags, request.login, used, "", now_ms, now_ms)
         line = line or LineRow(used, "ended", tags, 0, 0, now_ms, now_ms)
         with self._host.database.transaction(fsync=True):
@@ -342,7 +344,8 @@ class Registrar:
             rows = self.member_list.page(
                 request.tag, after=request.after, limit=PAGE_MAX + 1, renewed_after_ms=since_ms
             )
-        entries, size = list[MemberEntry](), 0
+        entries = list[MemberEntry]()
+        size = 0
         for row in rows[:PAGE_MAX]:
             size += 64 + len(row.name) + len(row.tags) + len(row.addresses)
             if size > PAGE_BYTES_MAX:
@@ -408,7 +411,8 @@ class Registrar:
 
     def publish_list(self, *, always: bool = False) -> None:
         """Sign a new list and pass it on, if the newest one lacks something."""
-        newest, now_ms = self._host.members.revocations(self._fleet), self._host.now_ms()
+        newest = self._host.members.revocations(self._fleet)
+        now_ms = self._host.now_ms()
         keys, line_ids = self._listed()
         has_all = newest is not None and keys <= newest.keys and line_ids <= newest.invitations
         if not always and (has_all or not (keys or line_ids)):

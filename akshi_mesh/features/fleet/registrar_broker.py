@@ -71,12 +71,15 @@ class BrokerChore:
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
         task_status.started()
-        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
+        failures = 0
         while True:
             with trio.move_on_after(backoff.pause_s(failures + 1) if self.error else float("inf")):
                 await self._due.wait()
-            tried, self._next_tried = self._next_tried, trio.Event()
-            before, error = self.error, "see the log of this node"
+            tried = self._next_tried
+            self._next_tried = trio.Event()
+            before = self.error
+            error = "see the log of this node"
             with contained(self._event):
                 try:
                     await self._work()
@@ -164,11 +167,9 @@ class RegistrarBroker:
     async def _match_mailboxes(self) -> None:
         if (registrar := self._registrar()) is None:
             return
-        session, member_list, began_ms = (
-            self._session(registrar),
-            registrar.member_list,
-            self._host.now_ms(),
-        )
+        session = self._session(registrar)
+        member_list = registrar.member_list
+        began_ms = self._host.now_ms()
         replicas = registrar.enrolment.servers
         await jetstream.make_stream(session, replicas=replicas, api=FLEET_API)
         for state in ("left", "revoked"):
@@ -189,7 +190,8 @@ class RegistrarBroker:
         registrar = self._any_registrar()
         if registrar is None or not registrar.enrolment.contact.brokers:
             return
-        contact, servers = registrar.enrolment.contact, registrar.enrolment.servers
+        contact = registrar.enrolment.contact
+        servers = registrar.enrolment.servers
         newest = self._host.members.revocations(contact.fleet)
         store = partial(store_list, fleet=contact.fleet, signed=newest.raw if newest else b"")
         if servers:
@@ -218,7 +220,8 @@ class RegistrarBroker:
                 await trio.sleep(mail_shares.POLL_S)
 
     async def _keep_shares(self, registrar: Registrar) -> None:
-        now_ms, session = self._host.now_ms(), self._session(registrar)
+        now_ms = self._host.now_ms()
+        session = self._session(registrar)
         for member in [one for one, until_ms in self.muted.items() if until_ms <= now_ms]:
             del self.muted[member]
             self.account.make_due()
@@ -239,7 +242,8 @@ class RegistrarBroker:
         """Send the account to the first server that takes it; that one tells the others."""
         if (registrar := self._registrar()) is None:
             return
-        urls, failures = registrar.enrolment.contact.brokers, list[BrokerLost]()
+        urls = registrar.enrolment.contact.brokers
+        failures = list[BrokerLost]()
 
         async def send_to(url: BrokerUrl) -> None:
             try:

@@ -46,7 +46,8 @@ def subject_of(registrar: bytes, sender: str) -> str:
 @asynccontextmanager
 async def own_session(access: BrokerAccess, holder: bytes) -> AsyncIterator[BrokerSession]:
     """Connect to a broker for some requests, under the name of `holder`. Raises BrokerLost."""
-    name, connect = subject_name(holder), await load_client()
+    name = subject_name(holder)
+    connect = await load_client()
     async with connect(access, f"akshi.inbox.{name}.none") as connection:
         session = BrokerSession(connection, name)
 
@@ -135,7 +136,9 @@ class RegistrarClient:
             Denied: the registrar refuses, or each broker refuses the login.
             PeerSilent: no way leads to the registrar.
         """
-        began, backoff, tries = trio.current_time(), Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        began = trio.current_time()
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
+        tries = 0
         while True:
             failures: list[Exception] = []
             for exchange in self._ways():

@@ -111,7 +111,8 @@ class RegistrarServer:
                     await self._visit_members(registrar)
 
     async def _visit_members(self, registrar: Registrar) -> None:
-        slots, after = trio.Semaphore(DIALS_AT_ONCE), b""
+        slots = trio.Semaphore(DIALS_AT_ONCE)
+        after = b""
 
         async def visit(member: bytes) -> None:
             with trio.move_on_after(DIAL_S), suppress(DialFailed):

@@ -96,7 +96,8 @@ def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerSe
 
 def leaf_ports(urls: Sequence[BrokerUrl], ports: Sequence[int]) -> list[BrokerUrl]:
     """Return where leaf nodes reach each server of the broker at `urls`. Raises BadRequest."""
-    pairs, found = pair_urls(urls), list[BrokerUrl]()
+    pairs = pair_urls(urls)
+    found = list[BrokerUrl]()
     if ports and len(ports) not in (1, len(pairs)):
         raise BadRequest("give --hub-port once for all servers, or once for each")
     for number, pair in enumerate(pairs):

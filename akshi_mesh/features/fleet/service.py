@@ -72,7 +72,8 @@ class FleetService:
 
     def registrar(self) -> Registrar | None:
         """Return the registrar, if this node is one."""
-        enrolment, own = self._host.enrolment, self._host.members.own
+        enrolment = self._host.enrolment
+        own = self._host.members.own
         if enrolment is None or own is None or not self._host.is_registrar:
             return None
         if self._registrar is None or self._registrar.enrolment is not enrolment:
@@ -128,7 +129,8 @@ class FleetService:
             proposal=proposed,
             brokers=brokers,
         )
-        given, words = tuple(sorted(set(tags))), proposal.in_words(proposed)
+        given = tuple(sorted(set(tags)))
+        words = proposal.in_words(proposed)
         return NewLine(
             line.id.hex(), str(line), given, uses, until_ms, line.contact.is_local, words
         )
@@ -155,7 +157,8 @@ class FleetService:
         )
 
     def status(self) -> FleetStatus:
-        contact, own = self.member.enrolment().contact, self._host.members.own
+        contact = self.member.enrolment().contact
+        own = self._host.members.own
         assert own is not None, "a node with an enrolment has a membership"
         registrar = self.registrar()
         return FleetStatus(
@@ -174,7 +177,8 @@ class FleetService:
     async def members(self, tag: str, *, with_former: bool) -> list[MemberInfo]:
         check_tags(filter(None, [tag]))
         registrar = self._only_registrar() if with_former else self.registrar()
-        found, after = list[MemberInfo](), b""
+        found = list[MemberInfo]()
+        after = b""
         if registrar is None:
             for one in await self.member.look_up(tag=tag):
                 addresses = tuple(map(str, one.addresses))
@@ -187,7 +191,8 @@ class FleetService:
         return sorted(found, key=lambda one: (one.name.lower(), one.did))
 
     async def other_tags(self, tag: str, *, did: str) -> list[str] | None:
-        enrolment, node = self._host.enrolment, self._host.running
+        enrolment = self._host.enrolment
+        node = self._host.running
         if enrolment is None or did not in ("", str(Did(enrolment.contact.fleet))):
             return None
         if not is_tag(tag) or (node is not None and node.trust.tagged(tag)):
@@ -267,7 +272,8 @@ class FleetService:
         ] or [well]
 
     def _problems(self, status: FleetStatus) -> Iterator[tuple[str, str]]:
-        left_ms, error = status.until_ms - self._host.now_ms(), self._error
+        left_ms = status.until_ms - self._host.now_ms()
+        error = self._error
         if status.is_revoked:
             yield f"this node was revoked from {status.fleet_name}", "akshi-node fleet leave"
         elif isinstance(error, Denied):
@@ -298,16 +304,20 @@ class FleetService:
         told: tuple[Address, ...] | None = None
         failures = 0
         while True:
-            backoff, own = Backoff(POLL_S, POLL_S), self._host.members.own
+            backoff = Backoff(POLL_S, POLL_S)
+            own = self._host.members.own
             if own is not None and self._host.enrolment is not None:
-                addresses, age_ms = self._host.reached_at(), self._host.now_ms() - own.issued_ms
+                addresses = self._host.reached_at()
+                age_ms = self._host.now_ms() - own.issued_ms
                 if addresses != told or not 0 <= age_ms < RENEW_AFTER_MS:
                     if await self._renewed():
-                        told, failures = addresses, 0
+                        told = addresses
+                        failures = 0
                     else:
                         is_refused = isinstance(self._error, Denied)
                         longest_s = REFUSED_PAUSE_S if is_refused else POLL_S
-                        backoff, failures = Backoff(PAUSE_FIRST_S, longest_s), failures + 1
+                        backoff = Backoff(PAUSE_FIRST_S, longest_s)
+                        failures = failures + 1
             await trio.sleep(backoff.pause_s(failures))
 
     async def _renewed(self) -> bool:
@@ -348,7 +358,8 @@ def build(node: "NodeContext") -> FleetService:
     service = FleetService(host)
     broker = RegistrarBroker(host, service.registrar, lambda: node.links.brokers.sessions)
     server = RegistrarServer(node, service.registrar, broker)
-    service.broker, service.server = broker, server
+    service.broker = broker
+    service.server = server
     lookups = MemberLookups(node, host, service.member)
     node.hooks.members.fill(lambda: lookups)
     node.links.authenticator.ask_registrar.fill(server.answer)

@@ -64,7 +64,8 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
     server = server_config.plan_leaf(urls, plan.certificates)
     ports = _hub_ports(host, plan)
     hubs = server_config.leaf_ports(hub_urls, ports)
-    folder, accounts = host.home.path / FOLDER / f"site-{plan.name}", registrar.accounts
+    folder = host.home.path / FOLDER / f"site-{plan.name}"
+    accounts = registrar.accounts
     revoked = registrar.member_list.revoked_logins(host.now_ms() // 1_000)
     text = server_config.leaf_config(
         plan.name,

@@ -336,7 +336,8 @@ class StoredGrants:
             A sentence about the result.
         """
         kept = self._one(grant_id)
-        side, grant = kept.side, kept.grant
+        side = kept.side
+        grant = kept.grant
         self._note("grant-dropped" if side == "held" else "grant-withdrawn", grant)
         if side != "held":
             self.store.withdraw([grant.id], grant.until_ms)
@@ -429,7 +430,8 @@ class GrantService(StoredGrants):
 
     def _count_shown(self, grant: Grant) -> None:
         """Limit the rate of new grants from one first holder, also through other nodes."""
-        first, now_s = grant.links[0].holder, self.clock_s()
+        first = grant.links[0].holder
+        now_s = self.clock_s()
         shows = self._shows.setdefault(
             first, TokenBucket(burst=2 * SHARE_MAX, per_s=SHOWS_PER_S, now_s=now_s)
         )
@@ -524,7 +526,8 @@ class GrantService(StoredGrants):
 
 
 def _info(kept: StoredGrant) -> GrantInfo:
-    grant, last = kept.grant, kept.grant.last
+    grant = kept.grant
+    last = kept.grant.last
     return GrantInfo(
         id=grant.id.hex(),
         side=kept.side,

@@ -127,7 +127,8 @@ class ModelClients:
 
     def change(self, *, risks: RiskTable, rate: Rate | None) -> None:
         """Use the rules of another configuration from now on."""
-        self._risks, self._rate = risks, rate
+        self._risks = risks
+        self._rate = rate
         if self._host_context is not None:
             self._host_context.risks = risks
 

@@ -185,7 +185,8 @@ class RouteConfig:
         known = PROVIDERS[self.provider]
         timeout_s = self.timeout_secs or (None if self.silence_secs else timeout_s)
         dialect, is_guessed = usual_dialect(self.provider, self.url, self.like or self.model)
-        defaults, is_ollama = defaults_of(self.defaults), known.protocol == "ollama"
+        defaults = defaults_of(self.defaults)
+        is_ollama = known.protocol == "ollama"
         cuts = {"truncate": True, "shift": True} if defaults.cuts_prompts and is_ollama else {}
         concurrency = known.concurrency if defaults.limits_concurrency else CONCURRENCY_DEFAULT
         return RouteSpec(

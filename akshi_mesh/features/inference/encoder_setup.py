@@ -72,10 +72,12 @@ def _install(folder: Path, *, downloads: bool) -> None:
         return
     hint = f"install {' '.join(map(repr, missing))} for {sys.executable}, and try again"
     if find_spec("pip"):
-        name, argv = "pip", [sys.executable, "-m", "pip", "install"]
+        name = "pip"
+        argv = [sys.executable, "-m", "pip", "install"]
     elif find_spec("uv") or shutil.which("uv"):  # `uv tool` makes environments without pip
         uv = [sys.executable, "-m", "uv"] if find_spec("uv") else ["uv"]
-        name, argv = "uv", [*uv, "pip", "install", "--python", sys.executable]
+        name = "uv"
+        argv = [*uv, "pip", "install", "--python", sys.executable]
     else:
         raise BadNews("libraries are missing, and there is neither pip nor uv", hint=hint)
     output.note(f"installing {', '.join(missing)} into {sys.prefix}")

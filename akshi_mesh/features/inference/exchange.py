@@ -123,7 +123,9 @@ class Exchange:
     def __init__(self, inquiry: Inquiry, workarounds: Set[str], side: SideProcess) -> None:
         self.received = PartialAnswer(vectors_wanted=len(inquiry.prompt.embed))
         self.workarounds = set(workarounds)
-        self._inquiry, self._spec, self._side = inquiry, inquiry.spec, side
+        self._inquiry = inquiry
+        self._spec = inquiry.spec
+        self._side = side
         self._fields: Set[str] = frozenset()  # of the body that was sent
         self._url = inquiry.spec.url
         self._form = (
@@ -175,7 +177,8 @@ class Exchange:
 
     def workaround_for(self, refusal: ErrorBody) -> str | None:
         """Return a further workaround that the provider may accept, or None."""
-        spec, facts = self._spec, refusal.facts
+        spec = self._spec
+        facts = refusal.facts
         if self._inquiry.has_marks and MARK in refusal.words and MARK not in self.workarounds:
             return MARK
         if self._inquiry.passage is not None:
@@ -198,7 +201,9 @@ class Exchange:
         return self._inquiry.prompt.size if passage is None else passage.request.size
 
     async def _pass(self, passage: PassedExchange) -> None:
-        spec, route, request = self._spec, self._inquiry.route, passage.request
+        spec = self._spec
+        route = self._inquiry.route
+        request = passage.request
         is_openai = spec.dialect in {"openai", "openrouter"}
         body = body_for(request, route, effort=spec.reasoning_effort, is_openai=is_openai)
         url = spec.below(f"/{RESPONSES}") if request.api == RESPONSES else spec.url
@@ -206,7 +211,8 @@ class Exchange:
             await AnswerRelay(passage, spec.name, self.received).read(response)
 
     async def _ask_plainly(self) -> None:
-        spec, prompt = self._spec, self._inquiry.prompt
+        spec = self._spec
+        prompt = self._inquiry.prompt
         body = await self._work(partial(body_of, spec.provider, self._inquiry.route, prompt))
         if spec.num_ctx is not None:
             body = bodies.merged(body, {"options": {"num_ctx": spec.num_ctx}})
@@ -241,7 +247,9 @@ class Exchange:
 
     async def _written(self, body: Table) -> bytes:
         """Return the bytes that leave the node, on every path. Raises _NotPaidFor."""
-        inquiry, route, passage = self._inquiry, self._inquiry.route, self._inquiry.passage
+        inquiry = self._inquiry
+        route = self._inquiry.route
+        passage = self._inquiry.passage
         is_long = inquiry.prompt.is_long or (passage is not None and passage.request.is_long)
         images = inquiry.images if passage is None else {}
         data = await in_thread_if(
@@ -295,7 +303,8 @@ class Exchange:
             await self._relay(line, data, redactor)
         except ProviderRefused as refused:
             # Claude may refuse old blocks of thinking. Then the library asks once without them.
-            words, status = refused.refusal.words, refused.refusal.facts.status
+            words = refused.refusal.words
+            status = refused.refusal.facts.status
             if status != HTTP_BAD_REQUEST or "thinking" not in words:
                 raise
             self._inquiry.sent.has_left = False
@@ -317,13 +326,15 @@ class Exchange:
             trio.open_nursery() as nursery,
         ):
             nursery.start_soon(_pass_on, response, line, keep, counts, redactor)
-            is_alive, whole = True, None
+            is_alive = True
+            whole = None
             try:
                 whole = await self._hear(line)
             except SideProcessLost:
                 is_alive = False
             if whole is not None:
-                self.received, whole.counts = whole, counts
+                self.received = whole
+                whole.counts = counts
             else:
                 listener = None if self.received.parts else self._inquiry.listener
                 self.received = PartialAnswer()
@@ -334,7 +345,8 @@ class Exchange:
 
     async def _checked(self, request: bytes) -> tuple[Url, Table, dict[str, str]]:
         """Return the address, the body and the headers of a request of the side process."""
-        spec, (first, _, rest) = self._spec, request.partition(b"\n")
+        spec = self._spec
+        (first, _, rest) = request.partition(b"\n")
         try:
             head = await long_json.read(first)
             body = await long_json.read(rest, values_max=2 * LONG_VALUES_MAX)
@@ -387,7 +399,8 @@ class _Body:
 
 async def refusal_in(response: HttpResponse) -> ErrorBody:
     """Return the reason in an answer with an error. A long or broken body has none."""
-    data, body = b"", None
+    data = b""
+    body = None
     with suppress(RequestFailed, MalformedInput), trio.move_on_after(USAGE_WAIT_S):
         async for piece in response:
             data += piece
@@ -427,7 +440,8 @@ async def _pass_on(
     redactor: Redactor,
 ) -> None:
     """Give an answer to the side process and to `keep`, and read its counts and errors."""
-    lines, has_begun = EventLines(bytes_max=EVENT_BYTES_MAX), False
+    lines = EventLines(bytes_max=EVENT_BYTES_MAX)
+    has_begun = False
     line.send(SideFrame.HEAD, b"200")
     with keep, trio.CancelScope() as timeout:
         while piece := await _next_piece(response):
@@ -439,7 +453,8 @@ async def _pass_on(
             for one in found:
                 await settle()
                 if b'"delta"' in one:  # the count of before does not hold this part
-                    has_begun, counts.tokens_out = True, None
+                    has_begun = True
+                    counts.tokens_out = None
                 if _FOR_THE_NODE.search(one) and (event := await _event_in(one)):
                     check_event(event, has_begun=has_begun)
                     counts.feed(event, has_text=has_begun)

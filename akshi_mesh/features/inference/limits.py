@@ -59,7 +59,8 @@ def route_for(
         counted: the provider's counts of earlier requests.
         percent: of the route's prices, the most that the provider has stated.
     """
-    passed, original = passed_to(spec, prompt, workarounds), prompt.original
+    passed = passed_to(spec, prompt, workarounds)
+    original = prompt.original
     if passed is None and original is not None and original.problem:
         raise ActFailed(FaultCode.INVALID, original.problem)
     wanted = prompt.max_tokens if passed is None else passed.max_tokens
@@ -86,7 +87,8 @@ def route_for(
     )
     if spec.price is None:
         return route
-    counted, paid = counted or CountedPrompts(), partial(_paid, spec.price, percent)
+    counted = counted or CountedPrompts()
+    paid = partial(_paid, spec.price, percent)
     form = form_for(spec, prompt, workarounds)
     translated = tokens_for(spec, route, prompt.size) - counted.excess(form, prompt.size)
     if (passed or own_percent) and not (original and original.problem):
@@ -128,7 +130,9 @@ def lower_limit(route: Route, refusal: ErrorBody) -> Route | None:
 
     Each step at least halves the limit, or takes one that the provider names.
     """
-    facts, words, tokens = refusal.facts, refusal.words[:1_000], route.max_tokens
+    facts = refusal.facts
+    words = refusal.words[:1_000]
+    tokens = route.max_tokens
     if not route.is_elastic or tokens <= TOKENS_MIN or facts.status not in _WRONG_REQUEST:
         return None
     numbers = set(map(int, _NUMBER.findall(words)))

@@ -63,7 +63,8 @@ def restrictions_for(spec: RouteSpec, prompt: Prompt) -> Table:
     wanted = prompt.original.restrictions if prompt.original else {}
     if not wanted:
         return {}
-    host, extra = provider_at(spec.base_url), json.loads(spec.extra_body)
+    host = provider_at(spec.base_url)
+    extra = json.loads(spec.extra_body)
     makers = {GEO: "anthropic", PROVIDER: "openrouter"}
     found = {}
     for key, value in wanted.items():

@@ -135,7 +135,8 @@ def _settings(
 
 def price_notes(route: RouteConfig, today: date | None = None) -> list[str]:
     """Return where the list has higher prices than `route`, and which ones it has for later."""
-    own, today = route.price, today or datetime.now(UTC).date()
+    own = route.price
+    today = today or datetime.now(UTC).date()
     if own is None or own.million_in.currency != "USD":
         return []
     seller = provider_at(route.url) or (None if route.provider == "openai" else route.provider)

@@ -65,7 +65,8 @@ def add(session: Session, new: NewRoute) -> None:
 
 def _key(new: NewRoute, proposed: ProposedRoute) -> str | None:
     """Return the API key from the environment, the terminal or standard input; None without one."""
-    name, is_needed = proposed.route["name"], proposed.needs_key
+    name = proposed.route["name"]
+    is_needed = proposed.needs_key
     if new.no_key:
         return None
     if new.key_env:
@@ -133,7 +134,8 @@ def _priced(route: dict[str, Any], *, yes: bool) -> dict[str, Any]:
 
 
 def _tell(session: Session, added: AddedRoute) -> None:
-    route, test = added.route, added.test
+    route = added.route
+    test = added.test
     lines = [f"added {route['name']}: {route['model']} at {route['base_url']}"]
     if added.budget:
         lines.append(f"a million tokens cost {route['price_in']} in, {route['price_out']} out")

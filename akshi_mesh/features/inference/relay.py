@@ -52,7 +52,8 @@ class AnswerRelay:
 
     def __init__(self, passage: PassedExchange, route: str, received: PartialAnswer) -> None:
         head = {"id": f"akshi-{secrets.token_hex(12)}", "created": wall_ms() // 1_000}
-        self._passage, self._received = passage, received
+        self._passage = passage
+        self._received = received
         self._assembly = ASSEMBLIES[passage.request.api](route, head)
         self._texts: dict[tuple[object, ...], tuple[TextStream, Piece]] = {}
         self._lines: list[str] = []  # not handed on yet
@@ -67,7 +68,9 @@ class AnswerRelay:
             RequestFailed: it broke off before it was complete.
             ProviderRefused: it says that the model will not begin.
         """
-        assembly, events, lines = self._assembly, Events(), EventLines(bytes_max=EVENT_BYTES_MAX)
+        assembly = self._assembly
+        events = Events()
+        lines = EventLines(bytes_max=EVENT_BYTES_MAX)
         with trio.CancelScope() as timeout:
             try:
                 async for piece in pieces:
@@ -104,7 +107,8 @@ class AnswerRelay:
 
     async def _feed(self, event: Json) -> None:
         await self._check(event)
-        stage, counts = self._assembly.feed(event), self._received.counts
+        stage = self._assembly.feed(event)
+        counts = self._received.counts
         if stage is Stage.TEXT and event.get("type") != "ping":
             counts.tokens_out = None  # the count of before does not hold this part
         self._has_begun |= stage in {Stage.TEXT, Stage.TURN, Stage.END}
@@ -127,7 +131,8 @@ class AnswerRelay:
         try:
             check_event(event, has_begun=self._has_begun)
         except ProviderRefused as refused:
-            refusal, passage = refused.refusal, self._passage
+            refusal = refused.refusal
+            passage = self._passage
             if passage.request.api == "responses" and refusal.facts.code == TOO_LONG:
                 # Codex shortens its history only after this event.
                 error = {"code": TOO_LONG, "message": plain_words(refusal.words)}
@@ -144,7 +149,8 @@ class AnswerRelay:
         return self._texts[piece.channel][0]
 
     async def _end_texts(self) -> None:
-        texts, self._texts = self._texts, {}
+        texts = self._texts
+        self._texts = {}
         for text, piece in texts.values():
             if rest := text.finish():
                 self._lines.append(await self._line(piece.event_with(rest)))
@@ -165,13 +171,15 @@ class AnswerRelay:
             self._lines.clear()
 
     async def _finish(self) -> None:
-        passage, whole = self._passage, self._assembly.whole()
+        passage = self._passage
+        whole = self._assembly.whole()
         if passage.on_events is not None:
             await self._end_texts()
             self._hand_on()
             if not self._last and passage.request.api == "chat":  # only `[DONE]` has ended it
                 self._last.append(await self._line([*events_of("chat", whole)][-1]))
-            passage.original.is_relayed, passage.original.last_events = True, self._last
+            passage.original.is_relayed = True
+            passage.original.last_events = self._last
             if passage.request.api == "responses":  # they repeat the request, and would be stored
                 whole |= {"instructions": None, "tools": []}
         text = await passage.clean(_written(whole))

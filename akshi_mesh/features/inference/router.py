@@ -254,7 +254,8 @@ class Router:
         state = self.states[name]
         if prompt.embed and state.spec.embeddings_url is None:
             raise ActFailed(FaultCode.INVALID, f"model {name} embeds no texts")
-        counted, percent = state.billing.counted.get(agent), state.billing.percent
+        counted = state.billing.counted.get(agent)
+        percent = state.billing.percent
         return route_for(
             state.spec, prompt, workarounds=state.workarounds, counted=counted, percent=percent
         )
@@ -291,7 +292,9 @@ class Router:
 
     def _why_not(self, agent: str, profile: RouteProfile, preferred: Route) -> str | None:
         """Return why a prompt should go to the fallback, or None."""
-        now_s, name, cost = trio.current_time(), preferred.name, preferred.ceiling
+        now_s = trio.current_time()
+        name = preferred.name
+        cost = preferred.ceiling
         if self._unavailable_until.get((agent, name), now_s) > now_s:
             return "is unavailable"
         latency_s, measured_s = self._latencies.get(name, (0.0, now_s))
@@ -327,7 +330,8 @@ class Router:
         if breaker.is_open(trio.current_time()):
             self._unavailable_until[agent, route.name] = trio.current_time() + PAUSE_S
             raise _paused(route.name, breaker.last_failure)
-        began_s, is_trial = trio.current_time(), breaker.wants_trial
+        began_s = trio.current_time()
+        is_trial = breaker.wants_trial
         try:
             answer = await self.ask(agent, state, route, prompt, still_allowed)
         except ActFailed as failure:
@@ -352,7 +356,8 @@ class Router:
         """Do as `prompt`, but without the search for secrets and the circuit breaker."""
         share = state.share = state.share or LoopShare(stretch_ms=STRETCH_MS)
         clean = partial(self._without_secrets, agent, state.spec)
-        sent, halt = RequestContext(allowed), _Halt(allowed)
+        sent = RequestContext(allowed)
+        halt = _Halt(allowed)
         received = None
         _tell_limit(prompt.original, route)
         if halt.why is None:
@@ -360,7 +365,8 @@ class Router:
                 with share.charged():
                     inquiry = self._inquiry(agent, state, route, prompt, sent)
                     attempts = _Attempts(inquiry, state, self.side, clean, prompt.original)
-                    received, route = await attempts.run(), attempts.route
+                    received = await attempts.run()
+                    route = attempts.route
         if received is None:
             raise _lost(route.name, sent, halt.why)
         state.problem = ""
@@ -380,7 +386,8 @@ class Router:
         def redactors() -> list[Redactor]:
             return [self._secrets.redactor(user, spec.url) for user in (agent, spec.user)]
 
-        on_piece, passage = on_text.get(), None
+        on_piece = on_text.get()
+        passage = None
         has_marks = bool(route.cache_percent) and wants_marks(spec, prompt)
         if (
             route.is_passed
@@ -425,8 +432,12 @@ class _Attempts:
         clean: Clean,
         original: Original | None,
     ) -> None:
-        self._first_route, self._original = inquiry.route, original
-        self._inquiry, self._state, self._side, self._clean = inquiry, state, side, clean
+        self._first_route = inquiry.route
+        self._original = original
+        self._inquiry = inquiry
+        self._state = state
+        self._side = side
+        self._clean = clean
         self._spec = inquiry.spec
         self._pauses: Iterator[float] = iter(PAUSES_S)
         is_limited = math.isfinite(self._spec.timeout_s)
@@ -440,7 +451,9 @@ class _Attempts:
 
     async def run(self) -> PartialAnswer:
         """Return the complete answer. Raises ActFailed."""
-        workarounds, name, sent = set(self._state.workarounds), self._spec.name, self._inquiry.sent
+        workarounds = set(self._state.workarounds)
+        name = self._spec.name
+        sent = self._inquiry.sent
         while True:
             exchange = Exchange(self._inquiry, workarounds, self._side)
             try:
@@ -452,7 +465,8 @@ class _Attempts:
                     workarounds.add(workaround)
                     continue
                 if other := self._in_another_way(refused.refusal):
-                    self._inquiry, sent.has_left = other, False
+                    self._inquiry = other
+                    sent.has_left = False
                     _tell_limit(self._original, other.route)
                     continue
                 if (pause_s := self._pause_after(refused.refusal)) is None:
@@ -473,7 +487,8 @@ class _Attempts:
 
     def _in_another_way(self, refusal: ErrorBody) -> Inquiry | None:
         """Return the inquiry with a lower limit, or with the prompt of a refused request."""
-        inquiry, passage = self._inquiry, self._inquiry.passage
+        inquiry = self._inquiry
+        passage = self._inquiry.passage
         if lower := lower_limit(self.route, refusal):
             return replace(inquiry, route=lower)
         if passage is None or passage.original.problem or not may_take_prompt(self._spec, refusal):
@@ -482,7 +497,8 @@ class _Attempts:
         return replace(inquiry, passage=None, route=self._first_route)
 
     def _complete(self, exchange: Exchange) -> PartialAnswer:
-        spec, sent = self._spec, self._inquiry.sent
+        spec = self._spec
+        sent = self._inquiry.sent
         if exchange.received.is_complete:
             if learned := exchange.workarounds - self._state.workarounds:
                 log.info("inference.mended", model=spec.name, mends=sorted(learned))
@@ -495,7 +511,8 @@ class _Attempts:
 
     def _pause_after(self, refusal: ErrorBody) -> float | None:
         """Return the pause before the next attempt, or None if there is none."""
-        facts, left_s = refusal.facts, self._patient_until - trio.current_time()
+        facts = refusal.facts
+        left_s = self._patient_until - trio.current_time()
         if facts.status not in _TRY_AGAIN or facts.code == "insufficient_quota":
             return None
         is_loading = facts.status == HTTP_LOADING and self._spec.is_local and left_s > 0
@@ -504,7 +521,8 @@ class _Attempts:
         return None if pause_s is None or wanted_s > max(left_s, 0) else max(pause_s, wanted_s)
 
     async def _failure(self, refusal: ErrorBody) -> ActFailed:
-        spec, facts = self._spec, refusal.facts
+        spec = self._spec
+        facts = refusal.facts
         known = ", ".join(filter(None, (facts.code, facts.param)))
         said = f"answers {facts.status}"
         words = cleaned = await self._tell_owner(
@@ -531,7 +549,8 @@ class _Attempts:
 
     def _lacks_path(self, refusal: ErrorBody) -> bool:
         """Return True if a request that has no translation went to a server without its API."""
-        passage, facts = self._inquiry.passage, refusal.facts
+        passage = self._inquiry.passage
+        facts = refusal.facts
         is_responses = passage is not None and passage.request.api == RESPONSES
         return is_responses and facts.status in NO_SUCH_PATH and not facts.code
 

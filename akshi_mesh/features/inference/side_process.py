@@ -43,7 +43,8 @@ class Line:
     """The frames of one prompt."""
 
     def __init__(self, number: int, out: trio.MemorySendChannel[bytes]) -> None:
-        self._number, self._out = number, out
+        self._number = number
+        self._out = out
         self._arrived, self._frames = trio.open_memory_channel[tuple[int, bytes]](math.inf)
         self._bytes = 0
 
@@ -142,7 +143,9 @@ class SideProcess:
 
     async def _serve(self) -> str:
         """Run one process, and return why it has ended; nothing if it was not needed."""
-        self._has_answered, self._last_words, why = False, b"", ""
+        self._has_answered = False
+        self._last_words = b""
+        why = ""
         async with self._started() as program, trio.open_nursery() as nursery:
             self.pid = program.pid
 

@@ -36,7 +36,8 @@ class TextStream:
 
     async def advance(self, parts: Sequence[str]) -> None:
         """Hand on the new ones of all `parts` that have arrived."""
-        text, self._parts = "".join(parts[self._parts :]), len(parts)
+        text = "".join(parts[self._parts :])
+        self._parts = len(parts)
         if ready := self._before_stops(await self.feed(text)):
             self._on_text(ready)
 
@@ -54,7 +55,8 @@ class TextStream:
 
     def finish(self) -> str:
         """Return the end of the text, which `feed` has held back."""
-        data, self._half = b"".join(in_utf8(self._half)), ""
+        data = b"".join(in_utf8(self._half))
+        self._half = ""
         for redactor in self._redactors:
             data = redactor.feed(data) + redactor.finish()
         return self._decoder.decode(data, final=True)

@@ -66,7 +66,8 @@ class Timeouts:
 
     def _allow(self, silence_s: float) -> None:
         now_s = trio.current_time()
-        self._allowed_s, self._quiet_until_s = silence_s, now_s + silence_s
+        self._allowed_s = silence_s
+        self._quiet_until_s = now_s + silence_s
         self._pings_until_s = now_s + max(silence_s, THINKING_S)
         self.scope.deadline = min(self._quiet_until_s, self._end_s)
 

@@ -116,7 +116,8 @@ class Trials:
             return []
 
     def _draft(self, table: Mapping[str, Any], key: str | None) -> tuple[RouteSpec, SecretsPort]:
-        route, secrets = read_route(table, key), self.connect()
+        route = read_route(table, key)
+        secrets = self.connect()
         if key is not None:
             secrets = _OneKey(key, *PROVIDERS[route.provider].key_header)
         return route.spec(self.section.timeout_secs), secrets
@@ -144,7 +145,8 @@ class Trials:
 
     async def _ask(self, router: Router, spec: RouteSpec) -> RouteTest:
         wish = {"embed": [QUESTION]} if spec.only_embeds else {"prompt": QUESTION}
-        prompt, began_s = read_prompt({**wish, "model": spec.name}), trio.current_time()
+        prompt = read_prompt({**wish, "model": spec.name})
+        began_s = trio.current_time()
 
         def allowed() -> str | None:
             return KILL_SWITCH if spec.price is not None and self.is_halted() else None

@@ -342,7 +342,8 @@ class InviteService:
                 already under another name.
         """
         invitation = self._read(line)
-        peer, did = invitation.inviter, str(Did(invitation.inviter))
+        peer = invitation.inviter
+        did = str(Did(invitation.inviter))
         named = [right for right in invitation.rights if right.act == "journal"]
         store = self._trust.store
         known = store.get(peer)
@@ -365,7 +366,8 @@ class InviteService:
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)
-        may, allow = tuple(map(str, invitation.rights)), tuple(map(str, journals))
+        may = tuple(map(str, invitation.rights))
+        allow = tuple(map(str, journals))
         self._keep(_Stored(key, peer, self._trust.now_ms(), None, name, " ".join(may), ""))
         self._trust.add(did, name=name, address=address, allow=allow)
         trusted = self._trust.store.get(peer)

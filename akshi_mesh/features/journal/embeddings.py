@@ -77,7 +77,8 @@ class OnnxEmbedder:
         return vectors
 
     def _batch(self, texts: list[str]) -> list[list[float]]:
-        numpy, encoded = self._numpy, self._tokenizer.encode_batch(texts)
+        numpy = self._numpy
+        encoded = self._tokenizer.encode_batch(texts)
         mask = numpy.array([one.attention_mask for one in encoded], dtype=numpy.int64)
         given = {
             "input_ids": numpy.array([one.ids for one in encoded], dtype=numpy.int64),

@@ -77,7 +77,8 @@ class KeeperPolicy:
         return membership if membership and membership.fleet in fleets else None
 
     def may_write(self, membership: Membership, journal: str) -> bool:
-        trust, one = self._trust, membership
+        trust = self._trust
+        one = membership
         revoked = trust.members.revocations(one.fleet)
         is_out = any(map(trust.store.is_revoked, (one.key, one.registrar))) or (
             revoked is not None
@@ -238,7 +239,8 @@ class Keepers:
         return members
 
     async def _serve(self, journal: str) -> None:
-        backoff, failures = Backoff(ASK_MAX_S, PAUSE_MAX_S), 0
+        backoff = Backoff(ASK_MAX_S, PAUSE_MAX_S)
+        failures = 0
         while journal in self.policy.journals():
             wake = self._wakes[journal].watch()
             try:
@@ -274,7 +276,8 @@ class Keepers:
 
     async def _converge(self, journal: str) -> bool:
         """Become level with each other keeper; return False if this node was."""
-        growths, errors = self._growths[journal], list[NotLevel]()
+        growths = self._growths[journal]
+        errors = list[NotLevel]()
         others = await self.others(journal)
         behind = [one for one in others if self._level_at.get((journal, one.key)) != growths]
 
@@ -306,7 +309,8 @@ class Keepers:
 
     async def _level(self, journal: str, keeper: Member) -> None:
         """Return once `keeper` and this node have the same entries, or raise NotLevel."""
-        key, journals = keeper.key, self.mesh.journals
+        key = keeper.key
+        journals = self.mesh.journals
         backoff = Backoff(ASK_FIRST_S, ASK_MAX_S, jitter=0)
         self._failed.add(key)  # also if the caller gives up
         with trio.move_on_after(LEVEL_S):

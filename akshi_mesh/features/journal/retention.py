@@ -47,7 +47,8 @@ class JournalTrimmer:
         if journal.keep is None:
             return
         trim = partial(self.mesh.journals.retention.trim, journal.name, journal.keep)
-        total, now_ms = 0, self.settled_ms()
+        total = 0
+        now_ms = self.settled_ms()
         # A reload may take a mistaken limit back.
         while journal in self.journals() and (count := self._step(partial(trim, now_ms=now_ms))):
             total += count

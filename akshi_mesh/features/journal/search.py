@@ -138,7 +138,8 @@ def look(
     part: Part = WHOLE,
 ) -> SearchResult:
     """Index new entries for a short time, then search. Blocks."""
-    mode, embeds = wanted.mode, wanted.mode != "keyword"
+    mode = wanted.mode
+    embeds = wanted.mode != "keyword"
     waiting = index.waiting(source, journal, embeds=embeds)
     if waiting:
         index.catch_up(source, budget_s=FRESH_S, first=journal, embeds=embeds)

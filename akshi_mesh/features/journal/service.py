@@ -163,7 +163,8 @@ class JournalService:
             NotKnown: nobody has that name.
             Denied: the node is not trusted, or the configuration keeps the journal here.
         """
-        trust, mesh = self.trust, self.mesh
+        trust = self.trust
+        mesh = self.mesh
         assert trust is not None, "the node runs"
         assert mesh is not None, "the node runs"
         check_name(journal)
@@ -193,7 +194,8 @@ class JournalService:
         assert self.keepers is not None, "the node runs"
         rights = [f"{act}:{check_name(journal)}" for act in ("journal", "keeper")]
         self._check_not_local(journal)
-        fleet, tags = self._own_fleet(), sorted(check_tags([tag]))
+        fleet = self._own_fleet()
+        tags = sorted(check_tags([tag]))
         self.trust.add(str(fleet.did), tags=tags, allow=rights)
         self.keepers.begin_anew(journal)
         names = ["self"] if self.keepers.policy.keeps(journal) else []
@@ -205,7 +207,8 @@ class JournalService:
         """Undo `share_with_keepers`, or raise NotKnown; return what follows."""
         assert self.trust is not None, "the node runs"
         fleet = self._own_fleet()
-        line, keeps = fleet.line(tag), Right("keeper", journal)
+        line = fleet.line(tag)
+        keeps = Right("keeper", journal)
         self.trust.take_tag(str(fleet.did), tag, f"journal:{journal}")
         if line is not None and keeps in line.rights:
             self.trust.take_tag(str(fleet.did), tag, str(keeps))
@@ -290,7 +293,8 @@ class JournalService:
 
     def append(self, journal: str, text: str, *, tag: str) -> EntryInfo:
         """Write one entry as this node. The node must be running."""
-        mesh, now = self.mesh, self.clock()
+        mesh = self.mesh
+        now = self.clock()
         assert mesh is not None
         with mesh.transaction():
             mesh.journals.append(
@@ -357,7 +361,8 @@ class JournalService:
         """Return notes about missing entries that the links explain."""
         if self.mesh is None:
             return []
-        support, offering = self.mesh.support, self.mesh.journals.offered(journal)
+        support = self.mesh.support
+        offering = self.mesh.journals.offered(journal)
         refused = self.mesh.journals.turned_away(journal)
         # Trust does not help against a node that is too old to vouch for its agents.
         older = {
@@ -471,7 +476,8 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
 
 def build_offline(node: "StoppedNode") -> JournalService:
     """Construct the service of a stopped node; it finds by meaning only what was embedded."""
-    database, cache = node.database, node.home.cache_path
+    database = node.database
+    cache = node.home.cache_path
     if not database.has_table("journal_names"):
         # No node ever ran here. A reader must not create tables, so use an empty database.
         database = Database.open(MEMORY, schemas=TABLES)

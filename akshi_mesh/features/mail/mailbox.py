@@ -84,8 +84,10 @@ class Mailbox:
             with suppress(trio.WouldBlock):
                 put.send_nowait(message)
 
-        inbox, share = self.session.new_inbox(), LoopShare()
-        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        inbox = self.session.new_inbox()
+        share = LoopShare()
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
+        failures = 0
         self.session.on_denied.append(self._denied)
         self.session.subscribe(inbox, arrived)
         while True:
@@ -208,12 +210,16 @@ class ReadWatch:
 
     def is_read(self, now_s: float, *, slept_s: float) -> bool:
         """Return True if the mailbox was empty just now, or was not reached in TIMEOUT_S."""
-        has_slept, self._slept_s = slept_s - self._slept_s > 1, slept_s
+        has_slept = slept_s - self._slept_s > 1
+        self._slept_s = slept_s
         if not has_slept and now_s - self._empty_at <= FRESH_S:
             return True
         if has_slept or not self.is_wanted:
-            self.is_wanted, self._asked_at, self._empty_at = True, now_s, -math.inf
+            self.is_wanted = True
+            self._asked_at = now_s
+            self._empty_at = -math.inf
         return now_s - self._asked_at >= TIMEOUT_S
 
     def found_empty(self, now_s: float) -> None:
-        self.is_wanted, self._empty_at = False, now_s
+        self.is_wanted = False
+        self._empty_at = now_s

@@ -90,7 +90,8 @@ class Poster:
             self.notify(peer)
 
     async def _serve(self, peer: bytes) -> None:
-        backoff, failures = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
+        failures = 0
         while self._mail.serves(peer):
             await trio.sleep(GATHER_S)
             event = self._events[peer].watch()
@@ -124,12 +125,14 @@ class Poster:
         if not self._mail.has_any(peer):
             return
         mailbox = await self._mailbox_of(peer)
-        session, has_more = mailbox.session, True
+        session = mailbox.session
+        has_more = True
         subject = jetstream.letter_subject(peer, sender=self.mesh.me)
         encrypt = partial(self.cipher.encrypt, receiver=peer)
         bytes_max = min(session.payload_bytes_max, jetstream.POSTED_BYTES_MAX)
         while has_more and self.trust.may_dial(peer):
-            own, now = self.trust.members.own, self.clock()
+            own = self.trust.members.own
+            now = self.clock()
             letter = Letter(self.mesh.hello, chain=b"" if own is None else own.raw)
             with self.mesh.transaction():
                 room_bytes = letter.room_bytes(bytes_max)
@@ -148,7 +151,8 @@ class Poster:
 
     async def _mailbox_of(self, peer: bytes) -> Mailbox:
         """Return the first broker at which `peer` has a mailbox. Raises MailRefused."""
-        trust, own = self.trust, self.trust.members.own
+        trust = self.trust
+        own = self.trust.members.own
         if not trust.may_dial(peer):
             raise MailRefused("the peer is not trusted any more")
         if own is not None and own.is_over(self.clock().wall_ms) and not trust.has_entry(peer):

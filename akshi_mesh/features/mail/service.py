@@ -101,7 +101,8 @@ class MailService:
 
     def is_read(self) -> bool:
         """Return whether all mailboxes were found empty just now; if not, look at them."""
-        now_s, asleep_s = trio.current_time(), self.slept_s()
+        now_s = trio.current_time()
+        asleep_s = self.slept_s()
         answers = [self._watches[url].is_read(now_s, slept_s=asleep_s) for url in self.urls()]
         self._wanted.unpark_all()
         return all(answers)
@@ -191,7 +192,8 @@ class MailService:
 
     def _open(self, message: BrokerMessage) -> tuple[bytes, Letter] | None:
         """Return a letter with its sender, if that is proven and trusted."""
-        peer, why = key_of_name(message.subject.removeprefix(self._to_me)), None
+        peer = key_of_name(message.subject.removeprefix(self._to_me))
+        why = None
         if peer is not None and peer != self.mesh.me and self.trust.may_dial(peer):
             try:
                 letter = self.cipher.decrypt(message.data, sender=peer)

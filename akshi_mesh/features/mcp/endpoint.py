@@ -67,7 +67,9 @@ class Endpoint:
         Raises:
             PortRefused: no answer came, or a credential must not be used.
         """
-        login, may_follow, may_renew = self._login, to is None, True
+        login = self._login
+        may_follow = to is None
+        may_renew = True
         if login is not None:
             await login.renew_if_due()
         while True:
@@ -86,7 +88,8 @@ class Endpoint:
                     timeout_s=None if is_endless else self._timeout_s,
                 )
                 if may_follow and response.status in {307, 308}:
-                    self._url, may_follow = self._below(header(response, "location")), False
+                    self._url = self._below(header(response, "location"))
+                    may_follow = False
                 elif may_renew and response.status == 401 and login and await login.renew(edition):
                     may_renew = False
                 else:
@@ -138,7 +141,8 @@ class ServerEvents:
         """Yield the type and the data of each event. Raises LineTooLong or RequestFailed."""
         lines = EventLines(bytes_max=LINE_BYTES_MAX)
         data: list[bytes] = []
-        kind, size = b"", 0
+        kind = b""
+        size = 0
         async for piece in response:
             for line in lines.feed(piece):
                 await settle()
@@ -154,7 +158,9 @@ class ServerEvents:
                 elif not line:
                     if data:
                         yield kind, b"\n".join(data)
-                    kind, data, size = b"", [], 0
+                    kind = b""
+                    data = []
+                    size = 0
                 if size > LINE_BYTES_MAX:
                     raise LineTooLong
 
@@ -180,7 +186,8 @@ async def messages_of(text: bytes) -> list[Message]:
 
 async def whole_body(response: HttpResponse) -> bytes:
     """Return the body. Raises LineTooLong."""
-    pieces, size = [], 0
+    pieces = []
+    size = 0
     async for piece in response:
         pieces.append(piece)
         size += len(piece)

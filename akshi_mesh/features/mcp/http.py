@@ -143,7 +143,9 @@ class RemoteServer:
         """Forget a session that the server does not know any more."""
         if self._stream is not None:
             self._stream.scope.cancel()
-        self._session_id, self._post_to, self._stream = "", None, None
+        self._session_id = ""
+        self._post_to = None
+        self._stream = None
 
     async def end_session(self) -> None:
         """Let the server forget the session, and close the connections."""
@@ -176,7 +178,8 @@ class RemoteServer:
             await self._post(body, headers, answer)
 
     async def _post(self, body: bytes, headers: Mapping[str, str], answer: "_AnswerReader") -> None:
-        context, post_to = RequestContext(), self._post_to
+        context = RequestContext()
+        post_to = self._post_to
         try:
             async with self._endpoint.response(
                 "POST", {**_FORMS, **headers}, body, to=post_to, context=context
@@ -207,7 +210,8 @@ class RemoteServer:
 
     async def _refuse(self, response: HttpResponse, *, had_session: bool) -> NoReturn:
         """Raise the reason why the server refuses a request."""
-        status, challenge = response.status, header(response, "www-authenticate")
+        status = response.status
+        challenge = header(response, "www-authenticate")
         if self._login and (status == 401 or (status == 403 and "insufficient_scope" in challenge)):
             raise NotServed(self._login.refused(status, challenge), status=status)
         errors = [one for one in await messages_of(await whole_body(response)) if "error" in one]

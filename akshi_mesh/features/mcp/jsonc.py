@@ -38,7 +38,8 @@ def with_value(text: str, keys: Sequence[str], value: object) -> str:
             "\n", line_end + unit * depth
         )
 
-    start, end = len(plain) - len(plain.lstrip()), len(plain.rstrip())
+    start = len(plain) - len(plain.lstrip())
+    end = len(plain.rstrip())
     for depth, key in enumerate(keys, 1):
         if plain[start] != "{":
             raise ValueError("it holds no object")
@@ -55,7 +56,8 @@ def with_value(text: str, keys: Sequence[str], value: object) -> str:
 
 def _members(plain: str, start: int) -> dict[str, tuple[int, int]]:
     """Return where the value of each key begins and ends, for the object at `start`."""
-    found, at = {}, start + 1
+    found = {}
+    at = start + 1
     while member := _MEMBER.match(plain, at):
         at = _DECODER.raw_decode(plain, member.end())[1]
         found[json.loads(member[1])] = (member.end(), at)

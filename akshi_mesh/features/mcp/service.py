@@ -132,7 +132,9 @@ class Server:
 
     def begin_anew(self) -> None:
         """Forget the error of the old credentials, and end the session that they have begun."""
-        self.error, self.failures, self.not_before_s = None, 0, -math.inf
+        self.error = None
+        self.failures = 0
+        self.not_before_s = -math.inf
         if self.session is not None:
             self.session.is_expired = True
 
@@ -191,7 +193,8 @@ class McpService:
 
     def change(self, agents: Iterable[AgentSpec]) -> None:
         """Use the servers of another configuration. End those that it has not, or has otherwise."""
-        before, self._servers = self._servers, {}
+        before = self._servers
+        self._servers = {}
         for agent in agents:
             for spec in agent.mcp_servers:
                 place = agent.name, spec.name
@@ -250,7 +253,8 @@ class McpService:
             for variable, name in spec.env_secrets:
                 place = Url.parse(spec.secret_place(variable))
                 if self._secrets and not self._secrets.names_for(agent.name, place, "GET"):
-                    why, hint = f"secret {name} has no value", f"akshi-node secrets set {name}"
+                    why = f"secret {name} has no value"
+                    hint = f"akshi-node secrets set {name}"
                     yield Lack(state="no-secret", why=why, hint=hint)
             has_failed = server.error and trio.current_time() < server.not_before_s + LACKS_S
             if has_failed or why_not_startable(spec, self._environ):
@@ -394,10 +398,12 @@ class McpService:
         try:
             with watch.scope, server.share.charged() if server.share else nullcontext():
                 answer = await call()
-                is_answered, server.error = True, None
+                is_answered = True
+                server.error = None
                 return answer
         except NotServed as refused:
-            is_answered, server.error = True, self._failure_line(server, refused)
+            is_answered = True
+            server.error = self._failure_line(server, refused)
             kind = _Expired if isinstance(refused, SessionExpired) else ActFailed
             raise kind(FaultCode.UNAVAILABLE, server.error) from refused
         except ToolRefused as refused:
@@ -482,7 +488,8 @@ class McpService:
         self, server: Server, task_status: trio.TaskStatus[McpSession | None]
     ) -> McpSession | None:
         who = {"agent": server.agent, "server": server.spec.name}
-        end, error = _End(), ""
+        end = _End()
+        error = ""
         session: McpSession | None = None
         with trio.CancelScope(deadline=trio.current_time() + START_S_MAX) as server.scope:
             try:
@@ -493,8 +500,10 @@ class McpService:
                     )
                     await self._judge(server, opened)
                     server.scope.deadline = math.inf
-                    server.session, server.error = opened, None
-                    server.began_s, session = trio.current_time(), opened
+                    server.session = opened
+                    server.error = None
+                    server.began_s = trio.current_time()
+                    session = opened
                     log.info("mcp.up", tools=len(server.tools), **who)
                     task_status.started(session)
                     await end.has_come.wait()
@@ -505,7 +514,8 @@ class McpService:
             except* Exception as failures:
                 error = self._failure_line(server, first_of(failures))
             finally:
-                server.session, server.tools = None, {}
+                server.session = None
+                server.tools = {}
         if server.scope.cancelled_caught and trio.current_time() >= server.scope.deadline:
             error = f"{server.spec.name} did not start within {START_S_MAX:g} s"
         self._note_end(server, error)

@@ -270,13 +270,15 @@ async def messages_in(text: bytes) -> list[Message]:
 
 
 async def _read_stderr(program: Program, stderr_log: StderrLog) -> None:
-    lines, piece = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX), b"\n"
+    lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
+    piece = b"\n"
     while piece:
         piece = await _piece(program.stderr)
         try:
             found = lines.feed(piece or b"\n")  # its last words may have no line end
         except LineTooLong:
-            found, lines = [piece], LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
+            found = [piece]
+            lines = LineSplitter(bytes_max=_STDERR_LINE_BYTES_MAX)
         for line in found:
             if line.strip():
                 stderr_log.log_stderr(_shown(line))

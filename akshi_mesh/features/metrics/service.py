@@ -88,7 +88,8 @@ def _of_node(now: NodeStatus) -> Iterator[str]:
     loop = now["loop"]
     worst_s = loop["worst"]["ms"] / 1_000 if loop["worst"] else 0
     started_s = now["started_ms"] / 1_000
-    dropped, waiting = now["log_lines_dropped"], now["approvals_waiting"]
+    dropped = now["log_lines_dropped"]
+    waiting = now["approvals_waiting"]
     entries = sum(journal["entries"] for journal in now["journals"])
     yield _metric("akshi_build_info", "Release.", [({"version": now["version"]}, 1)])
     yield _one("process_start_time_seconds", "When the node started, since 1970.", started_s)
@@ -102,7 +103,8 @@ def _of_node(now: NodeStatus) -> Iterator[str]:
 
 
 def _of_tasks(now: NodeStatus) -> Iterator[str]:
-    tasks, refused = now["tasks"], sum(now["refusals"].values())
+    tasks = now["tasks"]
+    refused = sum(now["refusals"].values())
     yield _one("akshi_sent_tasks_queued", "Tasks that no node has accepted.", tasks["queued"])
     ended = {state: tasks[state] for state in ("acknowledged", "expired", "refused")}
     rows = [({"state": state}, count) for state, count in ended.items()]

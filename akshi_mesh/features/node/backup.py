@@ -157,7 +157,8 @@ def _pack(archive: tarfile.TarFile, home: Home, config: "Config") -> list[str]:
             shutil.rmtree(old, ignore_errors=True)
     with TemporaryDirectory(dir=home.cache_path, prefix="backup-") as folder:
         copies = Path(folder)
-        made_ms, busy = time.time_ns() // 1_000_000, []
+        made_ms = time.time_ns() // 1_000_000
+        busy = []
         # The node's database first: a task that ended later than this copy is held after a restore,
         # but one whose changes are missing in the database of its agent would be lost.
         if home.database_path.exists():
@@ -349,7 +350,8 @@ def _settle(staged: Home, facts: dict[str, Any]) -> int:
     from sync.tasks.running import RunningTasks
     from sync.tasks.schema import SCHEMA as TASKS
 
-    did, old = did_of(staged), Home(Path(facts["home"]))
+    did = did_of(staged)
+    old = Home(Path(facts["home"]))
     if old.exists and old.is_held() and did_of(old) == did:
         raise Refused(
             f"this node still runs, at {old.path}",
@@ -471,4 +473,5 @@ class _Opened:
             why = "damaged or cut off" if self._is_begun else "a wrong passphrase, or damaged"
             raise UsageError(f"{self.name}: {why}") from failure
         self._held += data
-        self._is_begun, self._is_over = True, tag == _LAST
+        self._is_begun = True
+        self._is_over = tag == _LAST

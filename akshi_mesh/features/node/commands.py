@@ -265,7 +265,8 @@ def restart(session: Session) -> None:
     from akshi_mesh.process.restart import restart_by_hand
 
     home_hooks().note_changed_agents(session, True)
-    node, began_s = session.node(), time.monotonic()
+    node = session.node()
+    began_s = time.monotonic()
     holder = session.home.lock_holder()
     note_under_way(lambda: node.call(operations.under_way))
     try:
@@ -362,7 +363,8 @@ def logs(
     if not path.exists():
         why = "only a node that runs in the background has one; others log to standard error"
         raise Refused(f"no log at {path}: {why}", hint="akshi-node run --detach")
-    start, rest = -LINES_SHOWN, b""
+    start = -LINES_SHOWN
+    rest = b""
     while True:
         with path.open("rb") as file:
             if start:

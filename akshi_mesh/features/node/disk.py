@@ -64,7 +64,8 @@ class DiskUse:
 
     def warnings(self) -> Iterator[str]:
         """Tell the owner if little room is left, and what takes the most."""
-        free, parts = self._free(), self._parts
+        free = self._free()
+        parts = self._parts
         if free is None:
             return
         if free + parts[_REUSABLE] < max(FREE_BYTES_MIN, FREE_SHARE_MIN * parts.total()):

@@ -327,15 +327,19 @@ def _components(config: "Config", host: "HostReport") -> "IsolationInfo":
     from sandbox.runtimes import obstacles
     from sandbox.runtimes.scan import CHOOSE_WASM, ELSEWHERE
 
-    why, remedy, is_enough = host.why, "", True
+    why = host.why
+    remedy = ""
+    is_enough = True
     level: str = host.level
     try:
         host.require(config.sandbox.for_workers)
     except JailMissing as missing:
-        why, is_enough = missing.why, not (libc.LINUX or config.agents)
+        why = missing.why
+        is_enough = not (libc.LINUX or config.agents)
         level = level if libc.LINUX else ""
     if host.level == "wasm" and not level:
-        why, remedy = "macOS has no jail for agents", f"{CHOOSE_WASM}; or {ELSEWHERE}"
+        why = "macOS has no jail for agents"
+        remedy = f"{CHOOSE_WASM}; or {ELSEWHERE}"
     elif not libc.LINUX:
         remedy = ELSEWHERE
     elif host.level != "jail":
@@ -445,7 +449,8 @@ def _running(session: Session, config: "Config | None") -> "Iterator[Finding]":
 
 
 def _agent(agent: "AgentInfo") -> "Iterator[Finding]":
-    what, state = f"agent {agent['name']}", readiness(agent)
+    what = f"agent {agent['name']}"
+    state = readiness(agent)
     if agent["why"]:
         why = f"{agent['state']}: {agent['why']}"
         yield _bad(what, why, agent["hint"] or "akshi-node agents list")

@@ -32,7 +32,9 @@ def label_findings(
 
 def _ways(spec: "AgentSpec", secret_hosts: Sequence[str]) -> tuple[list[str], ...]:
     """Return the capabilities by which an agent reads outside text, private data, and sends."""
-    rules, servers, has_peers = spec.endpoints, spec.mcp_servers, bool(spec.peers_allowed)
+    rules = spec.endpoints
+    servers = spec.mcp_servers
+    has_peers = bool(spec.peers_allowed)
     has_secret = any(rule.covers_host(host) for rule in rules for host in secret_hosts)
     has_files = bool(spec.filesystem_allowed)
     ways = {

@@ -89,7 +89,8 @@ class ConfigReload:
         return config
 
     async def _file(self) -> Config:
-        source, config = self.running().source, await trio.to_thread.run_sync(self._read)
+        source = self.running().source
+        config = await trio.to_thread.run_sync(self._read)
         if source is not None and config.source is None:
             raise BadRequest(f"nothing has changed: {source}: no such file")
         return config
@@ -131,10 +132,12 @@ def _is_late(change: ConfigChange) -> bool:
 
 def changes(before: Config, after: Config) -> list[ConfigChange]:
     """Return the differences. Like the file, they have only names and endpoints of secrets."""
-    were, are = _subjects(before), _subjects(after)
+    were = _subjects(before)
+    are = _subjects(after)
     found: list[ConfigChange] = []
     for subject in dict.fromkeys((*were, *are)):
-        old, new = were.get(subject), are.get(subject)
+        old = were.get(subject)
+        new = are.get(subject)
         if new is None:
             rights = (old or {}).get("capabilities", ())
             found.append(ConfigChange(subject, "removed", "", rights, ()))
@@ -159,7 +162,8 @@ def _changed(
     subject: str, old: Mapping[str, Texts], new: Mapping[str, Texts]
 ) -> Iterator[ConfigChange]:
     for setting in dict.fromkeys((*old, *new)):
-        was, is_now = old.get(setting, ()), new.get(setting, ())
+        was = old.get(setting, ())
+        is_now = new.get(setting, ())
         if setting in _WRITTEN_IF:
             key, written = _WRITTEN_IF[setting]
             if was != is_now and old[key] == new[key]:

@@ -102,7 +102,8 @@ class Peers:
         own = self._trust.members.own if fleets else None
         if own is None or own.fleet not in fleets:
             return None
-        name, fleet = fleets[own.fleet].name_of(own.name), str(Did(own.fleet))
+        name = fleets[own.fleet].name_of(own.name)
+        fleet = str(Did(own.fleet))
         return {"name": name, "fleet": fleet, "tags": sorted(own.tags), "until_ms": own.until_ms}
 
     async def dial(self, peer: str) -> PeerAdded:
@@ -126,12 +127,14 @@ class Peers:
                 f"no address of {wanted.peer} is known",
                 hint=f"akshi-node --peer {wanted.peer}@HOST:PORT; {ELSEWHERE}",
             )
-        why, hint = f"no answer within {REACH_S:g} s", "akshi-node peers"
+        why = f"no answer within {REACH_S:g} s"
+        hint = "akshi-node peers"
         with trio.move_on_after(REACH_S):
             try:
                 await self._links.reach(key)
             except DialFailed as failure:
-                why, hint = str(failure), failure.hint or hint
+                why = str(failure)
+                hint = failure.hint or hint
             else:
                 self._links.keep(key)
                 info = next(one for one in self.all() if one["did"] == str(wanted.peer))
@@ -140,7 +143,8 @@ class Peers:
         raise PeerSilent(f"no link to {name} yet, and this node goes on trying: {why}", hint=hint)
 
     def _info(self, key: bytes, link: LinkInfo | None) -> PeerInfo:
-        trusted, name = self._trust.store.get(key), self._trust.name_of(key)
+        trusted = self._trust.store.get(key)
+        name = self._trust.name_of(key)
         trip_s = link.round_trip_s if link else None
         why, hint = self._why_down(key, link)
         address = self._address(key, link, trusted)

@@ -135,7 +135,8 @@ class NotifyService:
 
     async def test(self, config: NotifyConfig | None = None) -> SentTest:
         """Send a test in each way of `config`, or of [notify]. Raises Unreachable if one fails."""
-        config, link = config or self._config, self._dashboard()
+        config = config or self._config
+        link = self._dashboard()
         if not config.is_on:
             raise Denied("no notifications are set up", hint="akshi-node notify set --ntfy URL")
         text = f"{_name_of(config)}: notifications of this node arrive here\n{link}".strip()
@@ -169,7 +170,8 @@ class NotifyService:
     async def _watch_tasks(self, tasks: TaskEventPoller) -> NoReturn:
         while True:
             with contained("notify.failed"):
-                long_s, details = self._config.long_task_secs, self._config.details
+                long_s = self._config.long_task_secs
+                details = self._config.details
                 for event, is_open in tasks.poll(long_s=long_s, details=details):
                     if event.kind in self._config.events:
                         self._take(event, is_open=is_open)
@@ -189,14 +191,16 @@ class NotifyService:
             self._is_new.notify()
 
     async def _send_notifications(self) -> NoReturn:
-        backoff, failures = Backoff(PAUSE_S, PAUSE_MAX_S, jitter=0), 0
+        backoff = Backoff(PAUSE_S, PAUSE_MAX_S, jitter=0)
+        failures = 0
         while True:
             await self._is_new.wait()
             await trio.sleep(GATHER_S)
             self._is_new.clear()
             if not self._events:  # all are answered already
                 continue
-            named, is_sent = dict(self._events), False
+            named = dict(self._events)
+            is_sent = False
             pause_s = backoff.pause_s(failures + 1)
             with contained("notify.failed", again_s=pause_s):
                 await self._send(self._message(list(named.values())))

@@ -49,7 +49,8 @@ class TaskEventPoller:
 
         Without `details`, a question that may have private data is not quoted.
         """
-        before, self._asked = self._asked, {}
+        before = self._asked
+        self._asked = {}
         open_ids = self.views.open_of_owner(self.devices(), limit=WATCHED_MAX)
         for task_id in dict.fromkeys((*before, *open_ids)):
             with suppress(UnknownTask):  # it was deleted
@@ -102,7 +103,8 @@ class TaskEventPoller:
         kept = self._conversation(view)
         if not kept or len(kept.context_id) > CONTEXT_CHARS_MAX:
             return f"/tasks/{view.id.hex()}"
-        target, name = kept.peer, kept.context_id
+        target = kept.peer
+        name = kept.context_id
         node = self.name_of(target) if view.pool or target == self.me else Did(target)
         return f"/chat/{node}/{view.agent}?c={quote(name, '')}"
 

@@ -13,7 +13,8 @@ VISIT_S: Final = 900.0
 
 def link_for_tasks(node: NodeContext) -> None:
     """Let envelopes of tasks cause a dial, also those that an earlier run has stored."""
-    links, outbox = node.links, node.tasks.outbox
+    links = node.links
+    outbox = node.tasks.outbox
 
     async def visit(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
         task_status.started()

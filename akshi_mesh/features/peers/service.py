@@ -67,7 +67,8 @@ class PeersService:
         """Return the state of each broker."""
         found = []
         for url, error in self.broker_errors().items():
-            hint, version = (error and error.hint) or "", self.broker_version(url)
+            hint = (error and error.hint) or ""
+            version = self.broker_version(url)
             found.append(BrokerInfo(str(url), str(error or ""), hint, version, is_unsafe(version)))
         return found
 

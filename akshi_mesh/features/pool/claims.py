@@ -88,7 +88,8 @@ class Claims:
             return False
         if question.room is not None and (question.room.is_free or not answer.room.is_free):
             return False
-        question.room, question.answered_s = answer.room, now
+        question.room = answer.room
+        question.answered_s = now
         habits = self._of(member)
         habits.is_silent = False
         habits.open_s = {agent: at for agent, at in habits.open_s.items() if now < at + WELL_S}
@@ -107,7 +108,8 @@ class Claims:
 
     def is_gathering(self, members: Iterable[bytes], agent: str, now: float) -> bool:
         """Return True if an answer is worth waiting for."""
-        questions, is_awaited = self._questions.get(agent, {}), False
+        questions = self._questions.get(agent, {})
+        is_awaited = False
         for member in members:
             if (question := questions.get(member)) is not None and question.room is None:
                 habits = self._of(member)
@@ -122,7 +124,8 @@ class Claims:
         """
         found: list[tuple[int, float, bytes]] = []
         for member in members:
-            room, habits = self._room_of(member, agent), self._of(member)
+            room = self._room_of(member, agent)
+            habits = self._of(member)
             if room and room.is_free and not self.is_due(member, agent, now):
                 sent = self._on_their_way(member, agent)
                 if sent < min(room.free, UNACKNOWLEDGED_MAX) and habits.shunned_until_s <= now:

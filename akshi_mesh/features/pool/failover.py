@@ -59,7 +59,8 @@ class Failover:
             return
         bound = self._table.bound()
         self._heard_s = {one.member: self._heard_s.get(one.member, now) for one in bound}
-        self.deadline, self.lost = now + POLL_S if bound else math.inf, {}
+        self.deadline = now + POLL_S if bound else math.inf
+        self.lost = {}
         for one in bound:
             if now - self._heard_s[one.member] >= LOST_S:
                 place = OrderQueue(one.pool, one.agent), one.former | {one.member}

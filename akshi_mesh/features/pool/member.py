@@ -81,7 +81,8 @@ class PoolMember:
             return Room(Standing.STOPPED)
         if self._is_unable(agent):
             return Room(Standing.UNABLE)
-        busy, (failures, failed_s) = self.received.unfinished(agent), self.failures(agent)
+        busy = self.received.unfinished(agent)
+        (failures, failed_s) = self.failures(agent)
         free = max(0, self.capacity(agent) - busy)
         if failures < FAILURES_IN_ROW:
             return Room(Standing.OPEN, free, busy)
@@ -92,7 +93,8 @@ class PoolMember:
 
     def _is_unable(self, agent: str) -> bool:
         if self._found_until_s <= (now := trio.current_time()):
-            self._unable, self._found_until_s = {}, now + ABLE_S
+            self._unable = {}
+            self._found_until_s = now + ABLE_S
         if agent not in self._unable:
             self._unable[agent] = bool(self.lacks(agent))
             if self._unable[agent]:
@@ -150,7 +152,9 @@ class PoolMember:
 
     def _tell(self, agent: str) -> bool:
         """Tell one asker for each free place; return True if others have not heard of it."""
-        room, askers, now = self.room(agent), self._askers[agent], trio.current_time()
+        room = self.room(agent)
+        askers = self._askers[agent]
+        now = trio.current_time()
         for _ in range(room.free):
             while askers:
                 peer = next(iter(askers))

@@ -113,7 +113,8 @@ class Offers:
             del self._sessions[session]
 
     def _take_offer(self, session: BrokerSession, agent: str, offer: BrokerMessage) -> None:
-        sender, now = offer.subject.rpartition(".")[2], trio.current_time()
+        sender = offer.subject.rpartition(".")[2]
+        now = trio.current_time()
         if len(offer.data) != OFFER_BYTES or key_of_name(sender) is None:
             return
         if not (self._budgets.take(sender, now) and self._budget.take(now)):

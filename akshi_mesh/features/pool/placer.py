@@ -152,7 +152,8 @@ class Placer:
         return [key for key in (self.me, *self.linked) if queue.tag in self.tags_of(key)]
 
     async def _round(self) -> None:
-        queues, began_s = self._placing.orders.queues(), trio.current_time()
+        queues = self._placing.orders.queues()
+        began_s = trio.current_time()
         self._watch(began_s)
         waiting = [*(queue for queue, _ in self.failover.lost), *queues]
         self._claims.keep_only({queue.agent for queue in waiting})
@@ -192,7 +193,8 @@ class Placer:
 
     def _choose(self, queue: OrderQueue, members: list[bytes], count: int) -> bytes | None:
         """Return the one of `members` that gets the next task of a queue, if that is clear now."""
-        agent, now = queue.agent, trio.current_time()
+        agent = queue.agent
+        now = trio.current_time()
         self._ask(members, agent, count)
         best = self._claims.best(members, agent, now)
         if self._claims.is_gathering(members, agent, now) and (count == 1 or not best or best[1]):
@@ -205,7 +207,8 @@ class Placer:
 
     def _ask(self, members: list[bytes], agent: str, count: int) -> None:
         """Let a question stand at enough members for `count` orders."""
-        now, support = trio.current_time(), self.mesh.support
+        now = trio.current_time()
+        support = self.mesh.support
         due = [key for key in members if self._claims.is_due(key, agent, now)]
         wanted = max(ASKED_MIN, 2 * count) - (len(members) - len(due))
         for key in random.sample(due, max(0, min(wanted, len(due)))):
@@ -233,7 +236,8 @@ class Placer:
 
     def _search(self, queue: OrderQueue, count: int, *, has_room: bool) -> bool:
         """Begin a search if one is due; return True if it is worth waiting for."""
-        search, now = self._searches[queue], trio.current_time()
+        search = self._searches[queue]
+        now = trio.current_time()
         next_s = search.ended_s + (SEARCH_PAUSE_FREE_S if has_room else SEARCH_PAUSE_S)
         if search.began_s is None and next_s <= now:
             search.began_s = now

@@ -71,7 +71,8 @@ class PoolService:
 
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a task has no member, and the command that helps."""
-        order, why = self.orders.get(view.id), view.reason
+        order = self.orders.get(view.id)
+        why = view.reason
         queue = OrderQueue(view.peer, view.agent)
         if order is not None and order.is_behind:
             return "an earlier task of its conversation has no member yet", ""
@@ -81,7 +82,8 @@ class PoolService:
         obstacle = words.stored_obstacle(why)
         if order is not None and self.placer.has_searched(queue):
             standings = self.placer.standings(queue)
-            why, obstacle = words.why_unplaced(queue, standings), words.obstacle_of(standings)
+            why = words.why_unplaced(queue, standings)
+            obstacle = words.obstacle_of(standings)
         grant = f"akshi-node trust add {as_grantee(self.trust, self.did)} --allow a2a:{view.agent}"
         hint = words.remedy(queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag))
         errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]

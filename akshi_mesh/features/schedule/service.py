@@ -171,7 +171,8 @@ class ScheduleService:
         return self._info(agent)
 
     def _info(self, agent: str) -> ScheduleInfo:
-        schedule, state = self.schedules[agent], self._state(agent)
+        schedule = self.schedules[agent]
+        state = self._state(agent)
         task = self._task(state.task) if state else None
         times = schedule.times
         done_ms = state.done_ms if state else self.settled_ms()
@@ -198,7 +199,8 @@ class ScheduleService:
         return self._look_at_journal(agent, state)
 
     def _look_at_clock(self, agent: str, times: Times, state: ScheduleState) -> float:
-        now_ms, done_ms = self.settled_ms(), state.done_ms
+        now_ms = self.settled_ms()
+        done_ms = state.done_ms
         if is_correction(now_ms, done_ms):  # the clock was ahead
             done_ms = now_ms
             self._set_done(agent, done_ms)
@@ -235,7 +237,8 @@ class ScheduleService:
 
     def _start(self, agent: str, new: Mapping[bytes, int], *, done_ms: int) -> None:
         """Store a task for `agent`, and that the schedule has moved on, in one transaction."""
-        schedule, now = self.schedules[agent], self.clock()
+        schedule = self.schedules[agent]
+        now = self.clock()
         text = schedule.text
         if schedule.on_journal is not None:
             count = sum(new.values())

@@ -213,7 +213,8 @@ class KnownSecrets:
     def change(self, sources: tuple[SecretSource, ...], passed: tuple[str, ...] = ()) -> None:
         """Use other sources. Look for the values that are gone for a day or until a restart."""
         before = self._in_use()
-        self.sources, self.passed = sources, passed
+        self.sources = sources
+        self.passed = passed
         self.refresh()
         kept = {(value.name, value.value) for value in self._in_use()}
         until_ms = self.now_ms() + RETIRED_MS

@@ -236,14 +236,16 @@ class SecretsService:
     def missing(self, user: str, hosts: Collection[str] = ()) -> Iterator[Lack]:
         """Yield the secrets of `user`, and those of all for `hosts`, that it cannot use."""
         for held in self.broker.held:
-            binding, name = held.binding, held.binding.name
+            binding = held.binding
+            name = held.binding.name
             if binding.agent == user or (binding.agent is None and binding.endpoint.host in hosts):
                 if held.value is None:
                     why = f"secret {name}: {held.why}"
                     hint = f"akshi-node secrets set {name}" if held.source == "none" else LIST
                     yield Lack(state="no-secret", why=why, hint=hint)
                 elif self.broker.grants.revoked(name, user, binding.place):
-                    why, hint = f"secret {name} is revoked", f"akshi-node secrets restore {name}"
+                    why = f"secret {name} is revoked"
+                    hint = f"akshi-node secrets restore {name}"
                     yield Lack(state="no-secret", why=why, hint=hint)
 
     def _known(self, name: str) -> tuple[SecretBinding, ...]:
@@ -285,7 +287,8 @@ class SecretsService:
         return place
 
     def _info(self, held: Held) -> SecretInfo:
-        binding, grants = held.binding, self.broker.grants
+        binding = held.binding
+        grants = self.broker.grants
         who = [
             row.agent or ANY
             for row in grants.of(binding.name)

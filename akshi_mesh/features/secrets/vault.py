@@ -248,7 +248,8 @@ def _seal(content: cbor.Value, bound: cbor.Value, key: bytes, draw: Draw) -> byt
 
 def _open(sealed: bytes, bound: cbor.Value, key: bytes) -> cbor.Value:
     """Decrypt the result of `_seal`, or raise CryptoError."""
-    nonce, box = sealed[:NONCE_BYTES], sealed[NONCE_BYTES:]
+    nonce = sealed[:NONCE_BYTES]
+    box = sealed[NONCE_BYTES:]
     if len(box) < sodium.crypto_aead_xchacha20poly1305_ietf_ABYTES:
         raise CryptoError("too short")
     return cbor.loads(
@@ -622,7 +623,8 @@ class Vault:
             key = self._keys.find(self._lock)
             self._entries = dict(load(data, key))
         except BoxLocked as locked:
-            self.locked, self.locked_hint = str(locked), locked.hint
+            self.locked = str(locked)
+            self.locked_hint = locked.hint
         else:
             self._key = key
 

@@ -53,7 +53,8 @@ class Remote:
         node, _, agent = target.partition("/")
         self.branch = f"{_ref_part(agent)}/{_ref_part(conversation)}"
         self.tracking = f"akshi/{_ref_part(node)}/{self.branch}"  # below refs/remotes
-        target, conversation = shlex.quote(target), shlex.quote(conversation)
+        target = shlex.quote(target)
+        conversation = shlex.quote(conversation)
         self.to_checkout = f"akshi-node task checkout {target} --conversation {conversation}"
         self.to_push = f"akshi-node task push {target} --conversation {conversation}"
         if device is not None:
@@ -73,7 +74,8 @@ class Remote:
 
     def ask(self, text: str, request: Facts, bundle: bytes = b"") -> tuple[Facts, bytes]:
         """Send a request; return the facts of the answer, and its bundle."""
-        session, wait_s = self._session, span_s(self._timeout)
+        session = self._session
+        wait_s = span_s(self._timeout)
         files = [session.node().upload(bundle) | BUNDLE_PART] if bundle else []
         task = session.call(
             operations.send,
@@ -108,11 +110,15 @@ class Remote:
 def checkout(session: Session, remote: Remote, branch: str | None) -> None:
     """Fetch the work of `remote`, move the branch if that is safe, and print what is new."""
     with _repository(branch) as repository:
-        git, branch = repository.git, branch or remote.branch
-        tracking, ref = f"refs/remotes/{remote.tracking}", f"refs/heads/{branch}"
+        git = repository.git
+        branch = branch or remote.branch
+        tracking = f"refs/remotes/{remote.tracking}"
+        ref = f"refs/heads/{branch}"
         remote.require_known()
         facts, bundle = _fetch(repository, remote, repository.offered([tracking, ref]))
-        tip, seen, old = facts["tip"], git.commit_of(tracking), git.commit_of(ref)
+        tip = facts["tip"]
+        seen = git.commit_of(tracking)
+        old = git.commit_of(ref)
         run = repository.run_unasked(repository.receive(bundle, tip, tracking))
         new = repository.log(tip, seen, old, git.commit_of("HEAD"))
         lost = repository.log(old, tip) if old else []
@@ -155,10 +161,12 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
 def push(session: Session, remote: Remote, branch: str | None, *, is_forced: bool) -> None:
     """Send the commits that `remote` lacks, and print them."""
     with _repository(branch) as repository:
-        git, tracking = repository.git, f"refs/remotes/{remote.tracking}"
+        git = repository.git
+        tracking = f"refs/remotes/{remote.tracking}"
         on = git.commit_of(tracking)
         branch, commit = _pushed(repository, remote, branch, on)
-        is_new, is_behind = remote.is_own and not remote.is_known(), False
+        is_new = remote.is_own and not remote.is_known()
+        is_behind = False
         known = [on] if on and git.is_ancestor(on, commit) else []
         on = on if known else ""
         for _ in range(2):  # the second time, with the tip that the first answer has named
@@ -167,9 +175,11 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
             facts = remote.ask(f"task push {branch}", request, bundle)[0]
             if (tip := _id_in(facts, "tip")) == commit:
                 break
-            on, known = tip, git.commits_among([tip, facts.get("base")])
+            on = tip
+            known = git.commits_among([tip, facts.get("base")])
             if tip in known and git.is_ancestor(commit, tip) and not is_forced:
-                commit, is_behind = tip, True
+                commit = tip
+                is_behind = True
                 break
             if not (is_forced or (tip in known and git.is_ancestor(tip, commit))):
                 raise _behind(repository, remote, branch, is_fetched=tip == git.commit_of(tracking))

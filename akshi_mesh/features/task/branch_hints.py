@@ -45,14 +45,16 @@ class BranchHints:
         if fork := self._rewritten_commit():  # a rebase would undo what the owner has done
             pick = f"{self._program()} cherry-pick {fork[:12]}..{self.tracking}"
             return f"to join both, on {self._name}: {pick} && {self.push} --force"
-        onto, own = self.tracking, self.repository.log(self._ref, self._tip)
+        onto = self.tracking
+        own = self.repository.log(self._ref, self._tip)
         if own and own[-1].is_snapshot:  # it is replaced, and would only conflict
             onto = f"--onto {onto} {own[-1].id[:12]}"
         return f"to join both: {self._program()} rebase {onto} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
         """Return the hint for a branch such as main, which must not get work that nobody read."""
-        program, name = self._program(is_here=True), shlex.quote(other)
+        program = self._program(is_here=True)
+        name = shlex.quote(other)
         if not self._git.is_ancestor(self._tip, f"refs/heads/{other}") or self.branch == "HEAD":
             return f"read it first; then on {self._name}, run: {program} merge {self.tracking}"
         return f"on {name}, run: {program} merge {self._name}"

@@ -132,7 +132,8 @@ def send(
 
     Example: akshi-node task send self/reader "what is in the notes"
     """
-    wait_s, expires_s = span_s(timeout), span_s("24h" if expires is None else expires)
+    wait_s = span_s(timeout)
+    expires_s = span_s("24h" if expires is None else expires)
     if expires_s > EXPIRES_S_MAX:
         raise UsageError(f"--expires {expires}: at most 30d")
     if "/" not in target:
@@ -308,7 +309,8 @@ def forget(
         session.call(operations.conversation, target, context_id)  # raises if there is none
         question = f"delete the conversation {conversation!r} with {target} for good?"
         if not (sys.stdin.isatty() and click.confirm(question, err=True)):
-            agent, name = shlex.quote(target), shlex.quote(conversation)
+            agent = shlex.quote(target)
+            name = shlex.quote(conversation)
             name += "" if device is None else f" --device {shlex.quote(device)}"
             hint = f"akshi-node task forget {agent} --conversation {name} --yes"
             raise Refused("nothing was deleted", hint=hint)
@@ -350,7 +352,8 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
     """
     task = session.call(operations.get, task_id)
     answers.save_files(session, task, save)
-    labelled, steps = _label(session, task), steps_of(session, task)
+    labelled = _label(session, task)
+    steps = steps_of(session, task)
     if session.as_json:
         more = {"labels": labelled, "steps": steps}
         output.print_json({**task, **{key: one for key, one in more.items() if one}})
@@ -405,10 +408,12 @@ def list_tasks(
     from sync.tasks.device_context import DeviceContext
 
     a2a = None if state is None else _a2a(state)
-    tasks, names = session.call(operations.list_, state=a2a, limit=limit), _names(session)
+    tasks = session.call(operations.list_, state=a2a, limit=limit)
+    names = _names(session)
 
     def row(task: TaskInfo) -> tuple[str, ...]:
-        when, word = output.when(task["created_ms"]), TaskState(task["state"]).word
+        when = output.when(task["created_ms"])
+        word = TaskState(task["state"]).word
         word += "" if task["final"] else f", {task['delivery']}"
         if not sys.stdout.isatty():  # programs read these columns
             return task["id"], when, task["direction"], word, _address(task, names)
@@ -426,10 +431,12 @@ def watch(session: Session, task_id: TaskId) -> None:
 
     Example: akshi-node task watch 9b1c02de
     """
-    has_events, steps = False, StepPrinter(session)
+    has_events = False
+    steps = StepPrinter(session)
     try:
         for step in session.call(operations.watch, task_id):
-            event, has_events = step.event, True
+            event = step.event
+            has_events = True
             if not session.as_json and (event["task"] or event["text"]):
                 steps.show(event["task"] or session.call(operations.get, event["id"]))
             if event["task"] is not None and event["final"]:
@@ -515,7 +522,8 @@ def _print_why(answer: operations.Why) -> None:
 
 def _message(session: Session, text: str, files: Sequence[Path]) -> list[dict[str, Any]]:
     """Return the parts of a new task; the node gets the long ones first."""
-    words, parts = given_text(text), [answers.file_part(session, path) for path in files]
+    words = given_text(text)
+    parts = [answers.file_part(session, path) for path in files]
     return [{"text": words} if fits_inline(words) else session.node().upload(words), *parts]
 
 

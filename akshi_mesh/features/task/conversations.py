@@ -46,7 +46,8 @@ def info_of(one: Conversation) -> ConversationInfo:
         "updated_ms": one.updated_ms,
     }
     if one.account == OF_DEVICES and (context := DeviceContext.parse(one.context_id)):
-        info["device"], info["name"] = str(Did(context.device)), context.name
+        info["device"] = str(Did(context.device))
+        info["name"] = context.name
     return info
 
 
@@ -82,7 +83,8 @@ class OwnConversations:
                 self._copied.add(device)
 
     async def _copy_all_of(self, device: bytes) -> None:
-        account, before_ms = account_of_peer(device), MS_MAX
+        account = account_of_peer(device)
+        before_ms = MS_MAX
         while page := self._table.of_account(account, None, before_ms=before_ms, limit=PAGE_MAX):
             before_ms = page[-1].updated_ms
             for one in page:
@@ -134,7 +136,9 @@ class OwnConversations:
     async def search(
         self, text: str, *, limit: int, of_devices: bool = False
     ) -> list[ConversationInfo]:
-        words, found, before_ms = text.casefold().split(), list[ConversationInfo](), MS_MAX
+        words = text.casefold().split()
+        found = list[ConversationInfo]()
+        before_ms = MS_MAX
         limit = max(1, min(limit, PAGE_MAX))
         if of_devices:
             await self.copy_earlier()
@@ -193,7 +197,8 @@ class OwnConversations:
                     self._devices.copy_history(agent, context)
 
     def _require_shared(self, peer: bytes, context: DeviceContext) -> None:
-        device, name = self.name_of(context.device), context.name[:40]
+        device = self.name_of(context.device)
+        name = context.name[:40]
         if context.device == self._me:
             raise BadRequest(f"this node has begun that conversation; its name here is {name!r}")
         if tag_of(peer) or len(str(context)) > NAME_CHARACTERS_MAX:
@@ -205,7 +210,8 @@ class OwnConversations:
         self.forgetting.mesh.support.require(peer, Feature.DEVICES, name=self.name_of(peer))
 
     def _why_kept(self, peer: bytes) -> str:
-        name, support = self.name_of(peer), self.forgetting.mesh.support
+        name = self.name_of(peer)
+        support = self.forgetting.mesh.support
         if peer == self.forgetting.eraser.me:
             return "its last task is being cancelled; the rest goes when that has ended"
         if support.lacks(peer, Feature.FORGET):

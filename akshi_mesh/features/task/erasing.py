@@ -55,10 +55,13 @@ class TaskEraser:
         self, peer: bytes, agent: str, context_id: str, named: Sequence[bytes]
     ) -> bool:
         """Erase a conversation of `peer`; return False instead if one of its tasks is under way."""
-        owners, other = (self.me, *self.devices()), DeviceContext.parse(context_id)
-        context, senders = DeviceContext(peer, context_id), [peer]
+        owners = (self.me, *self.devices())
+        other = DeviceContext.parse(context_id)
+        context = DeviceContext(peer, context_id)
+        senders = [peer]
         if other is not None and peer in owners and other.device in owners:
-            context, senders = other, [peer, *owners]
+            context = other
+            senders = [peer, *owners]
         key = received_key(context.device, agent, context.name)
         copy = sent_conversation(self.me, agent, context.at(self.me), None).key
         own = [one for one in named if self._is_of(one, senders, agent, context)]

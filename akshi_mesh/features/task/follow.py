@@ -66,7 +66,8 @@ def follow(
     preview = _Preview(session, stream=stream, offset=skipped) if has_preview else None
     if preview is not None and is_reply:
         preview.steps.skip(task)
-    is_patient, has_said = _is_patient(save), False
+    is_patient = _is_patient(save)
+    has_said = False
     while True:
         task = _wait(session, task, wait_s=span_s(timeout) - FIRST_POLL_S, preview=preview)
         if preview is not None:  # it may have ended before the first poll
@@ -112,7 +113,8 @@ def _is_at_work(session: Session, task: TaskInfo) -> bool:
 
 def _ask_person(session: Session, task: TaskInfo, save: Path | None) -> TaskInfo:
     """Show the question of a task, and send the reply that a person types."""
-    question, short = task["question"], task["id"][:8]
+    question = task["question"]
+    short = task["id"][:8]
     assert question is not None, "the task asks"
     if session.as_json:
         output.print_json(task)
@@ -148,7 +150,8 @@ def _wait(
     Compiling an agent takes no time, nor does text that a person sees arrive. The last word is not
     said here: who called gives it as the reason.
     """
-    last_reason, compiled_s = "", 0.0
+    last_reason = ""
+    compiled_s = 0.0
     try:
         while not task["final"] and wait_s > 0 and (preview or not task.get("question")):
             step_s, began_s = min(wait_s, POLL_S), time.monotonic()
@@ -200,7 +203,9 @@ def _question(session: Session, task: TaskInfo) -> str:
     """Return the command that shows the question a task waits for, or an empty string."""
     waiting = session.call(approvals_operations.list_)
     is_about = approvals_operations.is_about
-    ours, why, wait = [task["id"]], task["why"], task.get("wait_reason")
+    ours = [task["id"]]
+    why = task["why"]
+    wait = task.get("wait_reason")
     ids = (info["id"] for info in waiting if is_about(info, ours, why=why, wait_reason=wait))
     return next((f"akshi-node approvals show {question}" for question in ids), "")
 

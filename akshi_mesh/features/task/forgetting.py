@@ -92,13 +92,16 @@ class ForgetService:
 
     async def forget(self, conversation: Conversation) -> int | None:
         """Delete it here, and store the requests. Return the number of tasks, or None for none."""
-        key, target, store = conversation.key, conversation.peer, self._store
+        key = conversation.key
+        target = conversation.peer
+        store = self._store
         sent = store.sent.of_conversation(target, conversation.agent, conversation.context_id)
         # Its tasks outlast a conversation that was deleted, and those have no title.
         is_known = any((task := store.sent.get(one)) and task.title for one in sent)
         if store.conversations.get(key) is None and not is_known:
             return None
-        home, by_peer = store.orders.home_of(key) or target, dict[bytes, list[bytes]]()
+        home = store.orders.home_of(key) or target
+        by_peer = dict[bytes, list[bytes]]()
         for task_id in dict.fromkeys((*store.conversations.task_ids(key), *sent)):
             task = store.sent.get(task_id)
             by_peer.setdefault(home if task is None else task.peer, []).append(task_id)
@@ -167,12 +170,15 @@ class ForgetService:
     # --- inside -----------------------------------------------------------------------------------
 
     def _hurry(self) -> None:
-        self._rounds, self._next_s, self._may_wait = 0, 0.0, True
+        self._rounds = 0
+        self._next_s = 0.0
+        self._may_wait = True
         self._work.notify()
 
     def _store_requests(self, conversation: Conversation, peer: bytes, ids: list[bytes]) -> None:
         for at in range(0, len(ids), TASKS_MAX):
-            id_, some = secrets.token_bytes(REQUEST_ID_BYTES), tuple(ids[at : at + TASKS_MAX])
+            id_ = secrets.token_bytes(REQUEST_ID_BYTES)
+            some = tuple(ids[at : at + TASKS_MAX])
             body = ForgetMessage(id_, conversation.agent, conversation.context_id, some).encode()
             row = id_, conversation.key, peer, self.clock().wall_ms, body
             self._db.execute("INSERT INTO forget_requests VALUES (?, ?, ?, ?, 0, ?)", row)
@@ -196,7 +202,8 @@ class ForgetService:
     async def _ask(self) -> None:
         """Send each peer the first of its requests whose tasks have ended."""
         if self._db.value("SELECT 1 FROM forget_requests LIMIT 1") is None:
-            self._next_s, self._may_wait = math.inf, False
+            self._next_s = math.inf
+            self._may_wait = False
             return
         with self._db.transaction():  # by then, the peer has dropped the conversation by itself
             sql = "DELETE FROM forget_requests WHERE asked_ms < ?"

@@ -63,7 +63,8 @@ class TaskListing:
         """Return a page of the tasks of a client. Raises BadRequest if `after` is malformed."""
         limit = max(1, min(limit, PAGE_MAX))
         infos: list[TaskInfo] = []
-        cursor, size = "", 0
+        cursor = ""
+        size = 0
         found = await self._latest(wanted, _place(after), limit + 1)
         for number, (task_id, place) in enumerate(found, start=1):
             with suppress(UnknownTask):  # it was deleted meanwhile
@@ -170,7 +171,8 @@ class TaskListing:
         since_ms = now_ms - now_ms % DAY_MS
         state = (since_ms, *self._lists.progress())
         if state != self._day_counts_at:
-            completed, failed = Counter[str](), Counter[str]()
+            completed = Counter[str]()
+            failed = Counter[str]()
             below: int | None = None
             while below != 0:
                 page = self._lists.ended_since(since_ms, below)

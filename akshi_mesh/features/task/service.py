@@ -264,12 +264,14 @@ class TaskService:
         of_devices: bool = False,
     ) -> list[ConversationInfo]:
         to = None if target is None else self._target(caller, target)
-        before_ms, limit = MS_MAX if before_ms is None else before_ms, max(1, min(limit, PAGE_MAX))
+        before_ms = MS_MAX if before_ms is None else before_ms
+        limit = max(1, min(limit, PAGE_MAX))
         if of_devices and caller.client is None:
             await self.kept.copy_earlier()
             found = self.kept.page(to, of_devices=True, before_ms=before_ms, limit=limit)
         else:
-            table, account = self.mesh.tasks.views.conversations, account_of_client(caller.client)
+            table = self.mesh.tasks.views.conversations
+            account = account_of_client(caller.client)
             found = table.of_account(account, to, before_ms=before_ms, limit=limit)
         return list(map(info_of, found))
 
@@ -296,7 +298,9 @@ class TaskService:
         for kept in views.conversations.messages(key, max(1, min(limit, MESSAGES_MAX))):
             if task_id not in {None, kept.task_id.hex()}:
                 continue
-            message, state, why = json.loads(kept.message), "", ""
+            message = json.loads(kept.message)
+            state = ""
+            why = ""
             with suppress(UnknownTask):
                 view = views.get(kept.task_id, None if caller.client is None else "sent")
                 state, why = view.state.value, self.explainer.briefly(view)[0]
@@ -361,7 +365,8 @@ class TaskService:
             pause_s = min(wait_s, REPEAT_S)
             with trio.move_on_after(pause_s):
                 await self.wait_changed([view.id])
-            view, wait_s = self.mesh.tasks.views.get(view.id), wait_s - pause_s
+            view = self.mesh.tasks.views.get(view.id)
+            wait_s = wait_s - pause_s
         info = await self._wait_until(view, wait_s)
         if info["question"] is not None:
             self._reported[view.id] = info["question"]["id"]
@@ -446,7 +451,8 @@ class TaskService:
 
     async def resume_all(self, agent: str | None) -> list[str]:
         """Resume the held tasks, the oldest first. Raises UnknownAgent."""
-        held, resumed = self.running.waiting(agent), []
+        held = self.running.waiting(agent)
+        resumed = []
         if agent is not None and not held:
             self.supervisor.agent(agent)
         for start in range(0, len(held), RESUMED_AT_ONCE):

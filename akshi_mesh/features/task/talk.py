@@ -113,7 +113,8 @@ class ConversationAdapter:
             self.mesh.support.require(peer, Feature.QUESTIONS, name="the sender's node")
         except SubmitRefused as too_old:
             raise PortRefused(FaultCode.UNAVAILABLE, str(too_old)) from too_old
-        now, label = self.clock(), self.label_bits(task_id)
+        now = self.clock()
+        label = self.label_bits(task_id)
         try:
             self.mesh.after_commit(self.mesh.tasks.ask(task_id, number, parts_json, now, label))
         except (SubmitRefused, MalformedTask) as refusal:

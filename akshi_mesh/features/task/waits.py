@@ -51,7 +51,8 @@ class WaitReporter:
         origins = self.store.sent.origins_told(WaitReason.APPROVAL, limit=SUBTASKS_MAX)
         waits = dict.fromkeys(origins, WaitReason.SUBTASK)
         waits |= dict.fromkeys(self.asking(), WaitReason.APPROVAL)
-        seen, self._seen = self._seen, {}
+        seen = self._seen
+        self._seen = {}
         for agent, condition in self.supervisor.conditions().items():
             waits = self._for_agent(agent, condition, seen.get(agent, set())) | waits
         waits = {task_id: wait for task_id, wait in waits.items() if not self.is_held(task_id)}

@@ -41,7 +41,8 @@ class TaskWatcher:
     ) -> AsyncIterator[TaskStep]:
         """Return where the task is, or the steps since `after`, and then every step."""
         views = self.mesh.tasks.views
-        view, cursor = views.get(task_id), STEP_CURSOR.fullmatch(after)
+        view = views.get(task_id)
+        cursor = STEP_CURSOR.fullmatch(after)
         seen, offset = (int(cursor[1]), int(cursor[2] or 0)) if cursor else (view.step, 0)
         shown = _said(self._event(view)) if cursor and seen == view.step else None
         pieces = pieces and (cursor is not None or not view.is_ended)
@@ -60,7 +61,9 @@ class TaskWatcher:
                     yield TaskStep(f"{step}.{offset}" if offset else str(step), event)
             if view.is_ended:
                 return
-            seen, state, view = view.step, view.state, views.get(task_id)
+            seen = view.step
+            state = view.state
+            view = views.get(task_id)
             # A slow reader may have missed a change, so look before each wait.
             has_text = pieces and views.preview(task_id, after=offset)
             if (view.step, view.state) == (seen, state) and not has_text:

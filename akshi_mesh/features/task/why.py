@@ -86,7 +86,9 @@ def remedy_of_call(view: TaskView, *, me: Did, as_member: Sequence[str] = ()) ->
         return ""
     is_here = view.role == "received" or view.peer == me.public_key
     sender = Did(view.peer) if view.role == "received" else me
-    why, agent, senders = view.reason, view.agent, (str(sender), *as_member)
+    why = view.reason
+    agent = view.agent
+    senders = (str(sender), *as_member)
     found = (trust_command(missing_trust_in(why, who), who, agent) for who in senders)
     command = next(filter(None, found), "") or allow_command(missing_right_in(why, agent))
     return f"on the other machine: {command}" if command and not is_here else command
@@ -234,7 +236,8 @@ class Explainer:
         if state == Condition.STOPPED:
             why = f"agent {view.agent} is stopped on {self.name_of(view.peer)}"
             return why, f"on the other machine: {AGENTS}"
-        here, told = self._waits_here(view), self._waits_as_told(view)
+        here = self._waits_here(view)
+        told = self._waits_as_told(view)
         is_subtask = bool(told[0]) and _told(view) is WaitReason.SUBTASK
         is_exact = is_subtask and not here[1]  # more than "parked"
         return here if here[0] and not is_exact else told

@@ -102,7 +102,8 @@ class SpanExporter:
                     await self._send_some(self._url)
 
     async def _send_all(self, url: Url) -> NoReturn:
-        backoff, failures = Backoff(GATHER_S, PAUSE_MAX_S, jitter=0), 0
+        backoff = Backoff(GATHER_S, PAUSE_MAX_S, jitter=0)
+        failures = 0
         while True:
             if not self._waiting:
                 self._is_new.clear()

@@ -184,7 +184,8 @@ def _state(trusted: TrustedInfo) -> str:
 
 
 def _show_removed(session: Session, done: Done, given: Given) -> None:
-    who, right = given["who"], given["right"] or given["tag"] or given["cap"]
+    who = given["who"]
+    right = given["right"] or given["tag"] or given["cap"]
     right = "approves" if given["approves"] else right
     if right is None:
         session.answer({"removed": who}, text=f"no longer trusted: {who}")

@@ -266,7 +266,8 @@ class FleetLinks:
                 end()
 
     async def _ask(self, session: BrokerSession, fleet: bytes) -> None:
-        backoff, failures = Backoff(ASK_AGAIN_S, ASK_AGAIN_S_MAX), 0
+        backoff = Backoff(ASK_AGAIN_S, ASK_AGAIN_S_MAX)
+        failures = 0
         while True:
             if await self._ask_once(session, fleet):
                 await trio.sleep(ASK_EVERY_S)

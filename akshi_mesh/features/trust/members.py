@@ -142,7 +142,8 @@ class MemberBook:
             IdentityError: the chain is not valid for this node now, or `name` is taken.
             StorageUnavailable: it could not be stored.
         """
-        joined, own = self._open(chain, self._me(), self._trust.now_ms()), self.own
+        joined = self._open(chain, self._me(), self._trust.now_ms())
+        own = self.own
         store = self._trust.store
         fleet = store.fleets.get(joined.fleet)
         if name is None and (fleet is None or fleet.name is None):
@@ -235,7 +236,8 @@ class MemberBook:
         """Tell the listeners of the memberships that have ended since the last call."""
         now_ms = self._trust.now_ms()
         if now_ms < self._swept_ms:  # a clock that was ahead has been set right
-            self._swept_ms, self._next_end_ms = now_ms, None
+            self._swept_ms = now_ms
+            self._next_end_ms = None
         if self._next_end_ms is None:
             rows = self._rows(
                 "SELECT min(until_ms) FROM members WHERE until_ms > ?", self._swept_ms
@@ -269,7 +271,8 @@ class MemberBook:
         return None if known is not None and shown.issued_ms <= known.issued_ms else shown
 
     def _keep(self, shown: Membership) -> None:
-        key, before = shown.key, self.last_of(shown.key)
+        key = shown.key
+        before = self.last_of(shown.key)
         is_new = before is None or before.fleet != shown.fleet
         share = before.share if before and not is_new else self._make_room(shown.fleet) % SHARES
         member = _known(shown, share=share)
@@ -327,7 +330,8 @@ class MemberBook:
 
     def revocations(self, fleet: bytes) -> RevocationList | None:
         if fleet not in self._lists:
-            data, found = self._paper(fleet), None
+            data = self._paper(fleet)
+            found = None
             if data is not None:
                 with suppress(IdentityError):  # of another network, as are all chains that it names
                     found = open_revocations(data, network=self._network(), now_ms=_LONG_AGO_MS)

@@ -144,7 +144,8 @@ class TrustManager:
 
     def name_of(self, public_key: bytes) -> str:
         """Return the petname of a node, else `NAME@FLEET` for a member, else its DID."""
-        entry, fleets = self._store.get(public_key), self._store.fleets
+        entry = self._store.get(public_key)
+        fleets = self._store.fleets
         if fleets and not (entry and entry.petname):
             member = self.members.last_of(public_key)
             if member is not None and member.fleet in fleets:
@@ -153,7 +154,8 @@ class TrustManager:
 
     def tags_of(self, public_key: bytes) -> frozenset[str]:
         """Return the tags of a node's valid membership, and the labels that the owner gave it."""
-        entry, member = self._entry(public_key, self.now_ms()), self._member(public_key)
+        entry = self._entry(public_key, self.now_ms())
+        member = self._member(public_key)
         return frozenset().union(*(one.tags for one in (entry, member) if one))
 
     def own_tags(self) -> frozenset[str]:
@@ -189,7 +191,8 @@ class TrustManager:
 
     def shared_amount(self, public_key: bytes, agent: str) -> tuple[Fleet, TagLine] | None:
         """Return the line whose amount a day a member spends, unless its own is as large."""
-        member, scope = self._member(public_key), self.scope(public_key, agent)
+        member = self._member(public_key)
+        scope = self.scope(public_key, agent)
         if member is None or scope is None or scope.spend is None:
             return None
         entry, grant = self._allowing(public_key, agent)
@@ -247,7 +250,8 @@ class TrustManager:
     def _allowing(self, key: bytes, agent: str | None) -> tuple[Trusted | None, Grant | None]:
         """Return the valid entry and grant of a node, each only if it allows tasks to `agent`."""
         now_ms = self.now_ms()
-        entry, grant = self._entry(key, now_ms), self._shown(key, now_ms)
+        entry = self._entry(key, now_ms)
+        grant = self._shown(key, now_ms)
         if agent is not None:
             if entry and not _allows(entry.rights, agent):
                 entry = None
@@ -303,7 +307,8 @@ class TrustManager:
         pattern matches, but the owner has never seen that name.
         """
         now_ms = self.now_ms()
-        entry, grant = self._entry(public_key, now_ms), self._shown(public_key, now_ms)
+        entry = self._entry(public_key, now_ms)
+        grant = self._shown(public_key, now_ms)
         if any(one and right in one.rights for one in (entry, *self._lines(public_key))):
             return True
         return grant is not None and all(right in hop.rights for hop in grant.links)
@@ -343,7 +348,8 @@ class TrustManager:
         self._adopt(store)
 
     def _adopt(self, store: TrustStore) -> None:
-        before, self._store = self._store, store
+        before = self._store
+        self._store = store
         for listener in self._listeners:
             listener(before, store)
 
@@ -386,7 +392,8 @@ def _joined(
 ) -> Trusted:
     if trusted is None:
         return Trusted(key, None, None, more.rights, until_ms, more.scope)
-    rights, scope = trusted.rights | more.rights, trusted.scope.join(more.scope)
+    rights = trusted.rights | more.rights
+    scope = trusted.scope.join(more.scope)
     return replace(trusted, rights=rights, scope=scope)
 
 
@@ -489,7 +496,8 @@ class WorkPermissions:
 
         Cost: 2 µs for a task that came from one node, 1 µs more for each hop that is on file.
         """
-        proven, agent = _node(run.originator), self._first_agent(run.chain, run.agent)
+        proven = _node(run.originator)
+        agent = self._first_agent(run.chain, run.agent)
         parties = {} if proven == self._me else {proven: self._of(proven, agent)}
         if not run.chain and run.sender not in {proven, self._me}:  # its conversation goes on
             parties[run.sender] = self._of(run.sender, agent)
@@ -508,7 +516,8 @@ class WorkPermissions:
         self, agent: str, originator: str, chain: tuple[str, ...], scope: Scope | None
     ) -> Scope | None:
         """Return the scope for subtasks of such a task of `agent`; None for the owner's tasks."""
-        narrowest, proven = scope, _node(originator)
+        narrowest = scope
+        proven = _node(originator)
         first = self._first_agent(chain, agent)
         for node in dict.fromkeys((proven, *map(_node, chain))):
             if node != self._me and (node == proven or self._is_on_file(node)):

@@ -181,7 +181,8 @@ class TrustService(TrustManager):
                 raise BadRequest(f"{who} is no fleet: remove its --tag and its --right one by one")
             self.replace(self.store.without_tag(self.find(who), tag))
             return f"it has no longer the tag {tag}"
-        line, taken = fleet.line(tag), None if right is None else Right.parse(right)
+        line = fleet.line(tag)
+        taken = None if right is None else Right.parse(right)
         if line is None or (taken is not None and taken not in line.rights):
             what = "line" if line is None else f"right {right}"
             raise NotKnown(
@@ -307,7 +308,8 @@ class TrustService(TrustManager):
 
 def _texts(one: Trusted | TagLine) -> tuple[tuple[str, ...], tuple[str, ...], str | None]:
     """Return the rights, the capabilities and the amount, as `TrustedInfo` has them."""
-    rights, caps = sorted(map(str, one.rights)), sorted(map(str, one.scope.caps))
+    rights = sorted(map(str, one.rights))
+    caps = sorted(map(str, one.scope.caps))
     return tuple(rights), tuple(caps), str(one.scope.spend) if one.scope.spend else None
 
 

@@ -254,7 +254,8 @@ class WorkspaceService:
         return directories
 
     def _info(self, one: Workspace) -> WorkspaceInfo:
-        facts, spec = one.facts, self.agents().get(one.agent)
+        facts = one.facts
+        spec = self.agents().get(one.agent)
         node = self.name_of(Did.parse(facts.peer).public_key) if facts.peer else "unknown"
         return WorkspaceInfo(
             id=one.directory.name,

@@ -30,7 +30,8 @@ class WorkspaceSizes:
         If this is cancelled, its thread goes on, and a later `of` has the result.
         """
         await trio.lowlevel.checkpoint()
-        now_s, last = trio.current_time(), self._begun.get(directory)
+        now_s = trio.current_time()
+        last = self._begun.get(directory)
         if last and last[0] == used_ms and (used_ms is not None or now_s < last[1] + FRESH_S):
             return
 

@@ -101,7 +101,9 @@ class LargeBodies:
         values = (json.loads(body[one.start : one.end]) for one in contents)
         if len(body) <= BODY_BYTES_MAX and fits_inline(list(values)):  # without escapes and spaces
             return bytes(body)
-        rest, at, room = list[bytes | bytearray](), 0, KEPT_BYTES_MAX
+        rest = list[bytes | bytearray]()
+        at = 0
+        room = KEPT_BYTES_MAX
         for one in sorted(contents, key=lambda one: one.end - one.start):
             if (room := room - (one.end - one.start)) >= 0:
                 contents.remove(one)
@@ -126,7 +128,10 @@ async def stored(api: Api, caller: Caller, pieces: Sequence[bytes]) -> BlobRef |
     """Store the pieces as one blob of `caller`; return None if they are empty."""
     if not has("blob", "operations"):
         raise BadRequest("this node takes no large parts")
-    upload, size, offset, url = secrets.randbits(52), sum(map(len, pieces)), 0, ""
+    upload = secrets.randbits(52)
+    size = sum(map(len, pieces))
+    offset = 0
+    url = ""
     for piece in filter(None, pieces):
         url = await api.call(caller, operations.put, upload, piece, size=size, offset=offset)
         offset += len(piece)
@@ -157,15 +162,18 @@ async def _contents(body: bytearray) -> list[_Content]:
         elif keys and (colon := _COLON.match(body, end)):
             key = keys[-1] = bytes(body[start + 1 : min(end - 1, start + 16)])
             if key in {b"raw", b"text", b"data"} and keys[:-1] in _PATHS:
-                content, depth = _Content(key.decode(), start, colon.end() - 1), len(keys)
+                content = _Content(key.decode(), start, colon.end() - 1)
+                depth = len(keys)
             elif keys[-2:] == [b"file", b"bytes"] and keys[:-2] in _PATHS:
-                content, depth = _Content("raw", start, colon.end() - 1, reference="uri"), len(keys)
+                content = _Content("raw", start, colon.end() - 1, reference="uri")
+                depth = len(keys)
     return found
 
 
 def _tokens(body: bytearray) -> Iterator[tuple[int, int]]:
     """Yield start and end of each string and bracket, and an empty one after a little work."""
-    at, opened = 0, None
+    at = 0
+    opened = None
     while at < len(body):
         is_plain = opened is not None and body.find(b'"', at, at + PIECE_BYTES) < 0
         piece = _masked(body[at : at + (PIECE_BYTES if is_plain else SCANNED_BYTES)])
@@ -215,7 +223,8 @@ def _decoded(body: bytearray, content: _Content) -> Iterator[bytes]:
 def _texts(body: bytearray, content: _Content) -> Iterator[str]:
     """Yield the value of a string in pieces."""
     decoder = codecs.getincrementaldecoder("utf-8")()
-    at, end = content.start + 1, content.end - 1
+    at = content.start + 1
+    end = content.end - 1
     while at < end:
         piece = body[at : min(at + PIECE_BYTES, end)]
         if at + len(piece) < end and (escape := _masked(piece).rfind(b"\\", -5)) > 0:

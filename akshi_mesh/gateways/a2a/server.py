@@ -307,7 +307,8 @@ class A2AServer:
                     yield "", first
                     if task["final"] or (ends_at_question and task["question"]):
                         return
-                writer, is_known = EventWriter(task, after=after), first is not None
+                writer = EventWriter(task, after=after)
+                is_known = first is not None
                 async for step in steps:
                     if not (is_known and _says_nothing_new(step.event, task)):
                         for event in writer.events(step):
@@ -511,10 +512,12 @@ def _method_of(verb: str, path: str) -> tuple[str, Json]:
     if path.startswith("tasks/"):
         rest = path.removeprefix("tasks/")
         task_id = rest.partition("/")[0].partition(":")[0]
-        params, path = {"id": task_id}, f"tasks/ID{rest[len(task_id) :]}"
+        params = {"id": task_id}
+        path = f"tasks/ID{rest[len(task_id) :]}"
         before, slash, push_id = path.partition("/pushNotificationConfigs/")
         if slash:
-            params, path = {"taskId": task_id, "id": push_id}, f"{before}{slash}ID"
+            params = {"taskId": task_id, "id": push_id}
+            path = f"{before}{slash}ID"
         elif path.endswith("/pushNotificationConfigs"):
             params = {"taskId": task_id}
     method = _REST.get(f"{verb} {path}")

@@ -26,7 +26,8 @@ def without_keys(text: str, keys: dict[str, str]) -> str:
     'npx x --api-key ••••1• --dir /tmp {"A_TOKEN": "••••2•"}'
     """
     spans = sorted((*_key_spans(text), *(one.span(1) for one in _PASSWORD_IN_TEXT.finditer(text))))
-    parts, at = [], 0
+    parts = []
+    at = 0
     for start, end in spans:
         if end > at:
             start = max(start, at)  # noqa: PLW2901 - two of them overlap
@@ -53,7 +54,8 @@ def has_stand_in(text: str) -> bool:
 def _key_spans(text: str) -> Iterator[tuple[int, int]]:
     at = 0
     while word := _WORD.search(text, at):
-        name, at = word[0].replace("-", "_"), word.end()
+        name = word[0].replace("-", "_")
+        at = word.end()
         is_name = CREDENTIAL_NAME.search(name[-32:]) or name.lower() == "authorization"
         if is_name and (value := _VALUE.match(text, at)):
             start, end = value.span(value.lastindex or 0)

@@ -107,7 +107,8 @@ def _restrain(tokens: Sequence[Token]) -> None:
 
 def _with_places(tokens: Sequence[Token]) -> list[Token]:
     """Return the tokens of a line, with the place of each link behind it."""
-    found, place = [], ""
+    found = []
+    place = ""
     for token in tokens:
         found.append(token)
         if token.type == "link_open":

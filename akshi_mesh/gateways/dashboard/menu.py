@@ -14,7 +14,8 @@ def unused_pages(
     node: NodeStatus, spent: "SpendInfo | None", *, has_browsers: bool
 ) -> frozenset[str]:
     """Return the paths of the pages that would be empty."""
-    agents, has_peers = node["agents"], bool(node["peers"] or node.get("member"))
+    agents = node["agents"]
+    has_peers = bool(node["peers"] or node.get("member"))
     is_used = {
         "/tools": any("mcp" in agent.get("capabilities", ()) for agent in agents),
         "/packages": any(agent.get("version") for agent in agents),

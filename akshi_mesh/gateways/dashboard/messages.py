@@ -74,11 +74,13 @@ async def file_in(view: View, task_id: str, parts: Parts) -> Response:
     """Return the part that the query names, in such a way that browsers save it, never show it."""
     if (number := number_in(view, "part")) >= len(parts):
         raise NotKnown("this message has no such file")
-    part, media = parts[number], "application/octet-stream"
+    part = parts[number]
+    media = "application/octet-stream"
     if (blob := blob_at(part.get("url"))) is None:
         response = Response(base64.b64decode(part.get("raw", "")), media_type=media)
     else:
-        task, cid = bytes.fromhex(task_id), blob.cid
+        task = bytes.fromhex(task_id)
+        cid = blob.cid
         first = await view.call(blob_operations.get, task, cid, offset=0)  # or a page says why not
 
         async def pieces() -> AsyncGenerator[bytes, None]:

@@ -73,7 +73,8 @@ async def offers_of(view: View, lines: Iterable[AuditLine]) -> list[Offer]:
 
 async def offers_of_task(view: View, task: TaskInfo, lines: Iterable[AuditLine]) -> list[Offer]:
     """Return the rules for the refused calls of a task, or for the refusal of the task itself."""
-    offers, line = await offers_of(view, lines), fleet_line_in(f" here; {task['hint']}")
+    offers = await offers_of(view, lines)
+    line = fleet_line_in(f" here; {task['hint']}")
     if task["direction"] == "sent":
         said = task["why"].removesuffix('"') if task["final"] else ""  # a quote of the peer
         found = _commands(said, view.node["did"], task["agent"])
@@ -123,7 +124,8 @@ async def _for_agent(view: View, command: str, agent: str, rule: str, *, is_here
     action = f"/agents/{agent}/allow?{urlencode({'rule': rule})}"
     has = await view.call(agents_operations.caps, agent) if is_here else None
     if rule == "--budget":
-        blank, is_held = ("budget", *_MONEY), bool(has and has.budget)
+        blank = ("budget", *_MONEY)
+        is_held = bool(has and has.budget)
         return Offer(
             command, agent, "spend money", action, [("capability", "")], blank, "", is_held
         )

@@ -117,7 +117,9 @@ KEY_CHARS: Final = 11  # that tell two machines apart, and fit into the picture 
 def sentence(line: AuditLine, names: Mapping[str, str]) -> str:
     """Return a record of a change in words; `names` has the names of nodes by their DID."""
     facts = line["facts"]
-    subject, name, tag = facts.get("subject", ""), facts.get("name", ""), facts.get("tag", "")
+    subject = facts.get("subject", "")
+    name = facts.get("name", "")
+    tag = facts.get("tag", "")
     members = f"the members with the tag {tag}" if tag not in ("", "*") else "all members"
     node = name_of(subject, {subject: name, **names})
     other = name_of(facts.get("to") or facts.get("from", ""), names)

@@ -183,10 +183,13 @@ class Dashboard:
         self._scheme = "http" if config.tls_cert is None else "https"
         name = f"akshi-{secrets.token_hex(NAME_BYTES)}.localhost"
         self.host = config.host or (name if config.is_local else socket.gethostname().lower())
-        self._url, self._cookie = f"{self._scheme}://{self.host}:{port}", COOKIE
+        self._url = f"{self._scheme}://{self.host}:{port}"
+        self._cookie = COOKIE
         if (public := config.public_url) is not None:
-            self._scheme, self.host = public.scheme, public.netloc_host
-            self._url, self._cookie = public.origin, PUBLIC_COOKIE
+            self._scheme = public.scheme
+            self.host = public.netloc_host
+            self._url = public.origin
+            self._cookie = PUBLIC_COOKIE
         self._templates = templates
         self._pairings = pairings if config.lasting_url(port) else None
         self._sessions = BrowserSessions(
@@ -239,7 +242,8 @@ class Dashboard:
     ) -> Response:
         if request.method not in {"GET", "POST"}:
             return Response(status_code=405)
-        now_s, path = trio.current_time(), request.scope["path"]
+        now_s = trio.current_time()
+        path = request.scope["path"]
         limit = self._strangers if session is None else session.requests
         # Links come without the cookie. They are exempt, so that others cannot keep the owner out.
         if not path.startswith(("/login/", "/open/")) and not limit.take(now_s):

@@ -67,7 +67,8 @@ def _is_download(call: ShownCall) -> bool:
 
 async def tools_of(view: View, turns: Sequence[Turn]) -> dict[str, TaskWork]:
     """Return what ran for the latest tasks, by task."""
-    calls, found = await _calls_of(view, turns), {}
+    calls = await _calls_of(view, turns)
+    found = {}
     task_ids = list(dict.fromkeys(turn["task_id"] for turn in turns))[-TASKS_MAX:]
     for task_id in dict.fromkeys((*calls, *task_ids)):
         steps: list[AgentStep] = []

@@ -152,7 +152,8 @@ class View:
         """Return the page that `template` makes of `data`."""
         flash = ""
         if not self.is_live:
-            flash, self.session.flash = self.session.flash, ""
+            flash = self.session.flash
+            self.session.flash = ""
         html = self.templates.get_template(template).render(
             node=self.node,
             waiting=self.waiting,
@@ -225,7 +226,8 @@ def templates(cleaned: Callable[[str], str]) -> jinja2.Environment:
 
 def clock(ms: int) -> str:
     """Return a time for people: `18:31` if it is of today, else `24 Dec 18:31`."""
-    at, now = time.localtime(ms / 1_000), time.localtime()
+    at = time.localtime(ms / 1_000)
+    now = time.localtime()
     if (at.tm_year, at.tm_yday) == (now.tm_year, now.tm_yday):
         return time.strftime("%H:%M", at)
     return time.strftime("%-d %b %H:%M" if at.tm_year == now.tm_year else "%-d %b %Y", at)

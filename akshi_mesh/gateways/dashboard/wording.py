@@ -140,7 +140,8 @@ def change_in_words(line: AuditLine, names: Mapping[str, str]) -> str:
 
 def _deployed(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
     """Return a step of a deployment in words; None for one on the way."""
-    code, facts = line["code"], line["facts"]
+    code = line["code"]
+    facts = line["facts"]
     if code not in _DEPLOYED:
         return None
     node = facts.get("to") or facts.get("from", "")
@@ -173,9 +174,14 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
     `names` has the names of nodes by their DID.
     """
-    event, agent, code, at_ms = line["event"], line["agent"], line["code"], line["at_ms"]
-    facts, detail = line["facts"], line["detail"]
-    does, wanted = act(line["function"]), _wanted(line)
+    event = line["event"]
+    agent = line["agent"]
+    code = line["code"]
+    at_ms = line["at_ms"]
+    facts = line["facts"]
+    detail = line["detail"]
+    does = act(line["function"])
+    wanted = _wanted(line)
     match event:
         case "asked":
             return ActivityLine(at_ms, agent, "asks", wanted)
@@ -211,7 +217,8 @@ def happening(line: AuditLine, names: Mapping[str, str]) -> ActivityLine | None:
 
 def _wanted(line: AuditLine) -> str:
     """Return the act of a question, from "to" on. The record has its summary or a person's note."""
-    function, detail = line["function"], line["detail"]
+    function = line["function"]
+    detail = line["detail"]
     about = detail.removeprefix(function).strip()
     server, _, tool = about.partition("/")
     if detail.startswith("mcp.call-tool ") and tool:

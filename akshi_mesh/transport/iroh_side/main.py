@@ -230,7 +230,8 @@ async def _until_first(*tasks: "asyncio.Task[Any]") -> None:
 
 
 async def _wait_readable(connected: socket.socket) -> None:
-    loop, readable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
     loop.add_reader(connected, readable.set)
     try:
         await readable.wait()

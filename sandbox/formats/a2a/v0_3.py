@@ -153,7 +153,8 @@ def _old(item: Json, kind: str = "") -> Json:
 
 
 def _new_part(part: Json) -> Json:
-    found, file = _without(part, "kind", "file"), _without(part.get("file") or {})
+    found = _without(part, "kind", "file")
+    file = _without(part.get("file") or {})
     found |= {new: file[old] for old, new in _FILE.items() if old in file}
     if "data" in found and found.get("metadata", {}).get(_WRAPPED):
         found["data"] = found["data"]["value"]

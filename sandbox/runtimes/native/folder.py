@@ -103,7 +103,8 @@ class ProgramFolder:
         """Yield all files, links and directories by name, in an order that is always the same."""
         if not self.path.is_dir():
             raise InvalidAgent(str(self.path), why="no such folder")
-        count, waiting = 0, [""]
+        count = 0
+        waiting = [""]
         while waiting:
             folder = waiting.pop()
             with os.scandir(self.path / folder) as found:
@@ -112,7 +113,8 @@ class ProgramFolder:
                 count += 1
                 if count > FILES_MAX:
                     raise InvalidAgent(str(self.path), why=f"more than {FILES_MAX:,} files")
-                name, state = f"{folder}{entry.name}", entry.stat(follow_symlinks=False)
+                name = f"{folder}{entry.name}"
+                state = entry.stat(follow_symlinks=False)
                 if stat.S_ISDIR(state.st_mode):
                     waiting.append(f"{name}/")
                 elif not stat.S_ISREG(state.st_mode) and not stat.S_ISLNK(state.st_mode):

@@ -16,7 +16,9 @@ def is_crowded(launcher: int, connections: int, memory_bytes: int) -> bool:
 
     Cost: about 0.1 ms for each process, however many threads it has.
     """
-    used, data, threads = connections * _CONNECTION_BYTES, 0, 0
+    used = connections * _CONNECTION_BYTES
+    data = 0
+    threads = 0
     found = [launcher]
     for pid in found:  # the list grows meanwhile
         if len(found) > _PROCESSES_MAX:

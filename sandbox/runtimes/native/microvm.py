@@ -130,7 +130,8 @@ class MicrovmHost:
         if (missing := self._missing()) is not None:
             return missing
         self._load()
-        kvm, tcg = self._tried.get("kvm"), self._tried.get("tcg")
+        kvm = self._tried.get("kvm")
+        tcg = self._tried.get("tcg")
         if kvm == "":
             return MicrovmSupport("kvm", "QEMU with KVM")
         if kvm is None or (tcg is None and self._allow_emulation):
@@ -174,7 +175,8 @@ class MicrovmHost:
         facts = (os.uname(), qemu.st_size, qemu.st_mtime, manifest_of(self.image), _kvm_refusal())
         key = hashlib.sha256(repr(facts).encode()).hexdigest()
         if key != self._key:
-            self._key, self._tried = key, {}
+            self._key = key
+            self._tried = {}
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError):  # then try anew
             self._tried = self._tried | json.loads((self.image / _PROBES).read_bytes())[key]
 

@@ -171,7 +171,8 @@ class ProgramProcess:
 
     def has_room(self) -> bool:
         """Return whether one more task with the same rights may overlap with those here."""
-        image, here = self.image, self._table.tasks.values()
+        image = self.image
+        here = self._table.tasks.values()
         if image.has_workers or self.workspace or not self._table.overlaps or self._finder.is_worn:
             return False
         if any(task.is_killed or task.blocks for task in here):
@@ -222,7 +223,8 @@ class ProgramProcess:
             )
             outcome = Faulted(FaultKind.WORKER, f"the node could not serve it ({name})")
         finally:
-            self._program, self._has_left = None, True
+            self._program = None
+            self._has_left = True
             self.ended.set()
         untaken = []
         for task in self._table.tasks.values():
@@ -276,7 +278,8 @@ class ProgramProcess:
         if self._idle.cancelled_caught:
             return None
         if code == SIGNALLED + signal.SIGSYS:
-            self.how, self.is_killed = Exit(signal=signal.SIGSYS), True
+            self.how = Exit(signal=signal.SIGSYS)
+            self.is_killed = True
             return None
         outcome = output.outcome(code, memory_mb=self._memory_bytes >> 20)
         # As by the kernel for lack of memory; in a microVM, that is the memory of the agent itself.

@@ -320,7 +320,8 @@ def _libraries(executable: Path) -> list[Path]:
     if executable.parent.name != "bin":
         return []
     prefix = executable.parent.parent
-    settings, libraries = prefix / "pyvenv.cfg", prefix / "lib"
+    settings = prefix / "pyvenv.cfg"
+    libraries = prefix / "lib"
     if settings.is_file():
         found = [
             settings,

@@ -101,7 +101,8 @@ class NativeRuntime:
         Called in a thread.
         """
         folder = ProgramFolder(Path(agent.source))
-        stamp, key = folder.stamp(), (folder.path, agent.command)
+        stamp = folder.stamp()
+        key = (folder.path, agent.command)
         known = self._cids.get(key)
         if known is None or known[0] != stamp:
             known = self._cids[key] = (stamp, folder.cid(agent.command))

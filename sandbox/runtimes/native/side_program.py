@@ -60,9 +60,11 @@ async def running_side(
     async with AsyncExitStack() as stack:
         try:
             level = require(await trio.to_thread.run_sync(probe))
-            program, no_jail = await stack.enter_async_context(running(jail, level)), ""
+            program = await stack.enter_async_context(running(jail, level))
+            no_jail = ""
         except (JailMissing, ProgramNotStarted) as failure:
             if needs_jail:
                 raise JailMissing(why=failure.why) from failure
-            program, no_jail = await stack.enter_async_context(without_jail(jail)), failure.why
+            program = await stack.enter_async_context(without_jail(jail))
+            no_jail = failure.why
         yield program, no_jail

@@ -114,7 +114,9 @@ class NativeWorker:
 
     def assign(self, assignment: Assignment) -> None:
         self._forget_task()
-        self._assignment, self._has_slot, self._waits_long = assignment, True, False
+        self._assignment = assignment
+        self._has_slot = True
+        self._waits_long = False
 
     async def send(self, frame: Frame) -> None:
         """Begin the task of a `Run` frame, or hand over the answer to a call."""
@@ -149,7 +151,8 @@ class NativeWorker:
 
     def offer_slot(self) -> None:
         """Let the agent begin its next task, if there is room for that."""
-        task, process = self._task, self._process
+        task = self._task
+        process = self._process
         if task is None or process is None or task.calls.has_ended:
             self._processes.waiting.discard(self)
         elif self._processes.has_room(self.image.agent) and (
@@ -168,7 +171,8 @@ class NativeWorker:
         self._end_task_if_killed()
 
     def _end_task_if_killed(self) -> None:
-        task, process = self._task, self._process
+        task = self._task
+        process = self._process
         if self._is_killed and task and process and not task.calls.has_ended:
             task.is_killed = True
             process.kill_if_needless()
@@ -191,7 +195,8 @@ class NativeWorker:
 
     def keep(self, process: ProgramProcess | None) -> None:
         """Keep `process` instead of the last one."""
-        before, self._process = self._process, process
+        before = self._process
+        self._process = process
         if process is not None:
             process.workers += 1
         if before is not None:

@@ -94,7 +94,8 @@ def read_source(
     """
     main: str | None
     if path.parent == builtin.FOLDER and path.name in builtin.BUILTINS:
-        own, main = dict(_builtin(path.name)), f"{builtin.__name__}.{path.name}.agent"
+        own = dict(_builtin(path.name))
+        main = f"{builtin.__name__}.{path.name}.agent"
         if settings:
             _, file, text = own[module := f"{builtin.__name__}.{path.name}.settings"]
             own[module] = False, file, text + settings
@@ -104,7 +105,8 @@ def read_source(
         if main is None:
             raise InvalidAgent(str(path), why=f"no file {' or '.join(MAIN_NAMES)} in it")
     else:
-        own, main = {path.stem: (False, path.name, _text(path))}, path.name
+        own = {path.stem: (False, path.name, _text(path))}
+        main = path.name
     if url:
         own["server"] = (False, "server.py", f"URL = {url!r}\n")
         own |= _a2a_format()

@@ -218,7 +218,8 @@ class WasmRuntime:
         while True:
             try:
                 if "wasm" in code.parts:
-                    wasm, allowed = code.parts["wasm"], agent.allowed_features
+                    wasm = code.parts["wasm"]
+                    allowed = agent.allowed_features
                     return await self._compiler.component(wasm, Path(agent.path), allowed)
                 return await self._python_image(agent, code)
             except ZygoteLost:
@@ -294,7 +295,8 @@ async def start_worker(
             await worker.send(Run(limits, ""))
         match await worker.receive():
             case Ready(jailed, early_call):
-                worker.jailed, worker.early_call = jailed, early_call
+                worker.jailed = jailed
+                worker.early_call = early_call
             case Faulted(FaultKind.REFUSED, why):
                 raise InvalidAgent("component", why=why)
             case Faulted(_, why):
@@ -497,7 +499,8 @@ class Compiler:
 
         async def bundle(part: CodePart, cache: CodeCache) -> bytes:
             async def compile_() -> bytes:
-                order, purpose = await trio.to_thread.run_sync(part.read), Purpose.PYTHON_COMPILE
+                order = await trio.to_thread.run_sync(part.read)
+                purpose = Purpose.PYTHON_COMPILE
                 return await self._compile(order, machine_code, path=path, purpose=purpose)
 
             digest = hashlib.sha256(runtime.digest + part.digest).digest()
@@ -657,7 +660,8 @@ def _read_wasm(path: Path) -> tuple[bytes, bytes]:
 
 
 async def _receive_code(child: WorkerProcess, path: Path) -> bytes:
-    chunks, size = list[bytes](), 0
+    chunks = list[bytes]()
+    size = 0
     while True:
         match await child.receive():
             case Chunk(data):

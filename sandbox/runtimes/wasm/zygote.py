@@ -211,7 +211,8 @@ class Zygote:
             JailMissing: this host cannot jail workers, but the configuration requires it.
             ZygoteLost: the first one ended before it was ready; the installation is broken.
         """
-        ready_once, self._is_running = False, True
+        ready_once = False
+        self._is_running = True
         while True:
             process, control = self._execute()
             control.setblocking(False)  # trio's sockets take a turn of the loop for each call
@@ -256,7 +257,8 @@ class Zygote:
         """
         if not self._up.is_set():
             await self._up.wait()
-        number, pending = self._next_number, _PendingChild(accepted)
+        number = self._next_number
+        pending = _PendingChild(accepted)
         self._next_number = (self._next_number + 1) % (1 << 32)
         self._pending[number] = pending
         parent = template.number if template else 0

@@ -18,7 +18,9 @@ POLL_S: Final = 5.0
 @contextmanager
 def noting_compilation() -> Iterator[None]:
     """Print a note every few seconds of the block in which the runtime is being compiled."""
-    shared, began_s, is_over = shared_cache(os.environ), time.monotonic(), threading.Event()
+    shared = shared_cache(os.environ)
+    began_s = time.monotonic()
+    is_over = threading.Event()
 
     def watch() -> None:
         while not is_over.wait(POLL_S):

@@ -104,7 +104,8 @@ def install_libraries(source: Path) -> None:
     lock = folder / LOCK
     if not wanted.wanted:
         if not (folder / LIBRARIES).exists():
-            names, listed = ", ".join(sorted({name for _, name in imports})), folder / REQUIREMENTS
+            names = ", ".join(sorted({name for _, name in imports}))
+            listed = folder / REQUIREMENTS
             output.note(f"{source.name} imports {names}: if it needs that, name it in {listed}")
         return
     made_for = f"{_OURS}{hashlib.sha256(wanted.text.encode()).hexdigest()}\n"
@@ -205,7 +206,8 @@ def _pure(library: Library, among: Requirements) -> Library:
 
 def _refuse_other_files(wanted: Requirements, found: Iterable[Library]) -> None:
     """Raise UsageError if the project's lock means another file than pip has taken."""
-    pins, file = {pin.name: pin for pin in wanted.lock.pins}, wanted.lock.file
+    pins = {pin.name: pin for pin in wanted.lock.pins}
+    file = wanted.lock.file
     for library in found:
         pin = pins.get(canonicalize_name(library.name))
         if pin is not None and pin.version is None:

@@ -91,7 +91,8 @@ def _of_poetry(lock: Table) -> LockFile:
 
 
 def _of_pylock(lock: Table) -> LockFile:
-    read, pins = Pylock.from_dict(lock), []
+    read = Pylock.from_dict(lock)
+    pins = []
     for one in read.packages:
         hashes = [wheel.hashes for wheel in one.wheels or ()]
         hashes += [one.sdist.hashes] if one.sdist else []

@@ -92,7 +92,8 @@ class NodeCalls:
     def call(self, function: str, arguments: tuple[object, ...]) -> str:
         """Return the answer of a host function. Raises Err of `akshi_testing` if it is refused."""
         order = json.dumps([function, arguments])
-        task, last_reason = self._node.call(task_operations.send, f"self/{self._name}", order), ""
+        task = self._node.call(task_operations.send, f"self/{self._name}", order)
+        last_reason = ""
         while not task["final"]:
             task = self._node.call(task_operations.wait, task["id"], wait_s=TASK_POLL_S)
             if not task["final"] and task["why"] not in ("", last_reason):

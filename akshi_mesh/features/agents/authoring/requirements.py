@@ -188,7 +188,8 @@ def _read_inside(folder: Path, path: Path) -> str:
     Raises:
         UsageError: it is another file of the user, whose lines pip would send out.
     """
-    data, real = read_file(path, bytes_max=SOURCE_BYTES_MAX), path.resolve()
+    data = read_file(path, bytes_max=SOURCE_BYTES_MAX)
+    real = path.resolve()
     is_shared = path.parent == folder and real.name == path.name == REQUIREMENTS
     if not is_shared and not real.is_relative_to(folder.resolve()):
         raise UsageError(f"{path} is a link to a file outside of its folder")
@@ -303,7 +304,8 @@ class _PipFiles:
         self._seen.add((path, is_constraint))
         if len(self._seen) > FILES_MAX:
             raise UsageError(f"{REQUIREMENTS} names more than {FILES_MAX} files")
-        pip, text = _pip_parser(), _read_inside(self._folder, path)
+        pip = _pip_parser()
+        text = _read_inside(self._folder, path)
         errors = import_module("pip._internal.exceptions")
         self._found.text += text
         for number, line in pip.ignore_comments(pip.join_lines(enumerate(text.splitlines(), 1))):
@@ -372,7 +374,8 @@ def _of_pyproject(folder: Path, found: Requirements) -> None:
 
 
 def _of_project(about: Table, found: Requirements, extras: Iterable[str]) -> None:
-    project, poetry = table(about, "project"), table(about, "tool", "poetry")
+    project = table(about, "project")
+    poetry = table(about, "tool", "poetry")
     _add(found, _texts(project.get("dependencies", [])))
     for extra in sorted(extras):
         _add(found, _texts(table(project, "optional-dependencies").get(extra, [])))
@@ -425,7 +428,8 @@ def _of_pipfile(folder: Path, found: Requirements) -> None:
     for name, given in table(about, "packages").items():
         terms = {"version": given} if isinstance(given, str) else given
         _refuse_elsewhere(name, terms, PIPFILE)
-        version, extras = terms.get("version", "*"), ",".join(terms.get("extras", []))
+        version = terms.get("version", "*")
+        extras = ",".join(terms.get("extras", []))
         markers = [f"{key} {terms[key]}" for key in ("sys_platform", "os_name") if key in terms]
         marker = " and ".join(
             [*markers, *([f"({terms['markers']})"] if "markers" in terms else [])]

@@ -105,7 +105,8 @@ def try_program(
     if spec.tier != 2 or jail.level != "full":  # never with less isolation than its owner wants
         output.note(f"it was not tried: {jail.why if spec.tier == 2 else 'it needs a microVM'}")
         return TriedProgram()
-    is_server, lacks_network = is_server or bool(spec.a2a_port), not _NETWORK.isdisjoint(gets)
+    is_server = is_server or bool(spec.a2a_port)
+    lacks_network = not _NETWORK.isdisjoint(gets)
     return trio.run(ProgramTrial(spec, tuple(hidden), is_server, lacks_network).run)
 
 
@@ -178,7 +179,9 @@ class ProgramTrial:
         with suppress(trio.BrokenResourceError):
             await program.stdin.send_all(b" ")  # it is gone when the program reads its task
             was_sent = True
-        port, ports, deadline = self.spec.a2a_port, list[int](), trio.current_time() + START_S
+        port = self.spec.a2a_port
+        ports = list[int]()
+        deadline = trio.current_time() + START_S
         card_deadline = math.inf
         while trio.current_time() < min(deadline, card_deadline):
             if self._code is not None:

@@ -25,7 +25,8 @@ class FileWatch:
 
         A file that has just become empty does not count: an editor is about to write it.
         """
-        now, young_ns = self._snapshot(), time.time_ns() - EMPTY_NS
+        now = self._snapshot()
+        young_ns = time.time_ns() - EMPTY_NS
         if now == self._seen:
             return False
         if any(size == 0 and saved_ns > young_ns for _, saved_ns, size, _ in now - self._seen):

@@ -40,7 +40,8 @@ def configure(node: EditedNode, name: str, change: AssistantChange) -> Assistant
 def write_change(node: EditedNode, edit: ConfigEdit, name: str, change: AssistantChange) -> None:
     """Write the settings into `edit`, with the agent that runs Python if it is missing."""
     set_assistant(edit, name, instructions=change.instructions, model=change.model)
-    specs, right = edit.check().agents, f"{Capability.A2A}:{PYTHON_ADDRESS}"
+    specs = edit.check().agents
+    right = f"{Capability.A2A}:{PYTHON_ADDRESS}"
     if change.python:
         runner = next((spec for spec in specs if spec.name.lower() == PYTHON), None)
         if runner is None:

@@ -68,7 +68,8 @@ def from_builtin(
     if not inherits:
         refuse_inheritance(node, name, FOLDER / builtin)
     rights = _checked(node, [f"{Capability.FILESYSTEM}:{one}" for one in folders])
-    edit, daily = node.edit(), read_budget(budget) if budget else None
+    edit = node.edit()
+    daily = read_budget(budget) if budget else None
     directories = [right.partition(":")[2] for right in rights]
     add_builtin(edit, builtin, name=name, folders=directories, budget=daily)
     set_approval_timeout(edit, name, approval_s)
@@ -105,7 +106,8 @@ def from_file(
     Raises:
         UsageError, InvalidAgent: it cannot start; nothing was written.
     """
-    name, source = name_for(node, path, name, inherits=inherits, once=once), _source(path)
+    name = name_for(node, path, name, inherits=inherits, once=once)
+    source = _source(path)
     allowed = read_allowed(_checked(node, terms.allow))
     spec_of(name, str(source), allowed)  # raises if an allowlist is wrong
     refuse_journal_of_others(node, name, allowed)

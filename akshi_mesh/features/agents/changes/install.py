@@ -83,7 +83,8 @@ def add(
     package = load(node, upload, terms.signer)
     name = name or package.manifest.name
     refuse_taken(node, name)
-    store, edit = PackageStore(node.home, name), node.edit()
+    store = PackageStore(node.home, name)
+    edit = node.edit()
     if not inherits:
         refuse_inheritance(node, name, store.source_of(package))
     node.forget(name)  # an earlier one
@@ -143,7 +144,8 @@ def refuse_other_kind(spec: AgentSpec) -> None:
 def rollback(node: EditedNode, name: str) -> InstalledAgent:
     """Run the agent with its code from before the last update or rollback. Raises UsageError."""
     spec = node.spec(name)
-    store, edit = PackageStore(node.home, name), node.edit()
+    store = PackageStore(node.home, name)
+    edit = node.edit()
     previous = node.on_loop(node.records.previous, name)
     if previous is None:
         raise UsageError(f"{name} has no earlier version: it was not updated here")
@@ -162,7 +164,9 @@ def _install(
     *,
     old: AgentSpec | None,
 ) -> InstalledAgent:
-    manifest, store, agent = package.manifest, PackageStore(node.home, name), edit.agent(name)
+    manifest = package.manifest
+    store = PackageStore(node.home, name)
+    agent = edit.agent(name)
     denied = denied_permissions(node, manifest, name) if terms.deployer else AgentWishes()
     if {*denied.rights} & {*terms.allow} or (denied.daily and terms.budget):
         raise UsageError(f"a right of {name} was denied meanwhile; deploy the package again")
@@ -247,7 +251,8 @@ def _current(node: EditedNode, spec: AgentSpec) -> AgentVersion | None:
 
 
 def _write_version(edit: ConfigEdit, name: str, to: AgentVersion, old: AgentSpec | None) -> None:
-    agent, path = edit.agent(name), Path(to.path)
+    agent = edit.agent(name)
+    path = Path(to.path)
     folder = edit.path.parent.resolve()
     written = str(path.relative_to(folder) if path.is_relative_to(folder) else path)
     keys = entry(name, written, {}) | {"version": to.version, "description": to.description}
@@ -277,7 +282,8 @@ def _switch(
     """Write the file, and run its agent; if that fails, go `back`. A crash leaves one of them."""
     spec = next(spec for spec in edit.check().agents if spec.name == name)
     new = AgentVersion(spec.path, cid, spec.version, spec.description)
-    change, section = VersionChange(new, back, deployer), node.written(name)
+    change = VersionChange(new, back, deployer)
+    section = node.written(name)
     node.on_loop(node.records.begin, name, change)
     try:
         commit(edit)
@@ -360,9 +366,11 @@ def _installed(
     *,
     note: str = "",
 ) -> InstalledAgent:
-    spec, lacks = node.spec(name), AgentWishes()
+    spec = node.spec(name)
+    lacks = AgentWishes()
     if manifest is not None:
-        wants, has = requested_permissions(manifest), settings_of(node, spec)
+        wants = requested_permissions(manifest)
+        has = settings_of(node, spec)
         lacks = AgentWishes(
             tuple(missing_rights(spec, manifest)),
             "" if has.daily else wants.daily,

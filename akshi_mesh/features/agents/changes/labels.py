@@ -51,7 +51,8 @@ def change(
     Raises:
         BadRequest, UsageError: an entry is malformed, has no effect, or is not there.
     """
-    spec, hint = node.spec(name), f"akshi-node agents labels {name}"
+    spec = node.spec(name)
+    hint = f"akshi-node agents labels {name}"
     try:
         LabelRules(**{key: tuple(entries) for key, entries in added.items()})
     except MalformedInput as malformed:
@@ -83,7 +84,8 @@ def shown(agents: "StoppedAgents", spec: AgentSpec) -> AgentLabels:
     """Return the rules of an agent, and the labels of its stores."""
     rules = spec.labels or LabelRules()
     worlds = {one.name: str(one.world) for one in spec.mcp_servers if one.network or one.url}
-    store, is_on = LabelStore(agents.components.database), spec.labels is not None
+    store = LabelStore(agents.components.database)
+    is_on = spec.labels is not None
     labels = store.of_stores(spec.name) if is_on else {}
     for name in (JOURNAL, DATABASE) if is_on else ():
         if name not in labels and store.has_data(spec.name, name, agents.local.home):
@@ -99,7 +101,8 @@ def clear(agents: "StoppedAgents", spec: AgentSpec) -> Done:
     if spec.labels is None:
         hint = f"akshi-node agents labels {spec.name} --on --clear"
         raise BadRequest(f"{spec.name} has no labels", hint=hint)
-    database, stores = agents.components.database, shown(agents, spec).stores
+    database = agents.components.database
+    stores = shown(agents, spec).stores
     detail = "; ".join(f"{one.name}: {one.label.in_words()}" for one in stores)
     with database.transaction(fsync=True):
         note = agents.components.audit.note

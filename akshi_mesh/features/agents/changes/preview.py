@@ -52,7 +52,9 @@ def load(node: EditedNode, upload: str, signer: str | None) -> AgentPackage:
 def compared(node: EditedNode, package: AgentPackage, name: str) -> PackagePreview:
     """Return the preview of a package as the agent `name`."""
     spec_of(name, "agent.py", {})  # raises if the name is wrong
-    new, spec, store = package.manifest, node.find(name), PackageStore(node.home, name)
+    new = package.manifest
+    spec = node.find(name)
+    store = PackageStore(node.home, name)
     old = store.manifest(spec.path) if spec else None
     wanted = _wants(old) if old else rights_of(spec) if spec else ()
     deployer, deployed = node.on_loop(node.records.deployer, name)
@@ -131,7 +133,8 @@ def _signer_name(node: EditedNode, manifest: Manifest) -> str:
 
 
 def _changed(old: Iterable[str], new: Iterable[str]) -> list[str]:
-    before, after = set(old), set(new)
+    before = set(old)
+    after = set(new)
     return [f"-{one}" for one in sorted(before - after)] + [f"+{x}" for x in sorted(after - before)]
 
 

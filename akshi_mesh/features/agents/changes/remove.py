@@ -32,7 +32,8 @@ def remove(node: EditedNode, name: str, *, purges: bool, deployer: str) -> Remov
     Raises:
         UsageError: there is no such agent, or `deployer` has not deployed it.
     """
-    edit, spec = node.edit(), node.find(name)
+    edit = node.edit()
+    spec = node.find(name)
     found = _without(node, edit, name, purges=purges)
     if deployer and (
         not spec or node.on_loop(node.records.deployer, name) != (deployer, spec.path)

@@ -65,7 +65,8 @@ def add_rights(node: EditedNode, edit: ConfigEdit, name: str, texts: Sequence[st
 
 def set_budget(edit: ConfigEdit, name: str, budget: str) -> str:
     """Write the daily budget of an agent into `edit`, and return it. Raises UsageError."""
-    agent, daily = edit.agent(name), read_budget(budget)
+    agent = edit.agent(name)
+    daily = read_budget(budget)
     edit.set((*agent, "spend", DAILY_KEYS[0]), daily)
     for key in DAILY_KEYS[1:]:
         edit.remove((*agent, "spend", key))
@@ -111,7 +112,8 @@ def deny(
     if not texts and not budget:
         raise UsageError("name a capability, or --budget")
     with changing(node.path()) as edit:
-        agent, base = edit.agent(name), Path(cwd or edit.path.parent)
+        agent = edit.agent(name)
+        base = Path(cwd or edit.path.parent)
         for capability, targets in read_allowed(texts).items():
             key_path = (*agent, str(DECLARATIONS[capability].section), "allowed")
             is_whole = capability in texts
@@ -160,8 +162,10 @@ def _remove_target(
     Raises:
         UsageError: there is none, or a wider line allows the target still.
     """
-    lines, files = edit.get(key_path, []), DiskFiles(edit.path.parent)
-    means, covers = [], []
+    lines = edit.get(key_path, [])
+    files = DiskFiles(edit.path.parent)
+    means = []
+    covers = []
     for line in lines:
         if capability is Capability.HTTP_FETCH:
             rule = EndpointRule.parse(line) if isinstance(line, str) else _rule_of(line)
@@ -170,7 +174,8 @@ def _remove_target(
             means.append(rule == typed or (is_host and rule.host == typed.host))
             covers.append(rule.covers_host(typed.host) and rule.covers_path(typed.path))
         elif capability is Capability.FILESYSTEM:
-            directory, allowed = Path(DiskFiles(cwd).place(target)), Path(files.place(line))
+            directory = Path(DiskFiles(cwd).place(target))
+            allowed = Path(files.place(line))
             means.append(allowed in (directory, Path(files.place(target))))
             covers.append(directory.is_relative_to(allowed))
         else:

@@ -137,7 +137,8 @@ def _list_of_peer(session: Session, peer: str) -> None:
         for one in listings:
             rows += map(row, one.agents)
             if one.why or not one.agents:
-                state, why = "absent" if one.is_absent else "-", one.why or NONE_TO_USE
+                state = "absent" if one.is_absent else "-"
+                why = one.why or NONE_TO_USE
                 rows.append((one.node, state, "-", "-", why))
         if session.as_json:
             output.print_json_lines(listings)
@@ -187,7 +188,9 @@ def logs(
 
         print_errors(session, agent, follow=follow, task=task)
         return
-    after, wait_s, node = 0, 0.0, session.node()
+    after = 0
+    wait_s = 0.0
+    node = session.node()
     while True:
         lines = node.call(operations.logs, agent, after=after, task=task, wait_s=wait_s)
         for line in lines:

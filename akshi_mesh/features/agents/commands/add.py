@@ -115,12 +115,14 @@ def write_agent(session: Session, source: Path, choices: Choices) -> InstalledAg
         compiled = inspect(source)
         if compiled.component.problems:
             raise InvalidAgent(str(source), why=compiled.component.problems[0])
-        cid, uses = compiled.cid, dict.fromkeys(sorted(compiled.component.capabilities), ())
+        cid = compiled.cid
+        uses = dict.fromkeys(sorted(compiled.component.capabilities), ())
     else:
         _refuse_shared_libraries(session, source)
         install_libraries(source)
         code = read_source(source)
-        cid, uses = code.cid, _uses(source, code)
+        cid = code.cid
+        uses = _uses(source, code)
         if choices.has_trial:
             try_agent(source, trial_minimum(session))
     return write_allowed(
@@ -145,7 +147,8 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
     Raises:
         UsageError, InvalidAgent, MalformedInput: not a valid agent; nothing was written.
     """
-    folder, allowed = project.folder, read_allowed(choices.allow)
+    folder = project.folder
+    allowed = read_allowed(choices.allow)
     tier = _agreed_tier(session, project, choices.tier)
     with ExitStack() as undo:
         if project.requirements.wanted:
@@ -167,7 +170,8 @@ def write_program(session: Session, project: NativeProject, choices: Choices) ->
 
 
 def _agreed_tier(session: Session, project: NativeProject, tier: int | None) -> int:
-    folder, tiers = project.folder, get_args(get_type_hints(AgentSpec)["tier"])[1:]
+    folder = project.folder
+    tiers = get_args(get_type_hints(AgentSpec)["tier"])[1:]
     if tier not in (None, *tiers):
         raise UsageError(f"--tier: a native program expects {' or '.join(map(str, tiers))}")
     refuse_program_folder(session.home, folder)  # before anything is installed or tried
@@ -191,7 +195,8 @@ def _tried(
     allowed: Allowed = {Capability.INFERENCE: ()}
     edit = ConfigEdit(config_path(session))
     spec = with_agent(edit, choices.name, project.folder, allowed, **native, **given)
-    hidden, is_server = [str(session.home.path)], project.a2a_port() is not None
+    hidden = [str(session.home.path)]
+    is_server = project.a2a_port() is not None
     return try_program(spec, hidden=hidden, is_server=is_server, gets=read_allowed(choices.allow))
 
 
@@ -202,7 +207,8 @@ def _a2a_port(project: NativeProject, choices: Choices, port: int | None) -> int
         return choices.a2a_port
     port = port or named
     if sys.stdin.isatty():
-        question, ports = "It is an A2A server. On which port?", click.IntRange(1, 65_535)
+        question = "It is an A2A server. On which port?"
+        ports = click.IntRange(1, 65_535)
         return int(click.prompt(question, default=port or None, type=ports, err=True))
     if not port:
         raise UsageError("it seems to be an A2A server; name its port with --a2a-port PORT")
@@ -216,7 +222,8 @@ def _refuse_shared_libraries(session: Session, source: Path) -> None:
         other = Path(spec.source)
         is_beside = spec.is_python and other.parent == source.parent and other.is_file()
         if is_beside and source.is_file():
-            ours, theirs = script_requirements(source), script_requirements(other)
+            ours = script_requirements(source)
+            theirs = script_requirements(other)
             if ours.wanted and ours.text != theirs.text:
                 why = f"the libraries of {source.name} would change agent {spec.name} beside it"
                 raise UsageError(f"{why}; give it a folder of its own")
@@ -243,7 +250,9 @@ def write_allowed(
     native: NativeStart | None = None,
 ) -> InstalledAgent:
     """Add the agent with these rights, and say what it still lacks."""
-    name, budget, rights = choices.name, choices.budget, from_here(session, _texts(allowed))
+    name = choices.name
+    budget = choices.budget
+    rights = from_here(session, _texts(allowed))
     if budget is None and Capability.INFERENCE in allowed.keys() - read_allowed(choices.allow):
         budget = asked_budget(session)  # a script that names its rights is asked nothing
     with noting_compilation():

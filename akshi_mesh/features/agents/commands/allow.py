@@ -104,7 +104,8 @@ def offer_to_devices(session: Session, name: str) -> None:
     from akshi_mesh.features.trust import operations as trust
 
     for one in poor:
-        device, amount = one.petname or str(Did(one.public_key)), f"{daily}/day"
+        device = one.petname or str(Did(one.public_key))
+        amount = f"{daily}/day"
         output.note(f"your device {device} may spend nothing, so {name} cannot pay for its tasks")
         is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
         if is_person and click.confirm(f"Let {device} spend {amount}?", default=True, err=True):

@@ -62,7 +62,8 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
     Raises:
         UsageError: it needs no such right, or lacks a folder; nothing was written.
     """
-    name, needs = choices.name or builtin, BUILTINS[builtin].needs
+    name = choices.name or builtin
+    needs = BUILTINS[builtin].needs
     allowed = read_allowed(from_here(session, (text.removesuffix(":") for text in choices.allow)))
     if choices.tier not in (None, 1) or choices.a2a_port:
         raise UsageError(f"{builtin} runs in tier 1, without --a2a-port")
@@ -70,7 +71,8 @@ def write_builtin(session: Session, builtin: str, choices: Choices) -> Installed
         raise UsageError(f"{builtin} comes with this release; leave out --defaults")
     if more := [capability for capability in allowed if capability not in needs]:
         raise UsageError(f"{builtin} does not use {more[0]}; leave out --allow {more[0]}")
-    folders, budget = allowed.get(Capability.FILESYSTEM, ()), choices.budget
+    folders = allowed.get(Capability.FILESYSTEM, ())
+    budget = choices.budget
     # The operation refuses a name that is taken, so nobody is asked in vain.
     if all(spec.name.lower() != name.lower() for spec in session.last_config().agents):
         if Capability.FILESYSTEM in needs and not folders:

@@ -195,7 +195,8 @@ def add(
     choices = Choices(name or "", allow or (), tier, a2a_port or 0, trial, daily, inherit)
     is_person = sys.stdin.isatty() and sys.stdout.isatty() and not session.as_json
     approval_s = operations.PERSON_APPROVAL_S if is_person else None
-    has_labels, is_coding = is_person if labels is None else labels, workspace is not None
+    has_labels = is_person if labels is None else labels
+    is_coding = workspace is not None
     choices = replace(choices, defaults=defaults, has_labels=has_labels, approval_s=approval_s)
     if instructions is not None or python or (model is not None and not is_coding):
         from akshi_mesh.features.agents.commands.builtin import for_assistant
@@ -210,7 +211,8 @@ def add(
         done = write_coding_agent(session, file, choices, workspace=workspace, command=command)
         missing = " and ".join(missing_packages(file, command))
     else:
-        done, missing = _add_other(session, file, choices, command), ""
+        done = _add_other(session, file, choices, command)
+        missing = ""
     _print_added(session, done, notes_labels=is_person and labels is None, missing=missing)
 
 
@@ -281,7 +283,8 @@ def _add_source(
         raise UsageError(f"{file} works in a git repository: name its folder", hint=hint)
     if not source.exists():
         raise UsageError(f"{source}: no such file")
-    name, tier = choices.name or source.stem, choices.tier
+    name = choices.name or source.stem
+    tier = choices.tier
     is_native = command is not None or choices.a2a_port != 0
     is_native = is_native or (needs_process(source) if tier is None else tier != 1)
     project = recognise(source, command) if is_native else None

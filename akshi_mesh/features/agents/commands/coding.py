@@ -49,7 +49,8 @@ def write_coding_agent(
         Capability.INFERENCE: (),
         **read_allowed(choices.allow),
     }
-    repository, routes = _repository(workspace), _routes(session, choices.model)
+    repository = _repository(workspace)
+    routes = _routes(session, choices.model)
     refuse_without_jail()
     with ExitStack() as undo:
         if command is None and word in recipes.names():
@@ -132,7 +133,8 @@ def _from_folder(
 
 
 def _check_name(session: Session, folder: Path, choices: Choices) -> None:
-    directory, name = str(folder), choices.name
+    directory = str(folder)
+    name = choices.name
     session.call(operations.name_for, directory, name=name, inherit=choices.inherits, once=True)
 
 
@@ -145,7 +147,8 @@ def _repository(typed: str) -> str:
         raise UsageError("a workspace needs git; install it with the packages of the system")
     argv = ("git", "-c", "safe.directory=*", "rev-parse", "--show-prefix", "HEAD")
     found = run_installer("git", argv, folder=Path(path), timeout_s=_GIT_S)
-    below, quoted = found.stdout.partition("\n")[0], shlex.quote(path)
+    below = found.stdout.partition("\n")[0]
+    quoted = shlex.quote(path)
     if not found.stdout:
         hint = f"git -C {quoted} init, and commit its files"
         raise UsageError(f"--workspace: {path} is no git repository", hint=hint)

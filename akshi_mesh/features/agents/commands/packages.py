@@ -157,7 +157,9 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
         operations.preview, upload, agent=choices.name or None, signer=choices.signer
     )
     describe(seen)
-    allow, budget, takes_settings = list(choices.allow), choices.budget, choices.takes_settings
+    allow = list(choices.allow)
+    budget = choices.budget
+    takes_settings = choices.takes_settings
     if not seen.source:  # else the node refuses
         wanted = read_allowed(seen.wishes.rights)
         allow, budget = asked_rights(session, wanted, replace(choices, name=seen.name))
@@ -179,7 +181,8 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
             approval_s=choices.approval_s,
             defaults=choices.defaults,
         )
-    given, path = read_allowed(allow), config_path(session)
+    given = read_allowed(allow)
+    path = config_path(session)
     output.note(f"{done.name} is in {path}, and may use {', '.join(given) or 'no capability'}")
     if Capability.INFERENCE in given:
         note_missing_model(ConfigEdit(path), done.name)
@@ -189,7 +192,8 @@ def add(session: Session, upload: str, choices: Choices) -> InstalledAgent:
 
 def note_missing(done: InstalledAgent) -> None:
     """Name all that a package wants and its agent does not have, and the command that gives it."""
-    lacks, name = done.lacks, done.name
+    lacks = done.lacks
+    name = done.name
     if done.note:
         output.note(done.note)
     if missing := lacks.in_words():

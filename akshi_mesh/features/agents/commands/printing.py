@@ -15,7 +15,8 @@ def print_usage(agent: AgentInfo) -> None:
     left_out = output.plural(agent["log_lines_left_out"], "line")
     early_call = agent.get("early_call")  # a node of an earlier release has none
     defaults = BY_RELEASE.get(agent.get("defaults", ""), TODAY)
-    has_old_defaults, kept = defaults != TODAY, f"of release {defaults.release}: {defaults.summary}"
+    has_old_defaults = defaults != TODAY
+    kept = f"of release {defaults.release}: {defaults.summary}"
     output.print_table(
         [
             ("state", ability_text(agent)),

@@ -143,7 +143,8 @@ class LabelAdapter:
         self, message: str | None, task_id: bytes, peer: bytes, agent: str, rules: LabelRules
     ) -> Label:
         """Return the label of a message within a task, which `agent` at `peer` has written."""
-        bits, node = bits_in(message or "{}"), self.node.name_of(peer)
+        bits = bits_in(message or "{}")
+        node = self.node.name_of(peer)
         if bits is None:
             return Label.unknown(f"agent:{node}/{agent}")
         sent = self.node.tasks.sent.get(task_id) if peer == self.node.me else None
@@ -153,7 +154,8 @@ class LabelAdapter:
 
     @refuse_without_storage()
     def of_history(self, task_id: bytes, rules: LabelRules) -> Label:
-        task, unknown = self._received(task_id), rules.vouched(Label.unknown(HISTORY))
+        task = self._received(task_id)
+        unknown = rules.vouched(Label.unknown(HISTORY))
         if dialogue.given_history(task.message) is not None:
             return unknown
         return self._store.of_conversation(task.conversation_key, otherwise=unknown)

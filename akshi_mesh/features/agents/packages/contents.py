@@ -85,7 +85,8 @@ def contents_of(spec: AgentSpec, include: Sequence[str]) -> Contents:
 def _python(source: Path, include: Sequence[str]) -> Contents:
     """Choose among the files that the runtime reads: it skips links, hidden files and homes."""
     folder = source if source.is_dir() else source.parent
-    files, left_out = {}, []
+    files = {}
+    left_out = []
     for _, path, text in json.loads(read_source(source).order)["modules"].values():
         is_own = _is_in(folder, path) if source == folder else path == source.name
         is_code = not text.startswith("\0") or path == LOCK

@@ -45,14 +45,16 @@ def is_denied(right: str, denied: Iterable[str]) -> bool:
 
 def _endpoints_overlap(first: str, second: str) -> bool:
     """Compare hosts and paths only, as `agents deny` does."""
-    one, other = EndpointRule.parse(first), EndpointRule.parse(second)
+    one = EndpointRule.parse(first)
+    other = EndpointRule.parse(second)
     return (one.covers_host(other.host) or other.covers_host(one.host)) and (
         one.covers_path(other.path) or other.covers_path(one.path)
     )
 
 
 def _agents_overlap(first: str, second: str) -> bool:
-    one, other = AgentPattern.parse(first), AgentPattern.parse(second)
+    one = AgentPattern.parse(first)
+    other = AgentPattern.parse(second)
     if one.node != other.node and one.node.startswith("did:") == other.node.startswith("did:"):
         return False  # but a DID may be that of any name
     if "*" not in one.agents or "*" not in other.agents:

@@ -55,7 +55,8 @@ async def _follow(first: Url) -> bytes:
             location = {name.lower(): value for name, value in answer.headers}.get("location")
             if answer.status not in _REDIRECTS or location is None:
                 raise MalformedInput(f"status {answer.status}")
-            before, url = url, Url.parse(urljoin(str(url), location))
+            before = url
+            url = Url.parse(urljoin(str(url), location))
             if before.scheme == "https" and url.scheme != "https":
                 raise MalformedInput("it redirects from https to http")
     raise MalformedInput(f"no file within {DOWNLOAD_S:.0f} s and {REDIRECTS_MAX} redirects")

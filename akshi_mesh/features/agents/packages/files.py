@@ -58,7 +58,8 @@ class AgentFiles:
         )
         from akshi_mesh.features.agents.packages.format import write_package
 
-        key, cleaned = self.key(), self.cleaner()
+        key = self.key()
+        cleaned = self.cleaner()
         contents = await trio.to_thread.run_sync(contents_of, spec, include)
         manifest = await trio.to_thread.run_sync(
             manifest_of, spec, written, contents, key.public_key, version

@@ -195,7 +195,8 @@ def read_package(data: bytes) -> AgentPackage:
     manifest, end = read_head(data)
     if len(data) != end + sum(one.size_bytes for one in manifest.files):
         raise Malformed(FORMAT, "it is cut off, or something was appended")
-    head, files = data[:end], {}
+    head = data[:end]
+    files = {}
     for one in manifest.files:
         files[one.path] = data[end : end + one.size_bytes]
         end += one.size_bytes

@@ -111,7 +111,8 @@ class AgentRecords:
     def begin(self, agent: str, change: VersionChange) -> None:
         """Store a change before runtime.toml has it."""
         if change.old is None or change.old.path != change.new.path:  # else both are the same code
-            new, old = self._stored(change.new), self._stored(change.old)
+            new = self._stored(change.new)
+            old = self._stored(change.old)
             self._write(agent, "change", {"new": new, "old": old, "deployer": change.deployer})
 
     def finish(self, agent: str, change: VersionChange) -> None:

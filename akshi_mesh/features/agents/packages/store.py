@@ -63,7 +63,8 @@ class PackageStore:
             self.path.rmdir()
 
     def _digest(self, source: str) -> str:
-        path, ours = Path(os.path.realpath(source)), self.path.resolve()
+        path = Path(os.path.realpath(source))
+        ours = self.path.resolve()
         return path.relative_to(ours).parts[0] if ours in path.parents else ""
 
 

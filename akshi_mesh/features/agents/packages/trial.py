@@ -108,7 +108,8 @@ async def _own_runtime(
 
 def _write_trial(source: Path, trial: Path) -> str:
     """Write an agent that has the modules of `source` as libraries; return the main one."""
-    order, folder = json.loads(read_source(source).order), trial.with_name(LIBRARIES)
+    order = json.loads(read_source(source).order)
+    folder = trial.with_name(LIBRARIES)
     for name, (_, file, text) in order["modules"].items():
         if name != "akshi_main":  # the runtime adds it
             (folder / file).parent.mkdir(parents=True, exist_ok=True)

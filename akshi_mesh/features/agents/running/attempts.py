@@ -292,7 +292,9 @@ class Attempts:
         if not traceparent and not self.tracer.is_on:
             await self._store_outcome(attempt, await self._run_with_writable_disk(attempt))
             return
-        tracer, name, came_ns = self.tracer, attempt.agent, attempt.received_ms * 1_000_000
+        tracer = self.tracer
+        name = attempt.agent
+        came_ns = attempt.received_ms * 1_000_000
         about = {"task": attempt.task_id.hex(), "peer": str(Did(attempt.peer))}
         with tracer.span(f"receive {name}", SpanKind.CONSUMER, began_ns=came_ns, **about):
             with tracer.span(f"queue {name}", began_ns=came_ns):
@@ -449,7 +451,8 @@ def without_secrets(
 
 def _without_source(traceback: str) -> str:
     """Return `traceback` without the lines that are indented below a frame."""
-    kept, margin = [], None
+    kept = []
+    margin = None
     for line in traceback.split("\n"):
         if margin is None or not line.startswith(margin):
             kept.append(line)
@@ -475,7 +478,8 @@ def _failed_by(bug: Exception, attempt: StartAttempt) -> messages.Failed:
     """
     if isinstance(first_of(bug), DatabaseDamaged):
         raise bug
-    name, place = type(first_of(bug)).__name__, place_of(bug)
+    name = type(first_of(bug)).__name__
+    place = place_of(bug)
     log.error("task.broke", id=attempt.task_id.hex(), agent=attempt.agent, error=name, place=place)
     return messages.Failed("worker-fault", f"an unexpected error in the node ({name})")
 
@@ -489,8 +493,10 @@ def task_run(
     attempt: StartAttempt, me: bytes, token_of: Callable[[str], bytes] = lambda _: b""
 ) -> ports.TaskRun:
     """Return the task of `attempt` as the sandbox gets it; `me` is the key of this node."""
-    peer, chain = str(Did(attempt.peer)), attempt.chain
-    sender, client = chain[-1] if chain else peer, client_in(chain)
+    peer = str(Did(attempt.peer))
+    chain = attempt.chain
+    sender = chain[-1] if chain else peer
+    client = client_in(chain)
     # A conversation keeps what agents remember of the node that began it, and that node's limits.
     first = sender if attempt.begun_by is None else str(Did(attempt.begun_by))
     return ports.TaskRun(
@@ -703,7 +709,8 @@ class TaskAdapter:
         """Return the current scope of the sending task; its subtask gets no more rights."""
         task = self.tables.received.get(task_id)
         assert task is not None, "only a task that runs here sends"
-        sender, me = str(Did(task.peer)), str(Did(self.mesh.me))
+        sender = str(Did(task.peer))
+        me = str(Did(self.mesh.me))
         originator = originator_of(sender, me, task.chain)
         named = task.named_context
         chain = task.chain if named is None else (str(Did(named.device)),)
@@ -882,7 +889,8 @@ def _entries(
                 yield json.dumps(as_json(one)), after
             if len(seen) < at_once:
                 break
-        done, end = 0, view.staged_count(agent, task_id)
+        done = 0
+        end = view.staged_count(agent, task_id)
     while done < end and (part := view.staged(agent, task_id, skip=done, limit=at_once)):
         for staged in part[: end - done]:
             done += 1

@@ -33,7 +33,8 @@ class AgentNeeds:
             yield from self._servers(spec)
 
     def _folders(self, spec: AgentSpec) -> Iterator[Lack]:
-        name, (wants_folder, _) = spec.name, self._requested_by(spec)
+        name = spec.name
+        (wants_folder, _) = self._requested_by(spec)
         folders = spec.filesystem_allowed if Capability.FILESYSTEM in spec.capabilities else ()
         for folder in folders:
             if not os.path.exists(folder):  # noqa: PTH110 - never raises
@@ -44,7 +45,8 @@ class AgentNeeds:
             yield Lack(state="no-folder", why="its package wants a folder", hint=hint)
 
     def _servers(self, spec: AgentSpec) -> Iterator[Lack]:
-        name, (_, servers) = spec.name, self._requested_by(spec)
+        name = spec.name
+        (_, servers) = self._requested_by(spec)
         for server in sorted(servers - {one.name for one in spec.mcp_servers}):
             why = f"its package wants the MCP server {server}"
             hint = f"akshi-node mcp add {server} --agent {name} -- COMMAND"

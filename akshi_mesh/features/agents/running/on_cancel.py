@@ -93,7 +93,8 @@ class CancelRequests:
     async def _send(self, task: TaskView) -> None:
         """Make the request under the rules that the agent has now."""
         sql = "SELECT request FROM task_cancel_requests WHERE task_id = ?"
-        stored, spec = self.database.value(sql, (task.id,)), self.agents.get(task.agent)
+        stored = self.database.value(sql, (task.id,))
+        spec = self.agents.get(task.agent)
         if stored is None or spec is None or not self._may_ask(spec):
             return
         request = read_fetch(json.loads(stored))

@@ -99,7 +99,8 @@ class TaskCodes:
     ) -> NoReturn:
         """Remove the code that no agent and no task needs, until cancelled."""
         task_status.started()
-        backoff, looks = Backoff(PAUSE_S, PAUSE_S_MAX, jitter=0), 1
+        backoff = Backoff(PAUSE_S, PAUSE_S_MAX, jitter=0)
+        looks = 1
         while True:
             await trio.sleep(PAUSE_S)
             used = self._used.watch()

@@ -77,7 +77,9 @@ async def ask(question: Json, client: httpx2.AsyncClient, on_text: Callable[[str
 
 
 def _model(question: Json, client: httpx2.AsyncClient) -> Model:
-    dialect, name, prompt = question["dialect"], question["model"], question["prompt"]
+    dialect = question["dialect"]
+    name = question["model"]
+    prompt = question["prompt"]
     # Else a stream that breaks off counts as a whole answer.
     profile = {"openai_chat_streaming_requires_finish_reason": True}
     if prompt["json_object"] and dialect != "anthropic":
@@ -129,7 +131,8 @@ def _chat_model(
 
 def _with_possible_choice(model: Model, prompt: Json) -> Json:
     """Offer a model that cannot be forced only the wanted tool, and tell it to call one."""
-    profile, effort = model.profile, prompt["reasoning_effort"]
+    profile = model.profile
+    effort = prompt["reasoning_effort"]
     thinks = effort != "none" and (effort or profile.get("thinking_enabled_by_default"))
     can_be_forced = profile.get("supports_forced_tool_choice", True) and (
         not thinks or profile.get("supports_forced_tool_choice_with_thinking", True)
@@ -174,7 +177,9 @@ def _effort(model: Model, effort: str, max_tokens: int) -> Json:
 
 
 def _parameters(model: Model, prompt: Json) -> ModelRequestParameters:
-    profile, schema, is_claude = model.profile, prompt["schema"], model.system == "anthropic"
+    profile = model.profile
+    schema = prompt["schema"]
+    is_claude = model.system == "anthropic"
     has_schemas = profile.get("supports_json_schema_output")
     has_strict = (
         has_schemas if is_claude else profile.get("openai_supports_strict_tool_definition", True)
@@ -216,7 +221,8 @@ def _is_free(schema: object) -> bool:
 def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]:
     names: dict[str, str] = {}
     for message in messages:
-        role, text = message["role"], message["content"]
+        role = message["role"]
+        text = message["content"]
         if role == "assistant":
             names |= {call["id"]: call["name"] for call in message["tool_calls"]}
             said = list(_said(model.system, message))
@@ -237,7 +243,8 @@ def _history(model: Model, messages: list[Json]) -> Iterator[parts.ModelMessage]
 
 def _said(system: str, message: Json) -> Iterator[parts.ModelResponsePart]:
     """Yield the parts of an earlier answer, in the order and with the marks that they had."""
-    calls, text = list(message["tool_calls"]), message["content"]
+    calls = list(message["tool_calls"])
+    text = message["content"]
     if message["reasoning"] and system == "deepseek":
         yield parts.ThinkingPart(message["reasoning"], id=_THOUGHT, provider_name=system)
     state = (message["extra"] or {}).get(STATE)
@@ -267,7 +274,9 @@ def _of_type(value: object, kind: type) -> Any:
 def _answer(response: parts.ModelResponse) -> Json:
     if response.finish_reason is None:
         return {"error": "it broke off"}
-    state, thoughts, details = [], [], response.provider_details or {}
+    state = []
+    thoughts = []
+    details = response.provider_details or {}
     for part in response.parts:
         if isinstance(part, parts.ThinkingPart) and part.id == _THOUGHT:
             thoughts.append(part.content)

@@ -71,7 +71,8 @@ def _from_pypi(package: Package, folder: Path) -> tuple[str, ...]:
     from uv import find_uv_bin
 
     wanted = [_file(one, ".whl") or _requirement(one) for one in package.wanted]
-    uv, python = find_uv_bin(), package.python or sys.executable
+    uv = find_uv_bin()
+    python = package.python or sys.executable
     index = os.environ.get("PIP_INDEX_URL")
     settings = {"UV_COMPILE_BYTECODE": "0", "UV_LINK_MODE": "copy", "UV_VENV_SEED": "0"}
     if index and not {"UV_DEFAULT_INDEX", "UV_INDEX_URL"} & os.environ.keys():

@@ -103,7 +103,8 @@ def from_json(text: str, name: str, variables: Mapping[str, str]) -> Recipe:
 
     if url := next((entry[key] for key in _URLS if entry.get(key)), None):
         return Recipe(url=filled(url), headers=table("headers"))
-    command, arguments = entry.get("command", ""), _of_kind(entry, "args", list)
+    command = entry.get("command", "")
+    arguments = _of_kind(entry, "args", list)
     if isinstance(command, str) and not arguments and not command.startswith("/"):
         try:
             command = shlex.split(command)
@@ -133,7 +134,8 @@ def package_of(argv: Sequence[str]) -> Package | None:
     runner = next((one for one in PACKAGE_RUNNERS if tuple(argv[: len(one)]) == one), None)
     if runner is None:
         return None
-    registry, rest = PACKAGE_RUNNERS[runner], argv[len(runner) :]
+    registry = PACKAGE_RUNNERS[runner]
+    rest = argv[len(runner) :]
     given: dict[str, list[str]] = {"from": [], "with": [], "python": []}
     while rest and rest[0].startswith("-"):
         option, has_value, value = rest.pop(0).partition("=")
@@ -147,7 +149,8 @@ def package_of(argv: Sequence[str]) -> Package | None:
     if runner == ("npm", "exec") and arguments[:1] == ["--"]:
         del arguments[0]
     wanted = (*(given["from"] or [first]), *given["with"])
-    command, python = first if given["from"] else None, next(iter(given["python"]), None)
+    command = first if given["from"] else None
+    python = next(iter(given["python"]), None)
     return Package(registry, wanted, command, tuple(arguments), python)
 
 

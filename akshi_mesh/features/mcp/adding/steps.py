@@ -112,7 +112,8 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
     _warn_of_coding_agent(edit, other, setup.dialog)
     if _key_path_of(edit, other, name) is not None:
         raise UsageError(f"{other} has a server {name} already")
-    prefix, env = _secret_prefix(agent, name), table.get("env")
+    prefix = _secret_prefix(agent, name)
+    env = table.get("env")
     names = [one.name for one in setup.call(secret_operations.list_)]
     values = env.values() if isinstance(env, dict) else ()
     if any(f"{one}.".startswith(prefix) for one in names) or dict in map(type, values):
@@ -127,10 +128,8 @@ def give(setup: ServerSetup, agent: str, name: str, other: str) -> None:
             _append(edit, other, table)
             _forget_rules(edit, other, name)
         undo.pop_all()
-    definitions, reads = (
-        [one.approved or "" for one in infos],
-        [one.tool for one in infos if one.reads],
-    )
+    definitions = [one.approved or "" for one in infos]
+    reads = [one.tool for one in infos if one.reads]
     setup.call(operations.pin, other, name, definitions, reads=reads)
     setup.reload()
 
@@ -153,14 +152,18 @@ class _Entry:
 
     def __init__(self, setup: ServerSetup, agent: str, new: NewServer, undo: ExitStack) -> None:
         self.secrets: dict[SecretBinding, str] = {}
-        self._setup, self._agent, self._new, self._undo = setup, agent, new, undo
+        self._setup = setup
+        self._agent = agent
+        self._new = new
+        self._undo = undo
         self._dialog = setup.dialog
         self._env: dict[str, Any] = {}
         self._spec = _checked(McpServerSpec, new.name, ("program",), tools=tuple(new.tools))
         self._common = {"tools": list(new.tools or ["*"]), "ask": new.ask}
 
     def remote(self, recipe: Recipe) -> dict[str, Any]:
-        new, url = self._new, recipe.url or ""
+        new = self._new
+        url = recipe.url or ""
         if new.read or new.write or new.env or new.network or new.memory_mb:
             options = "--read, --write, --env, --network and --memory-mb"
             what = self._dialog.remedy("folders, variables and the network", options=options)
@@ -177,7 +180,8 @@ class _Entry:
                 "nothing was added: an MCP program needs the jail of Linux; run the server"
                 " yourself and add its URL, or run the node in a Linux container"
             )
-        new, rights = self._new, permissions.PathRights(self._new.yes, self._dialog)
+        new = self._new
+        rights = permissions.PathRights(self._new.yes, self._dialog)
         if new.headers:
             words = "headers need a URL; a program takes variables"
             options = "--header needs a URL; a program takes --env"
@@ -218,7 +222,8 @@ class _Entry:
 
     def put(self, edit: ConfigEdit, table: Mapping[str, Any]) -> Mapping[str, Any]:
         """Put the server into `edit`, and return the table that it replaces, or an empty one."""
-        agent, new = self._agent, self._new
+        agent = self._agent
+        new = self._new
         edit.check()
         old = _take_old(edit, agent, new, self._dialog)
         _append(edit, agent, table)
@@ -477,7 +482,8 @@ def _tidy(setup: ServerSetup, agent: str, old: Mapping[str, Any], *, kept: Seque
     """Delete the package and the secrets that `add` has stored for a server that is gone."""
     if not old:
         return
-    installed, text = _servers_folder() / "packages", setup.config_path.read_text("utf-8")
+    installed = _servers_folder() / "packages"
+    text = setup.config_path.read_text("utf-8")
     for word in map(Path, old.get("argv", ())[:2]):
         if word.parent.is_relative_to(installed) and word.parent != installed:
             folder = word.relative_to(installed).parts[0]

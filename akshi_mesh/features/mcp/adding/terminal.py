@@ -33,7 +33,8 @@ JSON_BYTES_MAX: Final = 1 << 20
 
 def add(session: Session, new: steps.NewServer, argv: Sequence[str]) -> None:
     """Add the server that `argv` names, or change nothing."""
-    setup, recipe = _setup(session), cache(partial(_recipe, new.name, argv))
+    setup = _setup(session)
+    recipe = cache(partial(_recipe, new.name, argv))
     (edit := ConfigEdit(setup.config_path)).check()
     if steps.needs_assistant(edit, new.agent):
         recipe()  # a mistake in it changes nothing

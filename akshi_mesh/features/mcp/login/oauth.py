@@ -51,7 +51,8 @@ class GuardedTransport(httpx2.AsyncBaseTransport):
         self._ask = ask
 
     async def handle_async_request(self, request: httpx2.Request) -> httpx2.Response:
-        headers, body = list(request.headers.items()), await request.aread()
+        headers = list(request.headers.items())
+        body = await request.aread()
         try:
             found = await self._ask(
                 method=request.method, url=str(request.url), headers=headers, body=body

@@ -155,7 +155,8 @@ class Login:
             if not self._renewals.take(self._now_s()):
                 return False
             who = {"agent": self._agent, "server": self.spec.name}
-            why, is_down = "its issuer does not answer", True
+            why = "its issuer does not answer"
+            is_down = True
             act = self._logins.acts.act(self._agent, f"renewal of the login at {self.spec.name}")
             # A refresh token may work only once: a cancelled call must not lose the next one.
             with act, trio.move_on_after(REQUEST_S, shield=True):
@@ -167,7 +168,8 @@ class Login:
                 else:
                     log.info("mcp.token_renewed", **who)
                     return True
-            self._why_not_renewed, self._is_issuer_down = why, is_down
+            self._why_not_renewed = why
+            self._is_issuer_down = is_down
             self._not_before_ms = self._logins.wall_ms() + PAUSE_MS
             log.warning("mcp.token_not_renewed", why=why, **who)
             return False
@@ -212,8 +214,11 @@ class Login:
             self._name, tokens.access_token, endpoint=_place(client.server_url), agent=self._agent
         )
         self.edition += 1
-        self._why_not_renewed, self._is_issuer_down, self._not_before_ms = "", False, 0
-        renew_ms, life_s = None, tokens.expires_in_s
+        self._why_not_renewed = ""
+        self._is_issuer_down = False
+        self._not_before_ms = 0
+        renew_ms = None
+        life_s = tokens.expires_in_s
         if life_s is not None and 0 <= life_s < LIFE_S_MAX:
             renew_ms = self._logins.wall_ms() + int(max(life_s - EARLY_S, life_s / 2) * 1_000)
         with self._logins.database.transaction(fsync=True):

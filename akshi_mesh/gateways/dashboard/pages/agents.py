@@ -136,7 +136,8 @@ def _text_of(line: operations.LogLine) -> str:
 
 def _rights(rights: operations.AgentCaps, info: AgentInfo) -> list[dict[str, Any]]:
     """Return a row for each capability: what it covers, and how often it was used."""
-    used, refused = _by_capability(info["calls"]), _by_capability(info["calls_refused"])
+    used = _by_capability(info["calls"])
+    refused = _by_capability(info["calls_refused"])
     return [
         {
             "name": name,
@@ -170,7 +171,8 @@ def _picture(calls: list[ShownCall]) -> dict[str, Any] | None:
     """Return the calls as marks, a lane for each capability, from the first call to the last."""
     if not calls:
         return None
-    began, ended = calls[0].at_ms, max(call.at_ms for call in calls)
+    began = calls[0].at_ms
+    ended = max(call.at_ms for call in calls)
     scale = 97 / max(ended - began, 1)
     lanes: dict[str, list[tuple[float, str]]] = {}
     for call in calls:
@@ -184,7 +186,8 @@ def _picture(calls: list[ShownCall]) -> dict[str, Any] | None:
 
 async def change(view: View) -> Response:
     """Start, stop or restart an agent."""
-    name, to = view.path["name"], view.path["to"]
+    name = view.path["name"]
+    to = view.path["to"]
     changes = {
         "start": (operations.start, "Started."),
         "stop": (operations.stop, "Stopped. Its tasks wait until you start it."),
@@ -199,7 +202,8 @@ async def change(view: View) -> Response:
 
 async def approve(view: View) -> Response:
     """Approve the file that the person saw, and no other."""
-    name, cid = view.path["name"], view.form.get("cid", "")
+    name = view.path["name"]
+    cid = view.form.get("cid", "")
     if not cid:
         raise BadRequest("this form is incomplete; load the page again")
     await view.call(operations.reload, name, cid=cid)
@@ -220,7 +224,9 @@ async def configure(view: View) -> Response:
 
 async def allow(view: View) -> Response:
     """Give an agent one right, or a budget."""
-    name, wanted, target = view.path["name"], view.typed("capability"), view.typed("target")
+    name = view.path["name"]
+    wanted = view.typed("capability")
+    target = view.typed("target")
     target = pasted_path(target) if wanted == "filesystem" else target
     if wanted in BLANKS and not target:
         label, example = BLANKS[wanted]
@@ -232,7 +238,8 @@ async def allow(view: View) -> Response:
 
 
 async def deny(view: View) -> Response:
-    name, rights = view.path["name"], view.form.getlist("right")
+    name = view.path["name"]
+    rights = view.form.getlist("right")
     await view.call(operations.deny, name, rights, budget="money" in view.form)
     does = f"use {capability(rights[0])}" if rights else "spend money"
     return view.go(f"/agents/{name}", flash=f"{name} may not {does} any more.")

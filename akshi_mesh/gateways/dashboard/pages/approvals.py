@@ -107,7 +107,8 @@ async def approvals(view: View) -> Response:
     waits = [info for info in infos if _waits(info)]
     closed = [info for info in infos if not _waits(info)]
     closed.sort(key=lambda info: info["changed_ms"], reverse=True)
-    asks, answered = await _open(view, waits), await _rows(closed[:ANSWERED_MAX], view)
+    asks = await _open(view, waits)
+    answered = await _rows(closed[:ANSWERED_MAX], view)
     page = partial(view.page, "approvals.j2", asks=asks, answered=answered)
     return await trio.to_thread.run_sync(page)  # hundreds of rows take 50 ms
 

@@ -89,9 +89,11 @@ def _arguments(filters: Mapping[str, str]) -> dict[str, Any]:
 
 def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
     """Return who did what and why, for people."""
-    facts, event = line["facts"], line["event"]
+    facts = line["facts"]
+    event = line["event"]
     detail = money(line["detail"].removeprefix(line["function"]).strip())
-    by, why = facts.get("by", ""), ""
+    by = facts.get("by", "")
+    why = ""
     if "amount" in facts:
         what = f"{money(facts['amount'])} to {facts.get('payee', '?')} by {facts.get('rail', '?')}"
     elif line["function"] and event != "trust":
@@ -101,7 +103,8 @@ def _row(line: AuditLine, names: Mapping[str, str]) -> dict[str, object]:
         what = change_in_words(line, names)
         detail = "" if event == "admitted" else detail  # it is in words already
     if _KINDS.get(event) in {"bad", "warn"}:
-        why, detail = detail or why, ""
+        why = detail or why
+        detail = ""
     risk = f"{facts['tier']} risk" if "tier" in facts else ""
     times = f"{line['count']} times" if line["count"] > 1 else ""
     who = names.get(by, by) or ("you" if event in _BY_OWNER else line["agent"] or "node")
@@ -136,7 +139,8 @@ async def export(view: View) -> Response:
     assert clean is not None, "it removes secrets"
 
     async def lines() -> AsyncIterator[str]:
-        wanted, before = _arguments(_filters(view)), None
+        wanted = _arguments(_filters(view))
+        before = None
         while True:
             found = await view.call(operations.tail, limit=EXPORTED, before=before, **wanted)
             yield "".join(f"{clean(json.dumps(line))}\n" for line in reversed(found))

@@ -58,7 +58,8 @@ async def _conversations(view: View, target: str | None, **page: Any) -> list[di
 
 
 def _rows(view: View, found: Sequence[ConversationInfo]) -> list[dict[str, Any]]:
-    names, rows = view.names | {view.node["did"]: "self"}, []
+    names = view.names | {view.node["did"]: "self"}
+    rows = []
     for one in found:
         did, _, agent = one["target"].partition("/")
         node = names.get(did, did)
@@ -118,13 +119,15 @@ class OpenTask:
     @property
     def mark(self) -> str:
         """A word that changes with everything that the page shows of the task, except its text."""
-        info, asked = self.info, [one["id"] for one in self.approvals]
+        info = self.info
+        asked = [one["id"] for one in self.approvals]
         said = [info["final"], info["question"], info["why"], self.progress, asked]
         return hashlib.blake2b(json.dumps(said).encode(), digest_size=8).hexdigest()
 
 
 async def conversation(view: View) -> Response:
-    target, name = _target(view), view.query.get("c", "")
+    target = _target(view)
+    name = view.query.get("c", "")
     earlier = await _conversations(view, target)
     turns = await view.call(operations.turns, target, name) if name else []
     kept = _rows(view, [await view.call(operations.conversation, target, name)] if turns else [])
@@ -188,7 +191,8 @@ def _messages(turns: Sequence[Turn], target: str, name: str) -> list[dict[str, A
     last = {turn["task_id"]: turn for turn in turns}
     messages = []
     for turn in turns:
-        parts, end = turn["message"]["parts"], ""
+        parts = turn["message"]["parts"]
+        end = ""
         is_last = turn is last[turn["task_id"]] and turn["kind"] != "answer"
         if is_last and turn["state"] and _state(turn).is_final:
             end = _state(turn).label
@@ -223,7 +227,8 @@ async def live(view: View) -> Response:
 async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes, None]:
     """Yield the HTML of the text so far whenever that grows, until the task's `mark` changes."""
     to_html: Callable[..., str] = view.templates.filters["markdown"]
-    end_s, text = trio.current_time() + LIVE_S, ""
+    end_s = trio.current_time() + LIVE_S
+    text = ""
     try:
         while trio.current_time() < end_s:
             info = await view.call(operations.wait, task_id, wait_s=POLL_S, shown=len(text))
@@ -244,7 +249,8 @@ async def _written(view: View, task_id: str, mark: str) -> AsyncGenerator[bytes,
 
 async def send(view: View) -> Response:
     """Send a task, or the reply to the question that the page has shown."""
-    form, target = view.form, _target(view)
+    form = view.form
+    target = _target(view)
     text = form.get("text", "").replace("\r\n", "\n")
     parts = [_uploaded(one) for one in form.getlist("part")]
     if text.strip() or not any(kind_of(part) == "text" for part in parts):
@@ -253,7 +259,8 @@ async def send(view: View) -> Response:
         if not fits_inline(text):
             raise BadRequest("this message is too long; send it as a file")
         parts.insert(0, {"text": text})
-    name, message_id = form.get("c") or secrets.token_hex(6), form.get("id") or None
+    name = form.get("c") or secrets.token_hex(6)
+    message_id = form.get("id") or None
     if question := form.get("question"):
         await view.call(
             operations.reply,
@@ -276,7 +283,8 @@ async def send(view: View) -> Response:
 
 async def again(view: View) -> Response:
     """Send the last task of a conversation once more, with its files."""
-    target, name = _target(view), view.form.get("c", "")
+    target = _target(view)
+    name = view.form.get("c", "")
     asked = _last_asked(shown_turns(await view.call(operations.turns, target, name)))
     if asked is None:
         raise NotKnown("this conversation has no message to send again")
@@ -288,7 +296,8 @@ async def again(view: View) -> Response:
 
 async def edit(view: View) -> Response:
     """Show the forms that rename and delete a conversation."""
-    target, name = _target(view), view.query.get("c", "")
+    target = _target(view)
+    name = view.query.get("c", "")
     return view.page(
         "chat_edit.j2",
         title=(await view.call(operations.conversation, target, name))["title"],
@@ -300,7 +309,8 @@ async def edit(view: View) -> Response:
 
 
 async def rename(view: View) -> Response:
-    target, name = _target(view), view.query.get("c", "")
+    target = _target(view)
+    name = view.query.get("c", "")
     await view.call(operations.rename, target, name, view.typed("title"))
     return view.go(path_of(target, name))
 

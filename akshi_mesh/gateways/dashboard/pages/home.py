@@ -62,7 +62,8 @@ async def home(view: View) -> Response:
     happened = happenings(lines, names)
     spent = await spent_today(view)
     check = await view.call(audit_operations.last_check)
-    tasks, asks = await latest(view), await waiting(view)
+    tasks = await latest(view)
+    asks = await waiting(view)
     asking = {one["task_id"] for one in asks}  # these wait for an answer first
     peers = [row(peer) for peer in node["peers"]]
     drawn, own_y, height = picture(peers) if 0 < len(peers) <= DRAWN_MAX else ([], 0, 0)
@@ -113,7 +114,8 @@ def _peers(peers: list[PeerInfo]) -> Iterator[Health]:
 
 
 def _rest(view: View, spent: "SpendInfo | None", check: AuditCheck | None) -> Iterator[Health]:
-    agents, sandbox = view.node["agents"], view.node["sandbox"]
+    agents = view.node["agents"]
+    sandbox = view.node["sandbox"]
     ready = sum(agent["state"] in {"ready", "starting"} and not lacks_of(agent) for agent in agents)
     if agents:
         is_fine = ready == len(agents)

@@ -28,7 +28,8 @@ async def journals(view: View) -> Response:
     name = view.path.get("name") or (known[0]["name"] if known else "")
     if not name:
         return view.page("journals.j2", journals=[])
-    query, author = view.query.get("q", "").strip(), view.query.get("by", "")
+    query = view.query.get("q", "").strip()
+    author = view.query.get("by", "")
     mode = view.query.get("mode", "keyword")
     found = await _found(view, name, query, mode, author)
     older = {"q": query, "mode": mode, "by": author, **found.older}
@@ -126,7 +127,8 @@ async def verify(view: View) -> Response:
 async def append(view: View) -> Response:
     """Write an entry as this node."""
     name = view.path["name"]
-    text, tag = view.form.get("text", ""), view.form.get("tag", "")
+    text = view.form.get("text", "")
+    tag = view.form.get("tag", "")
     await view.call(operations.append, name, text, tag=tag)
     return view.go(f"/journals/{name}", flash="Written.")
 

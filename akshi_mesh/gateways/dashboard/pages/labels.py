@@ -40,7 +40,8 @@ def _tool_of(line: str) -> str:
 
 async def change(view: View) -> Response:
     """Make one change; `value` is the source or the line that it is about."""
-    name, value = view.path["name"], view.form.get("value", "")
+    name = view.path["name"]
+    value = view.form.get("value", "")
     match view.path["change"]:
         case "on":
             await view.call(operations.set_labels, name, on=True)

@@ -48,7 +48,8 @@ async def machines(view: View) -> Response:
 
 def _row(machine: "operations.Machine", peer: PeerInfo | None) -> dict[str, Any]:
     agents = sorted(machine.agents, key=lambda one: not (one.health and one.health.is_wrong))
-    why, hint = machine.why, machine.hint
+    why = machine.why
+    hint = machine.hint
     if machine.state == "absent":  # `peers` has tried for longer
         why = (peer and peer["why"]) or why
         hint = (peer and peer["hint"]) or hint or SWITCH_ON

@@ -55,11 +55,13 @@ async def new(view: View, **step: Any) -> Response:
 
 async def add(view: View) -> Response:
     """Add the model; first ask for its name and its prices, where these are open."""
-    provider, url = view.typed("provider"), view.typed("url") or None
+    provider = view.typed("provider")
+    url = view.typed("url") or None
     if not provider and not url:
         raise BadRequest("write the address of the server")
     given: dict[str, Any] = {"url": url if provider else None, "name": view.typed("name") or None}
-    provider, model = provider or url or "", view.typed("model")
+    provider = provider or url or ""
+    model = view.typed("model")
     proposed = await view.call(operations.propose, provider, **given)
     key = _key(view, proposed.route["base_url"])
     replace = "replace" in view.form

@@ -42,7 +42,8 @@ async def add_builtin(view: View) -> Response:
 
 
 async def add_file(view: View) -> Response:
-    name, inherit = view.typed("name") or None, "inherit" in view.form
+    name = view.typed("name") or None
+    inherit = "inherit" in view.form
     source = pasted_path(view.typed("source"))
     added = await view.call(
         operations.add_file,

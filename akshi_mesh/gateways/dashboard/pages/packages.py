@@ -34,7 +34,8 @@ async def packages(view: View) -> Response:
 
 async def upload(view: View) -> Response:
     """Take the file that the script sends, and answer with its id. The node bounds its size."""
-    key, piece = "", bytearray()
+    key = ""
+    piece = bytearray()
     async with aclosing(view.body()) as chunks:
         async for chunk in chunks:
             piece += chunk
@@ -48,7 +49,8 @@ async def upload(view: View) -> Response:
 
 async def look(view: View) -> Response:
     """Show who has signed a package, what it wants, and what it would change."""
-    key, url = view.typed("upload"), view.typed("url")
+    key = view.typed("upload")
+    url = view.typed("url")
     if not key and not url:
         raise BadRequest("choose a file, or write the address of one")
     key = key or await view.call(operations.download, url)

@@ -54,14 +54,18 @@ class DrawnNode:
 def row(peer: PeerInfo) -> dict[str, Any]:
     """Return what templates need of a peer."""
     waiting = peer["tasks"]["queued"]
-    kind, words = "fine", "linked"
+    kind = "fine"
+    words = "linked"
     if peer["state"] == "linked":
         words = f"linked by {peer['via']}" if peer["via"] else "linked"
     elif peer["state"] == "idle":
-        kind, words = "warn", "waits for it"
+        kind = "warn"
+        words = "waits for it"
     else:
-        kind, words = "warn", "down"
-    next_s, turn = peer["next_try_s"], ""
+        kind = "warn"
+        words = "down"
+    next_s = peer["next_try_s"]
+    turn = ""
     if peer["state"] != "linked" and not peer["hint"]:
         is_ours = next_s is not None or peer["state"] == "dialling"
         turn = "This node goes on trying." if is_ours else "It has to connect to this node."
@@ -149,7 +153,8 @@ async def peer(view: View) -> Response:
         raise NotKnown("this node neither trusts nor knows such a peer", hint="akshi-node peers")
     known = await view.call(trust_operations.list_)
     trusted = next((one for one in known if one.did == view.path["did"]), None)
-    choices, allowed = _choices(view), set(trusted.allow) if trusted else set()
+    choices = _choices(view)
+    allowed = set(trusted.allow) if trusted else set()
     return view.page(
         "peer.j2",
         peer=row(found[0]),
@@ -183,7 +188,8 @@ async def take_right(view: View) -> Response:
 
 
 async def take_cap(view: View) -> Response:
-    did, cap = view.path["did"], view.typed("cap")
+    did = view.path["did"]
+    cap = view.typed("cap")
     await view.call(trust_operations.remove, did, cap=cap)
     return view.go(f"/peers/{did}", flash=f"Its tasks may no longer use {capability(cap)}.")
 
@@ -208,7 +214,8 @@ async def take_line(view: View) -> Response:
 
 async def trust(view: View) -> Response:
     """Trust a node by its key."""
-    name, address = view.typed("called") or None, view.typed("address") or None
+    name = view.typed("called") or None
+    address = view.typed("address") or None
     added = await view.call(trust_operations.add, view.typed("did"), name=name, address=address)
     flash = "Trusted. It may connect, and do nothing else until you allow more."
     return view.go(f"/peers/{added.did}", flash=flash)
@@ -216,12 +223,15 @@ async def trust(view: View) -> Response:
 
 async def _rights(view: View) -> dict[str, Any]:
     """Return the rights that a form gives to another node."""
-    allow, caps, daily = view.form.getlist("allow"), view.form.getlist("caps"), view.typed("spend")
+    allow = view.form.getlist("allow")
+    caps = view.form.getlist("caps")
+    daily = view.typed("spend")
     if "own_device" in view.form:
         spent = await spent_today(view)
         budgets = [Money.parse_written(str(one.daily)) for one in spent.agents] if spent else []
         daily = daily or str(max(budgets, key=lambda money: money.micro, default=""))
-        allow, caps = [*dict.fromkeys(("a2a:*", *allow))], caps_of_own_device(pays=bool(daily))
+        allow = [*dict.fromkeys(("a2a:*", *allow))]
+        caps = caps_of_own_device(pays=bool(daily))
     found: dict[str, Any] = {"allow": allow, "caps": caps}
     if "own_device" in view.form or "approves" in view.form:
         found["approves"] = True
@@ -246,7 +256,8 @@ async def ignore(view: View) -> Response:
 
 async def accept_journal(view: View) -> Response:
     """Share a journal that a peer offers."""
-    did, journal = view.path["did"], view.form.get("journal", "")
+    did = view.path["did"]
+    journal = view.form.get("journal", "")
     await view.call(journal_operations.accept, journal, peer=did)
     return view.go(f"/peers/{did}", flash=f"The journal {journal} is shared now.")
 

@@ -57,13 +57,18 @@ def took(ms: int) -> str:
 def row(task: TaskInfo, names: dict[str, str], asking: set[str]) -> dict[str, Any]:
     """Return what templates need of a task."""
     state = TaskState(task["state"])
-    kind, words = _KINDS[state.severity], state.label
+    kind = _KINDS[state.severity]
+    words = state.label
     icon = "clock" if not state.is_final else "cross" if kind == "warn" else ""
     is_held = " task resume " in task["hint"]
     if task["id"] in asking or is_held:
-        kind, words, icon = "you", "waits for you", ""
+        kind = "you"
+        words = "waits for you"
+        icon = ""
     elif not task["final"] and task["why"]:
-        kind, words, icon = "warn", "waits", "clock"
+        kind = "warn"
+        words = "waits"
+        icon = "clock"
     peer = names.get(task["peer"], task["peer"])
     is_sent = task["direction"] == "sent"
     return {
@@ -110,7 +115,8 @@ async def tasks(view: View) -> Response:
         is_brief=True,
         limit=PAGE,
     )
-    names, asking = view.names, set(await asking_tasks(view))
+    names = view.names
+    asking = set(await asking_tasks(view))
     agents = sorted(agent["name"] for agent in view.node["agents"])
     older = {**wanted, "before": found[-1]["created_ms"]} if len(found) == PAGE else None
     return view.page(
@@ -126,7 +132,8 @@ async def tasks(view: View) -> Response:
 
 
 async def send(view: View) -> Response:
-    target, text = view.form.get("target", "").strip(), view.form.get("text", "")
+    target = view.form.get("target", "").strip()
+    text = view.form.get("text", "")
     if not text.strip():
         raise BadRequest("a task needs a text")
     if "/" not in target:
@@ -269,10 +276,12 @@ class Timeline:
         lane_of = {span.id: lanes.get((span.node, span.agent)) for span in spans}
         sends = []
         for span in spans:
-            lane, maker = lane_of[span.id], lane_of.get(span.made_by)
+            lane = lane_of[span.id]
+            maker = lane_of.get(span.made_by)
             if lane is None:
                 continue
-            start, end = place(span.began_ms), place(span.ended_ms or ended)
+            start = place(span.began_ms)
+            end = place(span.ended_ms or ended)
             lane.bars.append((start, round(max(end - start, 0.3), 2)))
             if maker is not None and maker is not lane:
                 sends.append((start, maker.y, lane.y))
@@ -308,7 +317,8 @@ def _steps(
     if has_steps:
         calls, folded = fold_downloads([one for one in calls if one.function != "task.progress"])
         if folded is not None:
-            after, what = took(max(0, folded.at_ms - began)), f"{folded.count} downloads from"
+            after = took(max(0, folded.at_ms - began))
+            what = f"{folded.count} downloads from"
             line = LineStep(after, spans[0].agent, what, ", ".join(folded.hosts), "fine", "done")
             steps.append((folded.at_ms, line))
     for call in calls:
@@ -320,7 +330,8 @@ def _steps(
         steps.append((call.at_ms, LineStep(after, who, does, call.what, call.kind, call.verdict)))
     for span in spans[1:]:
         state = TaskState(span.state)
-        kind, words = _KINDS[state.severity], state.label
+        kind = _KINDS[state.severity]
+        words = state.label
         maker = agents.get(span.made_by, "")
         what = f"asked {agents[span.id]}"
         after = took(max(0, span.began_ms - began))

@@ -27,7 +27,8 @@ async def tools(view: View) -> Response:
 
 async def new(view: View) -> Response:
     """Show the form; after a refusal, with stand-ins for the keys that were typed."""
-    fields, problem = dict(view.form), view.problem
+    fields = dict(view.form)
+    problem = view.problem
     if problem is not None:
         keys = view.session.keys
         recipe, settings = (with_keys(view.typed(name), keys) for name in ("recipe", "settings"))
@@ -82,7 +83,8 @@ async def add(view: View) -> Response:
 
 
 async def server(view: View) -> Response:
-    place, servers = _place(view), await view.call(operations.list_)
+    place = _place(view)
+    servers = await view.call(operations.list_)
     info = next((one for one in servers if (one.agent, one.server) == place), None)
     if info is None:
         raise NotKnown("this agent has no such server", hint="akshi-node mcp list")

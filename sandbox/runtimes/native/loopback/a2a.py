@@ -121,12 +121,14 @@ class _ServerTask:
         self._progress = self._text = ""  # that the sender has seen
         self._begun = trio.Event()
         self._changed = Signal()
-        self._showing, self._cancelling = trio.Lock(), trio.Lock()
+        self._showing = trio.Lock()
+        self._cancelling = trio.Lock()
         self._was_cancelled = False
 
     async def result(self) -> Json:
         """Return the message or the task with which the server ends."""
-        message, replies = self._task.facts["message"], 0
+        message = self._task.facts["message"]
+        replies = 0
         while True:
             await self._link.send(message, self._task.id, self._take)
             while self._goes_on():
@@ -205,7 +207,8 @@ class _ServerTask:
             self._begin(update)
             if said := self._found["status"].get("message"):
                 self._found["history"] = [said]
-            self._found["status"], self._answered = update["status"], None
+            self._found["status"] = update["status"]
+            self._answered = None
         elif update := event.get("artifactUpdate"):
             self._begin(update)
             self._add(update["artifact"], is_appended=bool(update.get("append")))
@@ -249,7 +252,8 @@ class _ServerTask:
             with suppress(ActFailed, *WRONG_SHAPE):
                 text = written_in(self._found).encode(errors="replace").decode()
                 if len(text) > len(self._text) and text.startswith(self._text):
-                    new, self._text = text[len(self._text) :], text
+                    new = text[len(self._text) :]
+                    self._text = text
                     await conversation.write(calls, new)
 
 
@@ -271,7 +275,8 @@ async def _written(calls: HostCalls, parts: list[Json]) -> str:
 async def _stored(calls: HostCalls, kind: str, content: object) -> str:
     """Store the content of a part as a blob, and return its URL."""
     data = (guest_json.write(content) if kind == "data" else str(content)).encode()
-    data, url = base64.b64decode(data) if kind == "raw" else data, ""
+    data = base64.b64decode(data) if kind == "raw" else data
+    url = ""
     for at in range(0, len(data), _PIECE_BYTES):
         piece = base64.b64encode(data[at : at + _PIECE_BYTES]).decode()
         put = {"url": f"{_BLOBS}/{len(data)}/{at}", "method": "PUT", "body_base64": piece}

@@ -189,7 +189,8 @@ def _result(server: Interface, method: str, answer: Json) -> Json:
 
 
 def _event_reader(take: Callable[[Json], bool]) -> OnData:
-    lines, events = EventLines(bytes_max=ANSWER_BYTES_MAX), Events()
+    lines = EventLines(bytes_max=ANSWER_BYTES_MAX)
+    events = Events()
 
     async def on_data(data: bytes) -> bool:
         try:
@@ -208,7 +209,8 @@ async def _read(
     way: Socket, http: h11.Connection, on_data: OnData | None
 ) -> tuple[h11.Response, bytes | None]:
     """Return the head and the body of an answer; a stream goes to `on_data` instead."""
-    head, body = None, bytearray()
+    head = None
+    body = bytearray()
     while True:
         await settle()  # one read can hold thousands of events
         match http.next_event():

@@ -62,7 +62,8 @@ class OpenCall:
         while not self._text.tell() and not self.ended.is_set():
             self._changed.clear()
             await self._changed.wait()
-        text, self._text = self._text.getvalue(), io.StringIO()
+        text = self._text.getvalue()
+        self._text = io.StringIO()
         return text
 
     async def answer(self) -> str:

@@ -85,7 +85,8 @@ async def _ask(
     routes: Collection[str],
     last: LastPrompt,
 ) -> WebResponse:
-    id, now_s = secrets.token_hex(_ID_BYTES), int(time.time())
+    id = secrets.token_hex(_ID_BYTES)
+    now_s = int(time.time())
     read = partial(ProgramRequest, protocol, id=id, created_s=now_s, headers=request.headers)
     asked = await request_in(request.body, partial(read, routes=routes))
     argument = await argument_of(asked.prompt)

@@ -70,7 +70,8 @@ def _question(query: bytes) -> tuple[str, int, int] | None:
     """Return the name, the type, and the end of the only question in `query`."""
     if not _HEAD_BYTES < len(query) <= QUERY_BYTES_MAX or query[4:6] != b"\0\1":
         return None
-    labels, at = [], _HEAD_BYTES
+    labels = []
+    at = _HEAD_BYTES
     while at < len(query) and (length := query[at]):
         if length > _LABEL_MAX:  # a pointer, which no question needs
             return None

@@ -193,13 +193,15 @@ class _RequestStream:
         """Return the request with its body. A long one waits for its turn, which joins `turn`."""
         if self._http.they_are_waiting_for_100_continue:
             await self._write(h11.InformationalResponse(status_code=100, headers=[]))
-        body, bytes_max = bytearray(), BODY_BYTES_MAX
+        body = bytearray()
+        bytes_max = BODY_BYTES_MAX
         may_be_long = head.target.decode().partition("?")[0].removesuffix("/") in self._long.paths
         while isinstance(event := await self._event(), h11.Data):
             body += event.data
             if may_be_long and len(body) > bytes_max:
                 await turn.enter_async_context(self._long.turn)
-                may_be_long, bytes_max = False, self._long.bytes_max
+                may_be_long = False
+                bytes_max = self._long.bytes_max
             if len(body) > bytes_max:
                 body.clear()
                 await self._drop_rest(REST_BYTES_MAX if bytes_max > BODY_BYTES_MAX else 0)

@@ -86,7 +86,8 @@ def tools_of_node(held: Collection[Capability], calls: HostCalls) -> ToolServer:
 
 
 def _read_call(params: Json) -> tuple[str, Json]:
-    name, given = params.get("name"), params.get("arguments") or {}
+    name = params.get("name")
+    given = params.get("arguments") or {}
     if type(name) is not str or type(given) is not dict:
         raise RpcError(BAD_PARAMS, "expected the name of a tool, and its arguments as an object")
     return name, given
