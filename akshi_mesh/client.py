@@ -50,7 +50,7 @@ from akshi_mesh.api.connection import (
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.http.messages import write_head
 from identity.blobs import PIECE_BYTES, blob_at, fits_inline, kind_of
@@ -97,7 +97,7 @@ class NodeBug(ControlError):
         super().__init__(f"internal error of the node (http {status}); the traceback is in its log")
 
 
-class NotCompleted(BadNews):
+class NotCompleted(CommandFailed):
     """The agent has not completed the task; `task` is its `TaskInfo`."""
 
     def __init__(self, task: Mapping[str, Any]) -> None:
@@ -350,7 +350,7 @@ class AsyncClient:
         """Return the content of one of `parts_of(task)`; data as JSON.
 
         Raises:
-            BadNews: the bytes are not those that the agent's node has signed for.
+            CommandFailed: the bytes are not those that the agent's node has signed for.
             ControlError: the node does not have them.
         """
         return await self._requests.download(task_id, part)
@@ -508,7 +508,7 @@ class _Requests:
                 partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
             )
         if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
-            raise BadNews(f"the bytes are not those of {blob.cid}")
+            raise CommandFailed(f"the bytes are not those of {blob.cid}")
         return bytes(data)
 
     async def text_of(self, task: Mapping[str, Any]) -> str:

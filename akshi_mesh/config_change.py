@@ -19,7 +19,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from akshi_mesh.errors import BadNews, OperatorError
+from akshi_mesh.errors import CommandFailed, OperatorError
 
 if TYPE_CHECKING:  # tomlkit is slow to import, and most runs change nothing
     from akshi_mesh.config.edit import ConfigEdit
@@ -81,7 +81,7 @@ def undone_on_failure(edit: "ConfigEdit") -> Iterator[None]:
 
 
 @contextmanager
-def reloading(failure: type[OperatorError] = BadNews) -> Iterator[None]:
+def reloading(failure: type[OperatorError] = CommandFailed) -> Iterator[None]:
     """Raise `failure` if the running node refuses the written file within the block."""
     try:
         yield

@@ -4,7 +4,7 @@
       UsageError        2: the command line or the configuration is wrong
       Refused           3: the caller is not allowed to do this
       Unreachable       4: the peer or the local node does not answer
-      BadNews           5: the command worked and found a problem
+      CommandFailed           5: the command worked and found a problem
 
 Raise one of them in a command. An operation raises a subclass from `api/errors.py`, which also has
 an HTTP status. `program/main.py` catches them, prints message and hint, and exits with the code. It
@@ -40,7 +40,10 @@ class Unreachable(OperatorError):
     exit_code = 4
 
 
-class BadNews(OperatorError):
+class CommandFailed(OperatorError):
     """The command worked, and its result is a problem: a failed check or task, damaged data."""
 
     exit_code = 5
+
+
+BadNews = CommandFailed  # Programs written for 0.4 and earlier catch it by this name.

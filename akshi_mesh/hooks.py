@@ -139,9 +139,9 @@ class _NoFleet:
 
 
 def _no_pool(tag: str) -> None:
-    from akshi_mesh.api.errors import NotKnown
+    from akshi_mesh.api.errors import NotFound
 
-    raise NotKnown(f"@{tag}: this node has no pools")
+    raise NotFound(f"@{tag}: this node has no pools")
 
 
 async def _no_model(_agent: str, _name: str) -> ModelTraits:
@@ -226,7 +226,7 @@ class NodeHooks:
         self.on_member_seen: list[Callable[[], None]] = []
         # The number of tasks that an agent of this node works on at a time.
         self.capacity_of: Hook[[str], int] = Hook()
-        # Raises NotKnown if no task for the pool with this tag could ever get a member.
+        # Raises NotFound if no task for the pool with this tag could ever get a member.
         self.require_pool: Hook[[str], None] = Hook(_no_pool)
         # True if this node takes no tasks of pools.
         self.is_draining: Hook[[], bool] = Hook(lambda: False)

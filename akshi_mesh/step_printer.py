@@ -5,7 +5,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
@@ -62,7 +62,7 @@ class StepPrinter:
         if count <= self._seen and not self._running:
             return
         after = min(self._running, default=self._seen + 1) - 1
-        with suppress(NotKnown):  # it has been deleted meanwhile
+        with suppress(NotFound):  # it has been deleted meanwhile
             for step in self._session.call(operations.steps, task["id"], after=after):
                 if self._seen < step.number <= count or step.number in self._running:
                     self._show(step)

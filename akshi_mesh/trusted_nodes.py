@@ -71,7 +71,7 @@ class TrustedNodes(Protocol):
     def now_ms(self) -> int: ...
 
     def find(self, who: str) -> bytes:
-        """Return the key of a DID or of a name, or raise `NotKnown`."""
+        """Return the key of a DID or of a name, or raise `NotFound`."""
 
     def lookup(self, public_key: bytes) -> Trusted | None:
         """Return the current rights of a node, or None if it is not trusted."""

@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
 from typing import NamedTuple
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.fleet import operations
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.peers import operations as peers
@@ -62,7 +62,7 @@ def _wait_all(nodes: Sequence[NodeProcess], holds: Callable[[NodeProcess], bool]
     for node in nodes:
         while not holds(node):
             if time.monotonic() > until:
-                raise BadNews(f"waited in vain for {node.name}: {node.stderr_lines[-3:]}")
+                raise CommandFailed(f"waited in vain for {node.name}: {node.stderr_lines[-3:]}")
             time.sleep(POLL_S)
 
 

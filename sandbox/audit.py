@@ -282,7 +282,7 @@ class _Fold:
 _Kind = tuple[str, str, str, str, str, tuple[tuple[str, str], ...]]
 
 
-class Folding:
+class AuditCoalescer:
     """Merges equal events of one agent within a second into one record with a count.
 
     The first event of a kind is recorded immediately. Its repeats are counted and recorded together
@@ -336,7 +336,7 @@ class AuditWriter:
 
     def __init__(self, audit: "AuditPort", *, now_s: float) -> None:
         self._audit = audit
-        self._folding = Folding()
+        self._folding = AuditCoalescer()
         self._budget = TokenBucket(burst=RECORDS_BURST, per_s=RECORDS_PER_S, now_s=now_s)
 
     def record(self, record: AuditRecord, *, now_s: float) -> bool:

@@ -585,7 +585,7 @@ class SyncEngine:
                 self._output.refused(peer, why)
             case journal_events.ForkFound():
                 self._output.fork_found(effect)
-            case journal_events.Grew(journal):
+            case journal_events.EntriesAppended(journal):
                 self._output.grew(journal)
 
 

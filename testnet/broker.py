@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from testnet.processes import POLL_S, READY_S, leash
 
 # `make nats-server` unpacks these two.
@@ -42,7 +42,7 @@ def running_broker(
 
     Raises:
         UsageError: it is not installed.
-        BadNews: it did not start.
+        CommandFailed: it did not start.
     """
     directory.mkdir(parents=True, exist_ok=True)
     config = directory / "nats.conf"
@@ -89,7 +89,7 @@ def _wait_listening(process: "subprocess.Popen[bytes]", ports: Path, log: Path) 
             return BrokerProcess(process, urls["nats"][0], urls.get("websocket", [""])[0])
         time.sleep(POLL_S)
     said = log.read_text(encoding="utf-8", errors="replace").strip().rpartition("\n")[2]
-    raise BadNews(f"nats-server did not start: {said}")
+    raise CommandFailed(f"nats-server did not start: {said}")
 
 
 def mesh_broker(url: str) -> str:

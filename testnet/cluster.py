@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.node import operations as node_api
 from testnet.fleet import RunningFleet, running_fleet
 from testnet.processes import LINKED_S, POLL_S, agent
@@ -35,7 +35,7 @@ def work_through_failures(fleet: RunningFleet, prefix: str) -> dict[str, float]:
     Each failure hits the server that carries the link at that moment; neither server comes back.
 
     Raises:
-        BadNews: the tasks did not go on.
+        CommandFailed: the tasks did not go on.
     """
     sender = fleet.nodes["sender"]
     worker = fleet.nodes["worker"]
@@ -80,4 +80,4 @@ def _carrier(fleet: RunningFleet) -> int:
             if peer["did"] == fleet.nodes["worker"].did and peer["via"]:
                 return fleet.urls.index(peer["via"])
         time.sleep(POLL_S)
-    raise BadNews("the sender has no link through a broker")
+    raise CommandFailed("the sender has no link through a broker")

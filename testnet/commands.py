@@ -13,7 +13,7 @@ from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, group
 from akshi_mesh.config.model import Config
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.process.home import Home
 from testnet.broker import mesh_broker, running_broker
 from testnet.demo import DemoReport, run_demo
@@ -62,7 +62,7 @@ def demo(
         _print_answers(report, question)
     session.answer(report.as_json(), text="")
     if not report.is_good:
-        raise BadNews("the nodes do not agree on tasks or journals")
+        raise CommandFailed("the nodes do not agree on tasks or journals")
 
 
 @command(app, "up")

@@ -20,7 +20,7 @@ from typing import Any
 
 from akshi_mesh.api.shapes import TaskCounts
 from akshi_mesh.cli.output import plural
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.journal import operations as journals
 from akshi_mesh.features.task import operations as task_operations
 from testnet.processes import NodeProcess, Testnet, agent, mesh_journal
@@ -88,7 +88,7 @@ def run_demo(
 
     Raises:
         UsageError: no readable file below `corpus`.
-        BadNews: the nodes did not start or connect, or the librarian gave no answer.
+        CommandFailed: the nodes did not start or connect, or the librarian gave no answer.
     """
     if not corpus.is_dir():
         raise UsageError(f"{corpus}: no such directory", hint=_CORPUS)
@@ -140,10 +140,12 @@ def _ask(testnet: Testnet, question: str) -> list[dict[str, Any]]:
     )
     ended = client.call(task_operations.wait, sent["id"], wait_s=ANSWER_S)
     if ended["state"] != "TASK_STATE_COMPLETED":
-        raise BadNews(f"the librarian gave no answer: {ended['why'] or ended['state']}")
+        raise CommandFailed(f"the librarian gave no answer: {ended['why'] or ended['state']}")
     result = json.loads(ended["text"])
     if result["failed"] or result["unread"]:
-        raise BadNews(f"not every node read its files: {result['failed'] or result['unread']}")
+        raise CommandFailed(
+            f"not every node read its files: {result['failed'] or result['unread']}"
+        )
     answers: list[dict[str, Any]] = result["answers"]
     return answers
 

@@ -10,10 +10,10 @@ from typing import Final, Literal
 
 import trio
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.fleet import operations
 from akshi_mesh.features.fleet.accounts import credentials, login_key
-from akshi_mesh.features.fleet.line import FleetLine
+from akshi_mesh.features.fleet.line import FleetInvitation
 from akshi_mesh.features.fleet.messages import RegistrarRequest, RequestKind
 from akshi_mesh.features.fleet.registrar_client import (
     BrokerLogin,
@@ -127,7 +127,7 @@ def _found(
     until = time.monotonic() + LINKED_S
     while bad := [one for one in node.client.call(operations.findings) if not one["ok"]]:
         if time.monotonic() > until:
-            raise BadNews(f"{node.name}: {bad[0]['why']}")
+            raise CommandFailed(f"{node.name}: {bad[0]['why']}")
         time.sleep(POLL_S)
     return RunningFleet(made.did, node, made.brokers, made.configs, brokers)
 
@@ -150,26 +150,26 @@ def free_ports(count: int) -> list[int]:
 
 
 def wait_connected(node: NodeProcess, brokers: int = 1) -> None:
-    """Return when `node` is connected to so many brokers, or raise BadNews."""
+    """Return when `node` is connected to so many brokers, or raise CommandFailed."""
     until = time.monotonic() + LINKED_S
     while True:
         found = node.client.call(peers.brokers)
         if sum(not one.why for one in found) >= brokers:
             return
         if time.monotonic() > until:
-            raise BadNews(f"{node.name} is not at its brokers: {[one.why for one in found]}")
+            raise CommandFailed(f"{node.name} is not at its brokers: {[one.why for one in found]}")
         time.sleep(POLL_S)
 
 
 def wait_mailbox(node: NodeProcess, brokers: int = 1) -> None:
-    """Return when `node` has found its mailbox at so many brokers, or raise BadNews."""
+    """Return when `node` has found its mailbox at so many brokers, or raise CommandFailed."""
     until = time.monotonic() + LINKED_S
     while True:
         boxes = node.client.call(mail.status).boxes
         if sum(not box.why for box in boxes) >= brokers:
             return
         if time.monotonic() > until:
-            raise BadNews(f"{node.name} has no mailbox: {[box.why for box in boxes]}")
+            raise CommandFailed(f"{node.name} has no mailbox: {[box.why for box in boxes]}")
         time.sleep(POLL_S)
 
 
@@ -184,7 +184,7 @@ class EnrolledKey:
 
 async def enrol(text: str, keys: Sequence[SigningKey], *, prefix: str = "key") -> list[EnrolledKey]:
     """Let `keys` join with a line as PREFIX-0, PREFIX-1, …; with a broker, over one connection."""
-    line = FleetLine.parse(text)
+    line = FleetInvitation.parse(text)
     done = {}
     numbers = iter(range(len(keys)))
     contact = line.contact

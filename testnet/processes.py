@@ -21,7 +21,7 @@ from typing import IO, ClassVar, Self
 
 from akshi_mesh.api.shapes import NodeStatus, TaskCounts
 from akshi_mesh.client import Client
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.trust import operations as trust
 from akshi_mesh.process.home import Home
@@ -106,7 +106,7 @@ class NodeProcess:
         """Wait until the node is ready, and return the status that it prints.
 
         Raises:
-            BadNews: the node ended, or was not ready after READY_S.
+            CommandFailed: the node ended, or was not ready after READY_S.
         """
         assert self.process is not None, "launched before"
         assert self.process.stdout is not None, "asked for"
@@ -214,7 +214,7 @@ class Testnet:
         """Return when every node has been stopped; `told` is called for each.
 
         Raises:
-            BadNews: a node ended by itself.
+            CommandFailed: a node ended by itself.
         """
         running = list(self.nodes)
         while running:
@@ -230,14 +230,14 @@ class Testnet:
         """Return when every node has a link to every other.
 
         Raises:
-            BadNews: not all links were live after LINKED_S.
+            CommandFailed: not all links were live after LINKED_S.
         """
         until = time.monotonic() + LINKED_S
         for node in self.nodes:
             while (missing := self._missing(node)) and time.monotonic() < until:
                 time.sleep(POLL_S)
             if missing:
-                raise BadNews(f"{node.name} has no link to {', '.join(missing)}")
+                raise CommandFailed(f"{node.name} has no link to {', '.join(missing)}")
 
     def counts(self) -> TaskCounts:
         """Return the sum of the task counts of all nodes."""
@@ -349,12 +349,12 @@ def leash() -> tuple[str, ...]:
     return (sys.executable, "-IS", "-c", _LEASH, str(os.getpid()))
 
 
-def _failed(node: NodeProcess, what: str) -> BadNews:
+def _failed(node: NodeProcess, what: str) -> CommandFailed:
     """Return the error for a node that did not start, or ended by itself."""
     last = node.stderr_lines[-1] if node.stderr_lines else "it said nothing"
     why = _first_line(node.stderr_lines, "error") or last
     # The hint of the node already names its home.
-    return BadNews(f"{node.name} {what}: {why}", hint=_first_line(node.stderr_lines, "hint"))
+    return CommandFailed(f"{node.name} {what}: {why}", hint=_first_line(node.stderr_lines, "hint"))
 
 
 def _first_line(lines: Sequence[str], kind: str) -> str:

@@ -6,10 +6,10 @@ from akshi_mesh.api.errors import (
     Damaged,
     Denied,
     DeniedForNow,
-    NotKnown,
+    NotFound,
     Unavailable,
 )
-from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable
+from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable
 from identity.errors import AkshiError, TrustRefused
 from sandbox.errors import (
     AgentBusy,
@@ -28,7 +28,7 @@ def as_control_error(error: AkshiError | OperatorError) -> ControlError:
     match error:
         case ControlError():
             return error
-        case BadNews():
+        case CommandFailed():
             kind = Damaged
         case Unreachable():
             kind = Unavailable
@@ -37,7 +37,7 @@ def as_control_error(error: AkshiError | OperatorError) -> ControlError:
         case Refused() | TrustRefused() | AgentBusy() | SubmitRefused():
             kind = Denied
         case UnknownAgent() | UnknownTask():
-            kind = NotKnown
+            kind = NotFound
         case ApprovalRefused() | AgentUnavailable() | JailMissing() | ModuleRefused():
             kind = Denied
         case _:

@@ -4,7 +4,7 @@ Raise one in an operation. The server sends its status, message and hint, and th
 same class again. Each class has one HTTP status and one exit code:
 
     BadRequest     400  exit 2   an argument of the caller is invalid
-    NotKnown       404  exit 2   no such task, agent, journal or peer
+    NotFound       404  exit 2   no such task, agent, journal or peer
     Denied         403  exit 3   policy forbids the call; the hint is the command that allows it
     BadToken       401  exit 3   the caller did not send the token of this home
     PeerSilent     504  exit 4   the peer did not answer in time
@@ -14,7 +14,7 @@ same class again. Each class has one HTTP status and one exit code:
 
 from typing import ClassVar, Final
 
-from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
 
 # The cause and the remedy if a node has run since before an upgrade.
 OLDER_NODE: Final = "the node runs an older release"
@@ -31,7 +31,7 @@ class BadRequest(ControlError, UsageError):
     """An argument of the caller is invalid."""
 
 
-class NotKnown(ControlError, UsageError):
+class NotFound(ControlError, UsageError):
     """No such task, agent, journal or peer."""
 
     http_status = 404
@@ -68,7 +68,7 @@ class Unavailable(ControlError, Unreachable):
     http_status = 503
 
 
-class Damaged(ControlError, BadNews):
+class Damaged(ControlError, CommandFailed):
     """A file of the node is damaged, or the work has failed, such as the trial of a server."""
 
     http_status = 409
@@ -76,7 +76,7 @@ class Damaged(ControlError, BadNews):
 
 ALL: tuple[type[ControlError], ...] = (
     BadRequest,
-    NotKnown,
+    NotFound,
     Denied,
     BadToken,
     PeerSilent,
@@ -84,3 +84,6 @@ ALL: tuple[type[ControlError], ...] = (
     Damaged,
 )
 BY_STATUS: dict[int, type[ControlError]] = {kind.http_status: kind for kind in ALL}
+
+
+NotKnown = NotFound  # Programs written for 0.4 and earlier catch it by this name.

@@ -12,7 +12,7 @@ from typing import Any
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.session import Session
-from akshi_mesh.errors import BadNews, OperatorError, Refused, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Refused, UsageError
 from identity.blobs import BLOB_BYTES_MAX, SCHEME, kind_of
 from sync.tasks.states import TaskState
 
@@ -39,12 +39,12 @@ def failure_of(task: Mapping[str, Any]) -> OperatorError:
     """Return the error for a task that has ended, and was not completed."""
     if task["state"] == TaskState.CANCELED:
         why = f": {task['why']}" if task["why"] else ""
-        return BadNews(f"task {shown_id(task)} was cancelled{why}")
+        return CommandFailed(f"task {shown_id(task)} was cancelled{why}")
     why = task["why"] or task["text"] or "no reason given"
     if task["delivery"] == "refused" or task["state"] == TaskState.REJECTED:
         return Refused(f"task {shown_id(task)} refused: {why}", hint=task["hint"])
     how = "expired" if task["delivery"] == "expired" else TaskState(task["state"]).word
-    return BadNews(f"task {shown_id(task)} {how}: {why}", hint=task["hint"])
+    return CommandFailed(f"task {shown_id(task)} {how}: {why}", hint=task["hint"])
 
 
 def text_of(session: Session, task: Mapping[str, Any]) -> str:
@@ -96,7 +96,7 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
         names.add(name)
         try:
             _save(folder / name, session.node().download(task["id"], part), task)
-        except (UsageError, BadNews) as failure:  # the other files are still saved
+        except (UsageError, CommandFailed) as failure:  # the other files are still saved
             failures.append(failure)
     for later in failures[1:]:
         output.error(str(later))

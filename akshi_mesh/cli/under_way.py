@@ -8,9 +8,9 @@ from akshi_mesh.cli import output
 
 def note_under_way(ask: Callable[[], str]) -> None:
     """Print the open acts, which `ask` gets from the node, if there are any."""
-    from akshi_mesh.api.errors import NotKnown
+    from akshi_mesh.api.errors import NotFound
 
-    with suppress(NotKnown):  # a node of an earlier release waits for nothing
+    with suppress(NotFound):  # a node of an earlier release waits for nothing
         if what := ask():
             from sandbox.pacing.drain import DRAIN_S  # loads trio
 

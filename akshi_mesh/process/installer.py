@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 
 INSTALL_S_MAX: Final = 900.0
 SHOWN_LINES_MAX: Final = 8
@@ -28,7 +28,7 @@ def run_installer(
     `settings` replace variables of the environment, also those in capitals: npm reads both.
 
     Raises:
-        BadNews: it does not start, or is not done in time.
+        CommandFailed: it does not start, or is not done in time.
     """
     settings = settings or {}
     inherited = {key: one for key, one in os.environ.items() if key.lower() not in settings}
@@ -45,19 +45,19 @@ def run_installer(
             check=False,
         )
     except OSError as failure:
-        raise BadNews(f"{name} does not start: {failure}") from failure
+        raise CommandFailed(f"{name} does not start: {failure}") from failure
     except subprocess.TimeoutExpired as late:
         hint = "check the connection to its registry, and try again"
-        raise BadNews(f"{name} was not done in {timeout_s:g} s", hint=hint) from late
+        raise CommandFailed(f"{name} was not done in {timeout_s:g} s", hint=hint) from late
 
 
 def output_of(argv: Sequence[str], folder: Path, settings: Mapping[str, str]) -> str:
-    """Run an installer, and return its output. Raises BadNews with its last words."""
+    """Run an installer, and return its output. Raises CommandFailed with its last words."""
     name = Path(argv[0]).name
     done = run_installer(name, argv, folder=folder, settings=settings)
     if done.returncode:
         said = [line for line in done.stderr.splitlines() if line.strip()][:SHOWN_LINES_MAX]
-        raise BadNews("\n".join((f"{name} could not install the package", *said)))
+        raise CommandFailed("\n".join((f"{name} could not install the package", *said)))
     return done.stdout
 
 

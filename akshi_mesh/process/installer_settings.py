@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.process.installer import run_installer
 
 CRATES_IO: Final = "https://index.crates.io/"
@@ -118,7 +118,7 @@ def _mirrors(path: Path) -> list[tuple[set[str], str]]:
 def _said(folder: Path, program: str, *argv: str) -> str:
     """Return the output of an installer; nothing if there is none, or it fails."""
     if path := shutil.which(program):
-        with suppress(BadNews):
+        with suppress(CommandFailed):
             wide = {"COLUMNS": "4000"}  # pip would break a long URL
             done = run_installer(
                 program, (path, *argv), folder=folder, settings=wide, timeout_s=_ASK_S

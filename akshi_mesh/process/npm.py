@@ -35,7 +35,7 @@ def install(wanted: Sequence[str], folder: Path, *, needed_by: str) -> None:
 
     Raises:
         UsageError: the machine has no npm, which `needed_by` needs.
-        BadNews: npm has failed.
+        CommandFailed: npm has failed.
     """
     npm = _program("npm", needed_by)
     _program("node", needed_by)

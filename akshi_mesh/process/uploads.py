@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.process.home import Home
 
 UPLOAD_BYTES_MAX: Final = 34 << 20  # more than a package has
@@ -29,7 +29,7 @@ class Uploads:
         """Store a new upload, or the next piece of the upload `more_of`; return its id.
 
         Raises:
-            BadRequest, NotKnown: it is too large, or there is no such upload.
+            BadRequest, NotFound: it is too large, or there is no such upload.
         """
         if len(data) + (self.path(more_of).stat().st_size if more_of else 0) > UPLOAD_BYTES_MAX:
             raise BadRequest(f"the file is larger than {UPLOAD_BYTES_MAX >> 20} MiB")
@@ -46,9 +46,9 @@ class Uploads:
         return upload
 
     def path(self, upload: str) -> Path:
-        """Return the file of an upload. Raises NotKnown."""
+        """Return the file of an upload. Raises NotFound."""
         if not _ID.fullmatch(upload) or not (self._folder / upload).is_file():
-            raise NotKnown("there is no such upload; hand the package over again")
+            raise NotFound("there is no such upload; hand the package over again")
         return self._folder / upload
 
     @contextmanager
@@ -61,5 +61,5 @@ class Uploads:
             self.delete(upload)
 
     def delete(self, upload: str) -> None:
-        with suppress(NotKnown):
+        with suppress(NotFound):
             self.path(upload).unlink(missing_ok=True)

@@ -86,10 +86,10 @@ class Address:
         return place if self.scheme == TCP else f"{self.scheme}://{place}"
 
 
-class Everywhere(Address):
+class WildcardAddress(Address):
     """A port on all addresses of this machine, in both families. Nobody can dial it.
 
-    >>> str(Everywhere.parse(":4820"))
+    >>> str(WildcardAddress.parse(":4820"))
     ':4820'
     """
 
@@ -103,7 +103,7 @@ class Everywhere(Address):
 def parse_listening(text: str) -> Address:
     """Return the address of a listener: ``HOST:PORT``, or ``:PORT`` for all of this machine."""
     is_port = text.startswith(":") and text.count(":") == 1
-    return Everywhere.parse(text) if is_port else Address.parse(text)
+    return WildcardAddress.parse(text) if is_port else Address.parse(text)
 
 
 @dataclass(frozen=True, slots=True, order=True)

@@ -39,7 +39,7 @@ from akshi_mesh.transport.circuit import (
     UnreadBudget,
     subject_name,
 )
-from akshi_mesh.transport.copies import CopyWatch, NodeRun
+from akshi_mesh.transport.copies import DuplicateNodeDetector, NodeRun
 from akshi_mesh.transport.errors import BrokerLost, NoAddressAnswers, NotReached, key_shared
 from akshi_mesh.transport.iroh_relay import IrohAccess, IrohRelay
 from akshi_mesh.transport.limits import THROUGH, SourceBudgets, StrangerLogLimit
@@ -66,7 +66,7 @@ _Connect = Callable[[BrokerAccess, str], AbstractAsyncContextManager[BrokerConne
 @dataclass(slots=True, eq=False)
 class _Broker:
     url: BrokerUrl
-    copies: CopyWatch
+    copies: DuplicateNodeDetector
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     tried: trio.Event = field(default_factory=trio.Event)  # the first attempt has ended
     connection: BrokerConnection | None = None
@@ -163,7 +163,7 @@ class Brokers:
             shared = key_shared("this node")
             log.warning("node.key_shared", source=str(url), why=str(shared), hint=shared.hint)
 
-        return _Broker(url, CopyWatch(self._run, self._me, found=found))
+        return _Broker(url, DuplicateNodeDetector(self._run, self._me, found=found))
 
     def version(self, url: BrokerUrl) -> str:
         """Return the version of nats-server at `url`; empty without a connection."""

@@ -44,7 +44,7 @@ class NodeRun:
         return content + tag.digest()
 
 
-class CopyWatch:
+class DuplicateNodeDetector:
     """Looks for a copy at one broker, over one connection after the other.
 
     Args:

@@ -68,7 +68,7 @@ class NoAddressAnswers(NotReached):
     """
 
 
-class NobodyThere(NoAddressAnswers):
+class HostUnreachable(NoAddressAnswers):
     """No machine answers at an address: it is off, is in another network, or has a new address.
 
     `Links` gives it the hint for a peer that may have moved.

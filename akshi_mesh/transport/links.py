@@ -44,8 +44,8 @@ from akshi_mesh.transport.dialer import Dialer, MakeTransport
 from akshi_mesh.transport.errors import (
     BUG,
     DialFailed,
+    HostUnreachable,
     MalformedRecord,
-    NobodyThere,
     Unanswered,
     key_shared,
 )
@@ -178,7 +178,9 @@ class Links:
         self._me = key.public_key
         self._is_trusted = is_trusted
         self.may_dial: Hook[[bytes], bool] = Hook(is_trusted)
-        self.hint_if_moved: Hook[[bytes, NobodyThere], str | None] = Hook(lambda _, one: one.hint)
+        self.hint_if_moved: Hook[[bytes, HostUnreachable], str | None] = Hook(
+            lambda _, one: one.hint
+        )
         self._had_link = had_link
         self.demand = Demand()
         self._sink = sink
@@ -540,7 +542,7 @@ class Links:
             raise DialFailed("this node has banned it", pause_s=ban_s)
         try:
             return await self._dialer.connect(peer, addresses)
-        except NobodyThere as failure:
+        except HostUnreachable as failure:
             if self._had_link(peer):
                 failure.hint = self.hint_if_moved(peer, failure)
             raise

@@ -19,11 +19,11 @@ from typing import Any, Final, NoReturn
 
 import trio
 
-from akshi_mesh.transport.address import Address, Everywhere
+from akshi_mesh.transport.address import Address, WildcardAddress
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, NoAddressAnswers, NobodyThere
+from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, HostUnreachable, NoAddressAnswers
 from identity.errors import AkshiError
 from sandbox.pacing.socket_stream import FastSocketStream
 
@@ -78,7 +78,7 @@ class TcpTransport:
             kind = AddressMissing if is_missing else AkshiError
             raise kind(f"cannot listen on {address}: {_why(failure)}", hint=hint) from failure
         host, port = listeners[0].socket.getsockname()[:2]
-        task_status.started(Address(host, port) if address.host else Everywhere("", port))
+        task_status.started(Address(host, port) if address.host else WildcardAddress("", port))
         await trio.serve_listeners(serve, listeners)
 
     async def dial(self, peer: bytes, address: Address) -> Connection:
@@ -162,7 +162,7 @@ async def _connect(address: Address, *, has_small_segments: bool = False) -> Tcp
         with trio.fail_after(CONNECT_S):
             stream = await connect(address.host, address.port)
     except trio.TooSlowError as failure:
-        raise NobodyThere(
+        raise HostUnreachable(
             f"{address}: no connection within {CONNECT_S:.0f} s",
             hint=f"see that the machine is on, and that its firewall lets port {address.port} in",
             is_private=address.is_private,
@@ -204,10 +204,10 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
     """Return the error of a connection that has failed for this reason, with its remedy."""
     hint = _LOOK
     if why == os.strerror(errno.EHOSTUNREACH).lower():
-        return NobodyThere(f"{address}: {why}", hint=hint, is_private=address.is_private)
+        return HostUnreachable(f"{address}: {why}", hint=hint, is_private=address.is_private)
     if why == os.strerror(errno.ECONNREFUSED).lower():
         # A machine that refuses is on. Its node is not, or listens elsewhere, such as on loopback.
-        listen = address if address.is_local else Everywhere("", address.port)
+        listen = address if address.is_local else WildcardAddress("", address.port)
         again = f"if it runs, start it again with --listen {listen} --keep"
         wildcard = Address("::" if ":" in address.host else "0.0.0.0", address.port)  # noqa: S104
         older = "" if address.is_local else f" (before release 0.4: {wildcard})"

@@ -34,7 +34,7 @@ import trio
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.answers import WaitMark
-from sandbox.agents.frames import first_few
+from sandbox.agents.frames import take_batch
 from sandbox.agents.open_call import OpenHostCall
 from sandbox.agents.task_context import MS_PER_MIB, AgentContext, TaskContext
 from sandbox.agents.trace import CALLS_MAX, TRACE_BYTES_MAX, AnsweredCall, Trace
@@ -290,7 +290,7 @@ class Attempt:
         if not self._answers.may_have(number):
             return []
         with self.agent_context.share, contextlib.suppress(PortRefused):  # the call then says why
-            return first_few(self._answers.whole_from(number))
+            return take_batch(self._answers.whole_from(number))
         return []
 
     def rest(self, waiting: WaitTerms, *, stores_read: bool = False) -> None:

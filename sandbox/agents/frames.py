@@ -97,7 +97,7 @@ class FrameLog:
             elif ahead.pop(frame.number, None) is None:
                 next(answers)  # this one
                 if frame.number not in started:  # the process reads until it has this answer
-                    ahead = await _send_all(worker, first_few(answers))
+                    ahead = await _send_all(worker, take_batch(answers))
                 await worker.send(frame)
             if isinstance(frame, Answer):
                 started.discard(frame.number)
@@ -105,7 +105,7 @@ class FrameLog:
         self._unanswered = started
 
 
-def first_few(answers: Iterable[Answer]) -> list[Answer]:
+def take_batch(answers: Iterable[Answer]) -> list[Answer]:
     """Take as many of `answers` as are sent ahead at a time."""
     few = list[Answer]()
     size = 0

@@ -92,7 +92,7 @@ WEIGHTS: Final = {Tier.LOW: 1, Tier.MEDIUM: 10, Tier.HIGH: 40}
 
 
 @dataclass(frozen=True, slots=True)
-class Judged(Record):
+class RiskRatedField(Record):
     """A field of a call, with its tier and weight."""
 
     field: str
@@ -109,10 +109,10 @@ class Risk:
 
     tier: Tier
     score: int
-    fields: tuple[Judged, ...]
+    fields: tuple[RiskRatedField, ...]
 
     @classmethod
-    def of(cls, fields: Iterable[Judged]) -> Self:
+    def of(cls, fields: Iterable[RiskRatedField]) -> Self:
         """Return the risk of these fields; without fields, low and 0."""
         judged = tuple(fields)
         tier = max((field.tier for field in judged), key=_RANK.__getitem__, default=Tier.LOW)
@@ -137,7 +137,7 @@ class RiskTable:
         self._lines = dict(lines)
         self._exact = {key: line for key, line in lines.items() if not key.endswith("*")}
         self._prefixes = {key[:-1]: line for key, line in lines.items() if key.endswith("*")}
-        self._known: dict[str, Judged] = {}
+        self._known: dict[str, RiskRatedField] = {}
 
     @classmethod
     def read(cls, values: Mapping[str, object], *, over: "RiskTable | None" = None) -> Self:
@@ -159,11 +159,11 @@ class RiskTable:
         """Return all lines, sorted by key."""
         return [(key, *self._lines[key]) for key in sorted(self._lines)]
 
-    def judge(self, field: str) -> Judged:
+    def judge(self, field: str) -> RiskRatedField:
         """Return tier and weight of one field; high if the table has no entry."""
         found = self._known.get(field)
         if found is None:
-            found = Judged(field, *self._line(field))
+            found = RiskRatedField(field, *self._line(field))
             if len(self._known) < LINES_MAX:  # guests choose names, so the cache needs a limit
                 self._known[field] = found
         return found
@@ -196,7 +196,7 @@ def legible(field: str) -> str:
     return _ODD.sub("~", field)
 
 
-def _worst_first(judged: Judged) -> tuple[int, str]:
+def _worst_first(judged: RiskRatedField) -> tuple[int, str]:
     return (-judged.tier.rank * 1_000 - judged.weight, judged.field)
 
 
@@ -487,7 +487,7 @@ class Approval(Record):
     request_bytes: Annotated[int, 4]
     summary: Annotated[str, 5]
     target: Annotated[str, 6]
-    judged: Annotated[tuple[Judged, ...], 7, Length(0, FIELDS_MAX)]
+    judged: Annotated[tuple[RiskRatedField, ...], 7, Length(0, FIELDS_MAX)]
     task_id: Annotated[bytes, 8]
     number: Annotated[int, 9]
     quorum: Annotated[int, 10, Between(1, QUORUM_MAX)]

@@ -44,9 +44,9 @@ from sync.journal.members import EntrySource, MemberPolicy, NoFleets
 from sync.journal.messages import (
     Effect,
     Entries,
+    EntriesAppended,
     EntryNotKept,
     Event,
-    Grew,
     LevelAsked,
     Misbehaved,
     OlderPeer,
@@ -440,8 +440,8 @@ class JournalEngine(JournalWriter):
             if any(log.name.journal in link.mine for link in self._sharing.links.values()):
                 self._deadline = None
                 effects += self._sharing.spread(log, entries, now.mono_s)
-            if Grew(log.name.journal) not in effects:
-                effects.append(Grew(log.name.journal))
+            if EntriesAppended(log.name.journal) not in effects:
+                effects.append(EntriesAppended(log.name.journal))
         return effects
 
     def note_room(self) -> None:
@@ -756,7 +756,7 @@ class JournalEngine(JournalWriter):
         is_new: bool,
     ) -> list[Effect]:
         log = stored.log
-        effects: list[Effect] = [Grew(log.name.journal)] if stored.times else []
+        effects: list[Effect] = [EntriesAppended(log.name.journal)] if stored.times else []
         if stored.proof is not None:
             return effects + self._sharing.fork_found(log, stored.proof.raw, is_new=is_new)
         if message.peaks is not None:
@@ -791,7 +791,7 @@ class JournalEngine(JournalWriter):
             return []
         match self._receiver.fill(message, log):
             case Stored(filled):
-                effects: list[Effect] = [Grew(log.name.journal)]
+                effects: list[Effect] = [EntriesAppended(log.name.journal)]
                 if message.end < filled.whole_from:
                     effects.append(link.send_effect(messages.Want(log.id, message.end)))
                 return effects

@@ -321,7 +321,7 @@ class ForkFound:
 
 
 @dataclass(frozen=True, slots=True)
-class Grew:
+class EntriesAppended:
     """The journal has new entries."""
 
     journal: str
@@ -330,7 +330,7 @@ class Grew:
 Event: TypeAlias = (
     LinkUp | LinkDown | LinkRoom | Received | OlderPeer | PeerSupports | LevelAsked | PolicyChanged
 )
-Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | Grew
+Effect: TypeAlias = SendSync | Misbehaved | EntryNotKept | ForkFound | EntriesAppended
 
 
 class Policy(Protocol):

@@ -21,7 +21,7 @@ import anyio
 import pytest
 from opentelemetry import trace
 
-from akshi_mesh.api.errors import BadToken, Denied, NotKnown
+from akshi_mesh.api.errors import BadToken, Denied, NotFound
 from akshi_mesh.client import AGAIN_S, Client, NoNode, connect
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals import operations as approvals
@@ -337,10 +337,10 @@ def test_a_client_with_a_token_can_do_only_what_it_may(served: Served) -> None:
         ):
             with pytest.raises(Denied, match="r may not use"):
                 refused()
-        with pytest.raises(NotKnown):
+        with pytest.raises(NotFound):
             node.call(journal.newest, "diary")
     with connect(served.url, token=served.all) as node:
-        with pytest.raises(NotKnown, match="may send no tasks"):
+        with pytest.raises(NotFound, match="may send no tasks"):
             node.ask("self/other", "hello")
     with connect(served.url, token=served.all + "x") as node, pytest.raises(BadToken):
         node.ask("self/echo", "hello")

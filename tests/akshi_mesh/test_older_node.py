@@ -9,7 +9,7 @@ from socketserver import UnixStreamServer
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.client import Client
 from akshi_mesh.features.client import operations as clients
 from akshi_mesh.features.node import operations as nodes
@@ -59,7 +59,7 @@ def test_an_unknown_argument_or_operation_names_the_restart(node):
     with pytest.raises(BadRequest, match=r"^the node runs an older release: .*'images'") as first:
         node.client.call(clients.add, "p", allow=["a2a:a"], images=True)
     node.answer = 404, "no such operation: workspace_list"
-    with pytest.raises(NotKnown, match=r"^the node runs an older release: ") as second:
+    with pytest.raises(NotFound, match=r"^the node runs an older release: ") as second:
         node.client.call(workspaces.list_)
     assert first.value.hint == second.value.hint == "akshi-node restart"
 

@@ -16,7 +16,7 @@ import trio
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.fleet import operations
 from akshi_mesh.features.fleet.accounts import BrokerAccounts, credentials, login_key
-from akshi_mesh.features.fleet.line import FleetLine
+from akshi_mesh.features.fleet.line import FleetInvitation
 from akshi_mesh.features.fleet.messages import RegistrarRequest, RequestKind, seal_request
 from akshi_mesh.features.fleet.registrar_client import (
     BrokerLogin,
@@ -161,7 +161,7 @@ async def test_jetstream_does_not_listen_in_the_account_of_the_members(fleet):
     await member(fleet, line=(line := fleet.invite()))
     assert not fleet.registrar.client.call(operations.revoke, joined_by=line).broker_trouble
     key, stream_info = load_node_key(fleet.registrar.home.path, None), f"STREAM.INFO.{STREAM}"
-    login = BrokerAccounts(key, FleetLine.parse(line).contact.fleet).registrar_login()
+    login = BrokerAccounts(key, FleetInvitation.parse(line).contact.fleet).registrar_login()
     async with logged_in(fleet, login, key.public_key) as session:
         heard = []
         session.subscribe(inbox := session.new_inbox(), heard.append)
@@ -239,7 +239,10 @@ async def fetch(session, pull: str):
 
 async def test_the_jwt_of_another_key_and_no_login_are_refused(fleet):
     (evil, _), (victim, _) = await member(fleet), await member(fleet)
-    stolen, fleet_key = victim.login.splitlines()[1], FleetLine.parse(fleet.invite()).contact.fleet
+    stolen, fleet_key = (
+        victim.login.splitlines()[1],
+        FleetInvitation.parse(fleet.invite()).contact.fleet,
+    )
     for login in (
         "",
         credentials(stolen, login_key(evil.key.seed, fleet_key)),
@@ -251,7 +254,7 @@ async def test_the_jwt_of_another_key_and_no_login_are_refused(fleet):
 
 
 async def test_the_login_of_a_line_reaches_only_the_registrar(fleet):
-    line, (_, other) = FleetLine.parse(fleet.invite("gpu")), await member(fleet)
+    line, (_, other) = FleetInvitation.parse(fleet.invite("gpu")), await member(fleet)
     name = subject_name(line.id)
     async with logged_in(fleet, line.login, line.id) as session:
         assert await may_publish(session, subject_of(line.contact.registrar, name))
@@ -274,7 +277,7 @@ async def test_the_login_of_a_line_reaches_only_the_registrar(fleet):
 async def test_a_line_that_is_over_lets_nobody_in(fleet, how, why):
     text = fleet.invite(uses=1 if how == "spent" else 2)
     line, (first, _), key = (
-        FleetLine.parse(text),
+        FleetInvitation.parse(text),
         await member(fleet, line=text),
         SigningKey(os.urandom(32)),
     )
@@ -298,7 +301,7 @@ async def test_a_line_that_is_over_lets_nobody_in(fleet, how, why):
 
 async def test_the_registrar_answers_to_no_subject_of_a_third_node(fleet):
     (evil, me), (victim, other) = await member(fleet), await member(fleet)
-    contact, heard = FleetLine.parse(fleet.invite()).contact, []
+    contact, heard = FleetInvitation.parse(fleet.invite()).contact, []
     request = RegistrarRequest(RequestKind.MEMBERS, evil.key.public_key, wall_ms())
     message = seal_request(request, evil.key, contact, ephemeral=os.urandom(32))[0]
     async with (

@@ -3,7 +3,15 @@
 from typing import Any
 
 from identity.trust import Capability
-from sandbox.rules.approvals import Judged, Question, Risk, Subject, Tier, digest_of, nonce_of
+from sandbox.rules.approvals import (
+    Question,
+    Risk,
+    RiskRatedField,
+    Subject,
+    Tier,
+    digest_of,
+    nonce_of,
+)
 
 TASK = bytes(32)
 NUMBER = 7
@@ -44,7 +52,7 @@ def question(**changes: Any) -> Question:
         "request": request,
         "summary": "GET https://api.example.com/prices",
         "target": "https://api.example.com/prices",
-        "risk": Risk.of([Judged("http_fetch.method.GET", Tier.MEDIUM, 10)]),
+        "risk": Risk.of([RiskRatedField("http_fetch.method.GET", Tier.MEDIUM, 10)]),
         "task_id": task_id,
         "number": number,
     }

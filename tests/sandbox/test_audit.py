@@ -15,10 +15,10 @@ from sandbox.audit import (
     FOLD_MS,
     FOLDS_MAX,
     RECORDS_BURST,
+    AuditCoalescer,
     AuditEvent,
     AuditRecord,
     AuditWriter,
-    Folding,
 )
 from sandbox.errors import AuditUnavailable, MalformedInput
 from sandbox.pacing.rate import TokenBucket
@@ -121,7 +121,7 @@ def test_a_fact_that_no_map_can_hold_is_refused(facts: tuple[tuple[str, str], ..
 
 
 def test_repeated_events_become_one_record() -> None:
-    folding = Folding()
+    folding = AuditCoalescer()
     assert folding.admit(RECORD) == [RECORD]
     for number in range(500):
         assert folding.admit(replace(RECORD, at_ms=1_000 + number, number=number)) == []
@@ -133,7 +133,7 @@ def test_repeated_events_become_one_record() -> None:
 
 def test_repeated_events_are_written_when_a_wrong_clock_is_corrected() -> None:
     """Else a refusal would be folded, and on no disk, until the clock is there again."""
-    folding = Folding()
+    folding = AuditCoalescer()
     folding.admit(replace(RECORD, at_ms=9_000_000))
     folding.admit(replace(RECORD, at_ms=9_000_001))
     now = replace(RECORD, at_ms=1_000)
@@ -144,7 +144,7 @@ def test_repeated_events_are_written_when_a_wrong_clock_is_corrected() -> None:
 
 
 def test_the_next_second_begins_a_new_record_and_closes_the_old() -> None:
-    folding = Folding()
+    folding = AuditCoalescer()
     folding.admit(RECORD)
     folding.admit(RECORD)
     later = replace(RECORD, at_ms=3_000)
@@ -155,7 +155,7 @@ def test_the_next_second_begins_a_new_record_and_closes_the_old() -> None:
 
 @pytest.mark.parametrize("change", ["event", "function", "code", "detail", "originator", "facts"])
 def test_only_equal_events_are_combined(change: str) -> None:
-    folding = Folding()
+    folding = AuditCoalescer()
     values = {"event": AuditEvent.FAILED, "facts": (("score", "7"),)}
     other = replace(RECORD, **{change: values.get(change, "other")})  # type: ignore[arg-type]
     assert folding.admit(RECORD) == [RECORD]
@@ -166,7 +166,7 @@ def test_only_equal_events_are_combined(change: str) -> None:
 @pytest.mark.job("long")
 @given(st.lists(st.tuples(st.integers(0, 600), st.integers(0, 3_000)), max_size=600))
 def test_repeated_events_are_counted_in_bounded_memory(knocks: list[tuple[int, int]]) -> None:
-    folding, written = Folding(), []
+    folding, written = AuditCoalescer(), []
     for kind, at_ms in sorted(knocks, key=lambda knock: knock[1]):
         written += folding.admit(replace(RECORD, detail=str(kind), at_ms=at_ms))
         written += folding.due(at_ms)
@@ -176,7 +176,7 @@ def test_repeated_events_are_counted_in_bounded_memory(knocks: list[tuple[int, i
 
 
 def test_too_many_kinds_of_events_are_written_one_by_one() -> None:
-    folding = Folding()
+    folding = AuditCoalescer()
     for kind in range(FOLDS_MAX):
         record = replace(RECORD, detail=str(kind))
         assert folding.admit(record) == [record]

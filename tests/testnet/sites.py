@@ -15,7 +15,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from akshi_mesh.features.fleet.line import FleetLine
+from akshi_mesh.features.fleet.line import FleetInvitation
 from testnet.broker import configured_broker
 from testnet.fleet import wait_connected, wait_mailbox
 from testnet.processes import NodeProcess, running_nodes
@@ -54,7 +54,9 @@ def work(hq: Node, hub: subprocess.Popen, nodes: list[Node]) -> None:
     ann, bob, cat, eve = nodes
     for node, (name, tag) in zip(nodes, MEMBERS.values(), strict=True):
         line = hq.must("fleet", "invite", "--site", name, "--tag", tag, "--uses", "10").out
-        assert [url.address.host[:3] for url in FleetLine.parse(line).contact.brokers] == ["10."]
+        assert [url.address.host[:3] for url in FleetInvitation.parse(line).contact.brokers] == [
+            "10."
+        ]
         assert (joined := node.join(line, "--name", node.name)).code == 0, joined
         node.must("trust", "add", "acme", "--tag", "ci", "--allow", "a2a:echo")
         wait_mailbox(node.process)

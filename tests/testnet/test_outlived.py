@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from akshi_mesh.api.errors import Unavailable
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.node import operations as node_api
 from sandbox.kernel import libc
 from testnet.processes import READY_S, NodeProcess
@@ -66,7 +66,9 @@ def test_a_node_that_does_not_start_says_why_and_what_helps(tmp_path: Path) -> N
     try:
         first.wait_ready()
         second.launch()
-        with pytest.raises(BadNews, match=r"second did not start: process .* runs the node") as no:
+        with pytest.raises(
+            CommandFailed, match=r"second did not start: process .* runs the node"
+        ) as no:
             second.wait_ready()
     finally:
         first.stop()

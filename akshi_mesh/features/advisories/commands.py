@@ -9,7 +9,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command, print_report
-from akshi_mesh.errors import BadNews, Refused, UsageError
+from akshi_mesh.errors import CommandFailed, Refused, UsageError
 
 if TYPE_CHECKING:
     from sandbox.advisories.catalog import Catalog
@@ -160,7 +160,7 @@ def _catalog(session: Session, *, shipped: bool) -> "Catalog":
     try:
         return read_catalog(None if shipped else session.home.advisories_path)
     except MalformedInput as wrong:
-        raise BadNews(str(wrong), hint=REPLACE) from wrong
+        raise CommandFailed(str(wrong), hint=REPLACE) from wrong
 
 
 def _store(session: Session, catalog: "Catalog", *, shipped: bool) -> None:

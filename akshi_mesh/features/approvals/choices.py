@@ -110,7 +110,7 @@ def _folder_of(values: Sequence[ArgumentLeaf]) -> str:
     return folder if is_plain and is_whole and tool_lines.is_folder(folder) else ""
 
 
-class Meaning(NamedTuple):
+class ChoiceDescription(NamedTuple):
     """A choice for people: where it holds, the arguments that it leaves free, and its price."""
 
     kind: Kind
@@ -119,7 +119,7 @@ class Meaning(NamedTuple):
     gives_up: str
 
 
-def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> Meaning:
+def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> ChoiceDescription:
     """Return what the lines of one choice allow. `texts` are the names of the call's texts."""
     try:
         parsed = [ToolLine.parse(line) for line in lines]
@@ -132,26 +132,30 @@ def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> Meaning:
     free = tuple(dict.fromkeys(map(name_in_words, names)))
     if first.place == ANY:
         cost = f"{then} use this tool for any receiver or file, with anything that it has read."
-        return Meaning("tool", "For this tool, whatever it gets", ("every argument",), cost)
+        return ChoiceDescription(
+            "tool", "For this tool, whatever it gets", ("every argument",), cost
+        )
     if first.folder:
         cost = f"{then} do this to each file there and below, except hidden ones."
-        return Meaning("folder", f"For the folder {readable(first.folder)}", free, cost)
+        return ChoiceDescription("folder", f"For the folder {readable(first.folder)}", free, cost)
     if not first.place:
         cost = "Text of others can then choose what this tool gets. Private data still asks."
-        return Meaning(
+        return ChoiceDescription(
             "destination", "While it has read nothing private", ("every argument",), cost
         )
     if first.place == DEFAULT:
         cost = f"{then} do this, and {server} can get anything that it has read."
-        return Meaning("destination", "When it names no receiver or file", free, cost)
+        return ChoiceDescription("destination", "When it names no receiver or file", free, cost)
     places = readable(joined([one.place for one in parsed]))
     if all(one.place.startswith(("/", "~/")) for one in parsed):
-        return Meaning("destination", f"For {places}", free, f"{then} do this to that file.")
+        return ChoiceDescription(
+            "destination", f"For {places}", free, f"{then} do this to that file."
+        )
     cost = f"{then} send anything that it has read to that destination."
-    return Meaning("destination", f"For {places}", free, cost)
+    return ChoiceDescription("destination", f"For {places}", free, cost)
 
 
-def _of_scope(scope: str) -> Meaning:
+def _of_scope(scope: str) -> ChoiceDescription:
     """Return the meaning of a line that is not for a tool."""
     act, _, place = scope.partition(" ")
     titles = {
@@ -166,7 +170,9 @@ def _of_scope(scope: str) -> Meaning:
         else "send anything that it has read to that destination"
     )
     title = titles.get(act, f"For {act} requests to {place}")
-    return Meaning("destination", title, (), f"Text of others can then make the agent {does}.")
+    return ChoiceDescription(
+        "destination", title, (), f"Text of others can then make the agent {does}."
+    )
 
 
 def name_in_words(name: str) -> str:

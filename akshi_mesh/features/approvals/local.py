@@ -18,7 +18,7 @@ from typing import Final, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.approvals import queue
 from akshi_mesh.features.approvals.reasons import why_of
@@ -95,9 +95,9 @@ _EVENTS: Final = {
 }
 
 
-def no_approval(id: str) -> NotKnown:
+def no_approval(id: str) -> NotFound:
     """Return the error for an unknown id. Old closed questions are deleted, too."""
-    return NotKnown(f"no approval {id!r} here", hint="akshi-node approvals list")
+    return NotFound(f"no approval {id!r} here", hint="akshi-node approvals list")
 
 
 class ApprovalStore:
@@ -444,7 +444,7 @@ class LocalApprovals:
             scope: the kind of call that the owner allows for always with this vote.
 
         Raises:
-            NotKnown: there is no such question.
+            NotFound: there is no such question.
             Denied: `operator` is not an operator of this node.
             ApprovalRefused: the vote cannot count.
             StoreError, AuditUnavailable: the vote could not be stored and does not count.

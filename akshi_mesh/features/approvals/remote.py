@@ -21,7 +21,7 @@ from typing import Annotated, ClassVar, Final, NamedTuple, NoReturn, Protocol
 import structlog
 import trio
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.approvals.local import LocalApprovals, no_approval
 from akshi_mesh.reason_texts import without_reason_fields
 from identity.cbor import AS_BYTES, OPTIONAL, Length, Record, Utf8Length
@@ -267,7 +267,7 @@ class RemoteApprovals:
         """Sign, store and send an answer. Only the operator's command may call this method.
 
         Raises:
-            NotKnown: the peer has no such question.
+            NotFound: the peer has no such question.
             ApprovalRefused: see `Approval.check_vote`.
         """
         seen = self.find(peer, id)
@@ -563,7 +563,7 @@ class OperatorNotifier:
             )
         except Denied:
             return NO_OPERATOR
-        except (NotKnown, MalformedApproval):
+        except (NotFound, MalformedApproval):
             return "an approval of a question that is not here"
         except ApprovalRefused as refusal:
             # Confirm a repeated answer, since its sender has not received the first confirmation.

@@ -14,7 +14,7 @@ from typing import NoReturn
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.config.model import ApprovalConfig
 from akshi_mesh.config_change import config_file
 from akshi_mesh.features.approvals.attention import Attention
@@ -98,7 +98,7 @@ class ApprovalViews:
         """Return the question with this id or prefix.
 
         Raises:
-            NotKnown: nobody, or more than one, is meant.
+            NotFound: nobody, or more than one, is meant.
         """
         peer, whole = self._resolve(id)
         if peer is not None:
@@ -129,7 +129,7 @@ class ApprovalViews:
                 if not is_owner and self.find(id)["capability"] == DEPLOYMENT:
                     raise Denied(ONLY_THE_OWNER)
                 state = self._answer(id, subject, approves=approves, note=note)
-            except (SandboxError, StoreError, NotKnown, Denied) as refusal:
+            except (SandboxError, StoreError, NotFound, Denied) as refusal:
                 if len(ids) == 1:
                     raise
                 answered.append({"id": id, "ok": False, "state": "", "why": str(refusal)})
@@ -189,7 +189,7 @@ class ApprovalViews:
         """Return the asking node, or None for this node, and the whole id of a question.
 
         Raises:
-            NotKnown: nobody, or more than one, is meant.
+            NotFound: nobody, or more than one, is meant.
         """
         who, _, prefix = text.rpartition("/")
         if not prefix.startswith("apr-") or len(prefix) < PREFIX_CHARS_MIN:
@@ -206,7 +206,7 @@ class ApprovalViews:
             names = ", ".join(
                 f"{self.name_of(peer or self.me.public_key)}/{id}" for peer, id in found
             )
-            raise NotKnown(f"{text[:80]!r} may be {names}", hint=LIST)
+            raise NotFound(f"{text[:80]!r} may be {names}", hint=LIST)
         return found[0]
 
     def _peer(self, who: str) -> bytes:

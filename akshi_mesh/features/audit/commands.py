@@ -18,7 +18,7 @@ from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import BadNews, OperatorError, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.audit import operations
 from akshi_mesh.features.audit.operations import AuditLine, ReconcileReport
 from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY
@@ -91,7 +91,7 @@ def verify(
     if did is not None:
         raise UsageError("--did is for an export or a bundle", hint="akshi-node audit verify PATH")
     if session.home.has_lost_database:
-        raise BadNews(DATABASE_LOST, hint=LOSS_REMEDY)
+        raise CommandFailed(DATABASE_LOST, hint=LOSS_REMEDY)
     with _reader(session) as reader:
         wrong = reader.check(did_of(session.home).public_key, against=_kept(checkpoint))
         why = f"{reader.size} records, {len(reader.checkpoints())} checkpoints"
@@ -215,7 +215,7 @@ def verify_bundle(
             verify_audit.read(path), did or "", _kept(checkpoint), program=known
         )
     except verify_audit.MALFORMED as failure:
-        raise BadNews(f"not verified: {failure}") from failure
+        raise CommandFailed(f"not verified: {failure}") from failure
     except OSError as failure:
         why = (failure.strerror or str(failure)).lower()
         raise UsageError(f"{path}: {why}") from failure
@@ -271,7 +271,7 @@ def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> N
             )
     first = report["first"]
     if first is not None:
-        raise BadNews(
+        raise CommandFailed(
             f"the logs do not agree, first about task {first['task_id']}",
             hint=f"akshi-node audit bundle --task {first['task_id']} --output FILE.tar.gz",
         )

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol, Self
 
 from akshi_mesh.audit_log import TILE_BITS, TILE_WIDTH, stored_hashes
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from identity import cbor
 from identity.errors import BadSignature
 from identity.keys import Did, SignedFormat, SigningKey, verify
@@ -45,7 +45,7 @@ _TASK_ID = re.compile(r"[0-9A-Fa-f]{8,64}")
 _LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-class LogChanged(BadNews):
+class LogChanged(CommandFailed):
     """The log contradicts one of its signed checkpoints, so the node signs no further one."""
 
     hint = "akshi-node audit verify"
@@ -66,17 +66,17 @@ def open_note(data: bytes, *, name: str, public_key: bytes) -> str:
     """Verify the signature of `public_key` under a note, and return the text of the note.
 
     Raises:
-        BadNews: `data` is not a signed note, or this key has not signed it.
+        CommandFailed: `data` is not a signed note, or this key has not signed it.
     """
     text, lines = _split(data)
-    unsigned = BadNews(f"no good signature of {name} under this note")
+    unsigned = CommandFailed(f"no good signature of {name} under this note")
     wanted = key_id(name, public_key)
     good = False
     for line in lines:
         signer, _, encoded = line.removeprefix(_DASH).partition(" ")
         signature = _decoded(encoded)
         if not line.startswith(_DASH) or not signer or len(signature) <= KEY_ID_BYTES:
-            raise BadNews("not a checkpoint: a signature line is malformed")
+            raise CommandFailed("not a checkpoint: a signature line is malformed")
         if signer == name and signature[:KEY_ID_BYTES] == wanted:
             try:
                 verify(public_key, text.encode(), signature[KEY_ID_BYTES:])
@@ -114,17 +114,19 @@ class AuditCheckpoint:
         """Parse the text of a note.
 
         Raises:
-            BadNews: the text is not in the canonical form.
+            CommandFailed: the text is not in the canonical form.
         """
         lines = text.split("\n")
         if len(lines) != len(("origin", "size", "root", "")) or not lines[0]:
-            raise BadNews("not a checkpoint: expected three lines")
+            raise CommandFailed("not a checkpoint: expected three lines")
         root = _decoded(lines[2])
         if not lines[1].isascii() or not lines[1].isdigit() or len(lines[1]) > len(str(1 << 63)):
-            raise BadNews("not a checkpoint: the size is not a number")
+            raise CommandFailed("not a checkpoint: the size is not a number")
         parsed = cls(lines[0], int(lines[1]), root)
         if len(root) != HASH_BYTES or parsed.text != text:
-            raise BadNews("not a checkpoint: the size or the root is not written as it must be")
+            raise CommandFailed(
+                "not a checkpoint: the size or the root is not written as it must be"
+            )
         return parsed
 
     @classmethod
@@ -132,12 +134,12 @@ class AuditCheckpoint:
         """Verify and parse a checkpoint of the node with this key.
 
         Raises:
-            BadNews: the signature is wrong, or the checkpoint is of another log.
+            CommandFailed: the signature is wrong, or the checkpoint is of another log.
         """
         name = origin_of(public_key)
         checkpoint = cls.parse(open_note(data, name=name, public_key=public_key))
         if checkpoint.origin != name:
-            raise BadNews(f"not a checkpoint: it is of the log {checkpoint.origin}")
+            raise CommandFailed(f"not a checkpoint: it is of the log {checkpoint.origin}")
         return checkpoint
 
 
@@ -145,23 +147,23 @@ def checkpoint_of(data: bytes) -> AuditCheckpoint:
     """Parse a checkpoint without checking its signature, for callers that know no key.
 
     Raises:
-        BadNews: `data` is not a checkpoint.
+        CommandFailed: `data` is not a checkpoint.
     """
     return AuditCheckpoint.parse(_split(data)[0])
 
 
 def _split(data: bytes) -> tuple[str, list[str]]:
     if len(data) > NOTE_BYTES_MAX:
-        raise BadNews("not a checkpoint: it is too long")
+        raise CommandFailed("not a checkpoint: it is too long")
     try:
         whole = data.decode()
     except UnicodeDecodeError as failure:
-        raise BadNews("not a checkpoint: it is not utf-8") from failure
+        raise CommandFailed("not a checkpoint: it is not utf-8") from failure
     if any(character < " " and character != "\n" for character in whole):
-        raise BadNews("not a checkpoint: it has a control character")
+        raise CommandFailed("not a checkpoint: it has a control character")
     before, blank, after = whole.rpartition("\n\n")
     if not blank or not after.endswith("\n"):
-        raise BadNews("not a checkpoint: no signatures")
+        raise CommandFailed("not a checkpoint: no signatures")
     return before + "\n", after[:-1].split("\n")
 
 
@@ -169,9 +171,9 @@ def _decoded(encoded: str) -> bytes:
     try:
         data = base64.b64decode(encoded, validate=True)
     except (binascii.Error, ValueError) as failure:
-        raise BadNews("not a checkpoint: bad base64") from failure
+        raise CommandFailed("not a checkpoint: bad base64") from failure
     if base64.b64encode(data).decode() != encoded:
-        raise BadNews("not a checkpoint: bad base64")
+        raise CommandFailed("not a checkpoint: bad base64")
     return data
 
 
@@ -500,7 +502,7 @@ class _Check:
                 checkpoint = checkpoint_of(note)
             else:
                 checkpoint = AuditCheckpoint.open(note, self._public_key)
-        except BadNews as failure:
+        except CommandFailed as failure:
             self._add_problem(str(failure))
         else:
             self._signed.setdefault(checkpoint.size, []).append(checkpoint)

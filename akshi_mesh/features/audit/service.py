@@ -12,7 +12,7 @@ import structlog
 import trio
 
 from akshi_mesh import audit_log
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.audit_log import AuditLog, as_store_error
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.audit import receipts
@@ -92,7 +92,7 @@ class StoredAudit:
 
         Raises:
             BadRequest: there is no such event.
-            NotKnown: there is no such `agent`, and the log has no record of it.
+            NotFound: there is no such `agent`, and the log has no record of it.
         """
         try:
             kinds = None if events is None else {AuditEvent(event) for event in events}
@@ -113,7 +113,7 @@ class StoredAudit:
         is_narrower = any(one is not None for one in (events, text, before, depth))
         is_known = agent is None or self.agents is None or agent in self.agents
         if not (found or is_narrower or is_known):
-            raise NotKnown(f"no agent {agent!r} here", hint="akshi-node agents list")
+            raise NotFound(f"no agent {agent!r} here", hint="akshi-node agents list")
         return [self._with_member(shown(*one)) for one in found]
 
     def _with_member(self, line: AuditLine) -> AuditLine:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.audit_log import TILE_WIDTH, AuditLog
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from sandbox.audit import AuditEvent, AuditRecord
@@ -93,7 +93,7 @@ class SizeLimit:
     def _exported(self) -> int:
         """Return the number of exported records; 0 if the export is of another history."""
         reader = self._reader
-        with suppress(OSError, BadNews):
+        with suppress(OSError, CommandFailed):
             note = checkpoint_of(self.exported_path.read_bytes())
             is_here = reader.dropped_through <= note.size <= reader.size
             if is_here and reader.root(note.size) == note.root:

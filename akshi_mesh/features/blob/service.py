@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.blob.exchange import BlobExchange, check_size
@@ -75,7 +75,7 @@ class BlobService:
         )
         number = self._store.find(task_id, cid) if was_sent or caller.client is None else None
         if number is None:
-            raise NotKnown(_missing(cid), hint="send the task again")
+            raise NotFound(_missing(cid), hint="send the task again")
         return self._store.read(number, offset=offset)
 
     def forget(self, client: str) -> None:

@@ -18,7 +18,7 @@ from akshi_mesh.cli.conversations import node_names, options_for, shown_name
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.diff import is_patch, read_diff
-from akshi_mesh.errors import BadNews, OperatorError, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
@@ -223,7 +223,7 @@ class TerminalChat:
             return
         self._patch = part
         data = b""
-        with suppress(ControlError, BadNews, ValueError):  # /save says why
+        with suppress(ControlError, CommandFailed, ValueError):  # /save says why
             data = self._session.node().download(task["id"], part)
         diff = read_diff(data, lines_max=DIFF_LINES_MAX)
         output.print_quoted("\n".join(("", *(line.text for line in diff.lines))))

@@ -14,7 +14,7 @@ import structlog
 from nacl.exceptions import CryptoError
 from nacl.secret import SecretBox
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from sandbox.formats.a2a.protocol import V1_0
 from sync.storage.database import Database
 
@@ -132,10 +132,10 @@ class PushStore:
                 log.warning("client.refused", why=f"an address of {client} cannot be decrypted")
 
     def drop(self, client: str, task_id: str, push_id: str) -> None:
-        """Delete an address. Raises NotKnown if there is none."""
+        """Delete an address. Raises NotFound if there is none."""
         with self._database.transaction():
             if not self._delete(client, task_id, push_id):
-                raise NotKnown(f"no push notification {push_id[:80]!r} of this task")
+                raise NotFound(f"no push notification {push_id[:80]!r} of this task")
 
     def forget(self, client: str) -> None:
         """Delete all addresses of a client."""

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, Unavailable
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.audit_log import AuditLog
@@ -350,10 +350,10 @@ class ClientService:
         """Remove a client and cancel its tasks; return a sentence about it.
 
         Raises:
-            NotKnown: there is no such client.
+            NotFound: there is no such client.
         """
         if name not in self._clients:
-            raise NotKnown(f"no client {name[:80]!r}", hint="akshi-node client list")
+            raise NotFound(f"no client {name[:80]!r}", hint="akshi-node client list")
         del self._clients[name]  # first, so that it takes effect even if the disk fails
         self._read()
         self._cut(name)
@@ -379,7 +379,7 @@ class ClientService:
 
         Raises:
             BadRequest, Malformed: it is malformed.
-            NotKnown: no trusted node has the name in it.
+            NotFound: no trusted node has the name in it.
         """
         act, _, target = text.partition(":")
         if text in SCOPES and target:

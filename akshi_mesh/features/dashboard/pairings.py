@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.dashboard.operations import PairedBrowser
 from identity.errors import AkshiError
@@ -113,11 +113,11 @@ class Pairings:
         """Remove browsers, and end their requests. They are out even if the disk fails.
 
         Raises:
-            NotKnown: no browser has one of the names.
+            NotFound: no browser has one of the names.
         """
         if unknown := set(names) - {one.name for one in self.listed()}:
             why = f"no browser is paired as {min(unknown)[:80]!r}"
-            raise NotKnown(why, hint="akshi-node dashboard list")
+            raise NotFound(why, hint="akshi-node dashboard list")
         self._unwritten.update(names)
         for scope, (name, task) in self._requests.items():
             if name in names and task is not trio.lowlevel.current_task():  # it removes itself

@@ -8,7 +8,7 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.deploy import operations
 from akshi_mesh.features.deploy.operations import (
     Deployment,
@@ -59,7 +59,7 @@ def follow(session: Session, agent: str, wait_s: float) -> None:
     """Show each step of a deployment until it waits only for people and for absent nodes.
 
     Raises:
-        BadNews: it was stopped, or a node has refused it.
+        CommandFailed: it was stopped, or a node has refused it.
     """
     until_s = time.monotonic() + wait_s
     states = dict[str, str]()
@@ -74,12 +74,14 @@ def follow(session: Session, agent: str, wait_s: float) -> None:
         time.sleep(POLL_S)
     _print(session, deployment)
     if deployment.state == "stopped":
-        raise BadNews(
+        raise CommandFailed(
             f"{agent} {deployment.version} is stopped, and goes to no further node",
             hint=f"akshi-node deploy status {agent}",
         )
     if bad := [one.node for one in deployment.targets if one.state in ("failed", "refused")]:
-        raise BadNews(f"{_named(bad)} did not take it", hint=f"akshi-node deploy status {agent}")
+        raise CommandFailed(
+            f"{_named(bad)} did not take it", hint=f"akshi-node deploy status {agent}"
+        )
     if deployment.state != "done":
         output.hint(f"the node goes on with it: akshi-node deploy status {agent}")
 

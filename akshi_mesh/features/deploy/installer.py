@@ -29,7 +29,7 @@ from akshi_mesh.features.deploy.question import question_about, question_id
 from akshi_mesh.features.deploy.receiver import NOT_FOR_YOU, Interruption
 from akshi_mesh.features.deploy.review import (
     Review,
-    Surroundings,
+    ReviewContext,
     purge_line,
     request_text,
     review,
@@ -251,7 +251,7 @@ class OrderInstaller:
         text = f"agent: {agent}\nis removed by: {sender}\n{data}{reasons}"
         return _Plan(found, f"its removal by {sender}", text, partial(self._remove, row))
 
-    async def _surroundings(self, row: HeldOrder) -> Surroundings:
+    async def _surroundings(self, row: HeldOrder) -> ReviewContext:
         node = self.node
         agent = row.order.agent
         known = await node.call(secrets.list_)
@@ -265,7 +265,7 @@ class OrderInstaller:
             )
             return list(filter(None, found))
 
-        return Surroundings(
+        return ReviewContext(
             sender=str(Did(row.peer)),
             ceilings=[(one, budgets(one.holder)) for one in self.rights.of(row.peer)],
             secrets=[

@@ -26,7 +26,7 @@ NAMED_MAX: Final = 8  # callers in a question
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Surroundings:
+class ReviewContext:
     """What the node knows beside the package.
 
     Attributes:
@@ -75,7 +75,7 @@ class Review:
         return bool(self.beyond or self.private)
 
 
-def review(seen: PackagePreview, around: Surroundings) -> Review:
+def review(seen: PackagePreview, around: ReviewContext) -> Review:
     """Return what the package of `seen` would change, and the reasons to ask a person.
 
     Raises:
@@ -118,7 +118,7 @@ def review(seen: PackagePreview, around: Surroundings) -> Review:
     )
 
 
-def review_removal(agent: str, around: Surroundings) -> Review:
+def review_removal(agent: str, around: ReviewContext) -> Review:
     """Return the reasons to ask a person before the sender's own agent is removed."""
     beyond = [NO_RIGHT] * all(not ceiling.names(agent) for ceiling, _ in around.ceilings)
     return Review(beyond=beyond, told=beyond, private=[STOPPED] * around.is_held)
@@ -137,7 +137,7 @@ def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money])
             yield f"{daily} a day is beyond the ceiling" + ", with the other agents" * (used > 0)
 
 
-def _private(seen: PackagePreview, around: Surroundings, *, new: Sequence[str]) -> Iterator[str]:
+def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
     """Yield the reasons that no ceiling removes; `new` are rights that the sender's code lacked."""
     if seen.deployer != around.sender:
         if seen.source:

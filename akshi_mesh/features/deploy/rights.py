@@ -4,7 +4,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.deploy.ceiling import (
     DeployCeiling,
@@ -59,11 +59,11 @@ class DeployRights:
         _raised(DeployCeiling(b"", ""), words)
 
     def allow(self, who: str, tag: str | None, words: CeilingWords) -> DeployRight:
-        """Give a right, or add to it. Raises BadRequest, NotKnown, MalformedInput."""
+        """Give a right, or add to it. Raises BadRequest, NotFound, MalformedInput."""
         right = self._find(who, tag)
         is_known = self.trust.has_entry(right.key) or self.trust.members.get(right.key)
         if not right.tag and not is_known:
-            raise NotKnown(f"{who[:80]} is not trusted here", hint="akshi-node trust list")
+            raise NotFound(f"{who[:80]} is not trusted here", hint="akshi-node trust list")
         right = _raised(right, words)
         shown = self._shown(right)
         with self.database.transaction(fsync=True):
@@ -74,10 +74,10 @@ class DeployRights:
         return shown
 
     def deny(self, who: str, tag: str | None) -> DeployRight:
-        """Take a right away. Raises NotKnown."""
+        """Take a right away. Raises NotFound."""
         right = self._find(who, tag)
         if not right.agents:
-            raise NotKnown(f"{who[:80]} has no right to deploy", hint="akshi-node deploy rights")
+            raise NotFound(f"{who[:80]} has no right to deploy", hint="akshi-node deploy rights")
         with self.database.transaction(fsync=True):
             self._note(right, "deploy-denied", "")
             self._table.delete(right.holder)
@@ -96,7 +96,7 @@ class DeployRights:
         elif tag is None:
             key = self._node(who)
         else:
-            raise NotKnown(f"no trusted fleet is named {who[:80]!r}", hint="akshi-node trust list")
+            raise NotFound(f"no trusted fleet is named {who[:80]!r}", hint="akshi-node trust list")
         if tag is not None and not (is_tag(tag) or (key and tag == EVERY_MEMBER)):
             raise BadRequest(f"tag {tag[:40]!r}: expected small letters, digits, _ and -")
         empty = DeployCeiling(key, tag or "")
@@ -107,13 +107,13 @@ class DeployRights:
         own = own_membership(self.trust)
         try:
             return self.trust.find(who)
-        except NotKnown as unknown:
+        except NotFound as unknown:
             if own is None:
                 raise
-            with suppress(NotKnown):
+            with suppress(NotFound):
                 return self.trust.find(f"{who}@{Did(own.fleet)}")
             why = f"no trusted node is named {who[:80]!r}, and no such member has linked here"
-            raise NotKnown(why, hint="give the right to one of its tags: @TAG") from unknown
+            raise NotFound(why, hint="give the right to one of its tags: @TAG") from unknown
 
     def _shown(self, right: DeployCeiling) -> DeployRight:
         if not right.tag:

@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState, PackagePiece
 from akshi_mesh.features.deploy.rollout import (
@@ -182,10 +182,10 @@ class DeploySender:
             self._unheard = [one for one in self._unheard if one is not unheard]
 
     def rollout(self, agent: str) -> Rollout:
-        """Return the deployment of an agent. Raises NotKnown."""
+        """Return the deployment of an agent. Raises NotFound."""
         if agent not in self.rollouts:
             why = f"this node has not deployed {agent[:80]!r}"
-            raise NotKnown(why, hint="akshi-node deploy status")
+            raise NotFound(why, hint="akshi-node deploy status")
         return self.rollouts[agent]
 
     async def _command(self, rollout: Rollout, changed: Changed, code: str, what: str) -> None:

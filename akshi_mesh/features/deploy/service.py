@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, PeerSilent
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.deploy.errors import ErrorExchange, errors_of
 from akshi_mesh.features.deploy.installer import OrderInstaller
@@ -163,11 +163,11 @@ class DeployService(StoppedDeploy):
                 ]
                 if not members:
                     why = f"no other node has the tag {who[1:41]!r}"
-                    raise NotKnown(why, hint=hint_for_tag(node.trust, who[1:41]))
+                    raise NotFound(why, hint=hint_for_tag(node.trust, who[1:41]))
                 names |= {one.key: one.name for one in sorted(members, key=lambda one: one.name)}
                 continue
             key = None
-            with suppress(NotKnown):
+            with suppress(NotFound):
                 key = node.me if who == "self" else node.trust.find(who)
             if key == node.me:
                 raise BadRequest("that is this node; give its package to `agents add` instead")
@@ -180,7 +180,7 @@ class DeployService(StoppedDeploy):
             else:
                 node.hooks.members().require_registrar(who)
                 why = f"no trusted node is named {who[:80]!r}"
-                raise NotKnown(why, hint=hint_for_name(node.trust, who))
+                raise NotFound(why, hint=hint_for_name(node.trust, who))
         return names
 
     async def _targets(self, agent: str, to: Sequence[str]) -> dict[bytes, str]:
@@ -191,7 +191,7 @@ class DeployService(StoppedDeploy):
             among = {peer: known[peer] for peer in await self._find([who]) if peer in known}
             if not among:
                 why = f"{agent} was not deployed to {who[:80]}"
-                raise NotKnown(why, hint=f"akshi-node deploy status {agent}")
+                raise NotFound(why, hint=f"akshi-node deploy status {agent}")
             found |= among
         return found
 

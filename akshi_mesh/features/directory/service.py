@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.readiness import readiness
 from akshi_mesh.features.directory.exchange import NO_LINK, DirectoryExchange
@@ -61,7 +61,7 @@ class DirectoryService:
         """Return the agents that `caller` may ask, of one node or of all.
 
         Raises:
-            NotKnown: no trusted node has this name, or `caller` may ask no agent there.
+            NotFound: no trusted node has this name, or `caller` may ask no agent there.
         """
         if node is not None and caller.client is None and (members := await self._members(node)):
             machines = await ask_all(members, self._machine, within_s=TAG_S)
@@ -84,7 +84,7 @@ class DirectoryService:
             if caller.client is None:
                 self.hooks.members().require_registrar(node)
             hint = hint_for_name(self.trust, node) if caller.agents is None else ""
-            raise NotKnown(f"no trusted node is named {node[:80]!r}", hint=hint)
+            raise NotFound(f"no trusted node is named {node[:80]!r}", hint=hint)
         found: dict[bytes, AgentListing] = {}
 
         async def add(key: bytes) -> None:
@@ -110,13 +110,13 @@ class DirectoryService:
         """Return the nodes with a tag, or the member with a name; none for an ordinary peer.
 
         Raises:
-            NotKnown: no node has the tag.
+            NotFound: no node has the tag.
         """
         if node.startswith("@"):
             tagged = await self.hooks.members().members_with(node[1:])
             if not tagged:
                 why = f"no node has the tag {node[1:80]!r}"
-                raise NotKnown(why, hint=hint_for_tag(self.trust, node[1:80]))
+                raise NotFound(why, hint=hint_for_tag(self.trust, node[1:80]))
             return sorted(map(self._named, tagged), key=lambda one: one.name)
         key = self._find(node)
         if key == self.me or (key and self.trust.store.is_on_file(key)):
@@ -177,7 +177,7 @@ class DirectoryService:
         """Return the key of a node, or nothing."""
         try:
             return self.me if node == "self" else self.trust.find(node)
-        except NotKnown:
+        except NotFound:
             return b""
 
     def _may_ask(self, caller: Caller, key: bytes) -> bool:

@@ -199,9 +199,9 @@ def _print_start(*, has_broker: bool) -> None:
 
 def join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> None:
     """Join the fleet that made `line`; a home without a node gets one."""
-    from akshi_mesh.features.fleet.line import FleetLine
+    from akshi_mesh.features.fleet.line import FleetInvitation
 
-    contact = FleetLine.parse(line).contact
+    contact = FleetInvitation.parse(line).contact
     ensure_node(session, network=contact.network)
     more = {"accept": True} if accept else {}  # a running node of release 0.2 does not know it
     joined = session.call(operations.join, line, name=name, **more)

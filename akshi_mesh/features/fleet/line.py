@@ -1,4 +1,4 @@
-"""The line with which nodes join a fleet: ``akshi-fleet:`` and a `FleetLine` in Base58Check.
+"""The line with which nodes join a fleet: ``akshi-fleet:`` and a `FleetInvitation` in Base58Check.
 
 Spec: docs/spec/registrar.md.
 """
@@ -79,7 +79,7 @@ class Proposal(Record):
 
 
 @dataclass(frozen=True, slots=True)
-class FleetLine(Record):
+class FleetInvitation(Record):
     """The content of a line. `account` and `signature` make its login at a fleet's own broker."""
 
     BYTES_MAX: ClassVar = BYTES_MAX

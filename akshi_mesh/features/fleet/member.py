@@ -8,10 +8,10 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, PeerSilent
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.features.fleet.accounts import login_key
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
-from akshi_mesh.features.fleet.line import FleetLine, RegistrarContact
+from akshi_mesh.features.fleet.line import FleetInvitation, RegistrarContact
 from akshi_mesh.features.fleet.messages import (
     NEW_LINE,
     MemberEntry,
@@ -49,10 +49,10 @@ class FleetMember:
         self._registrar = registrar
 
     def enrolment(self) -> Enrolment:
-        """Return this node's record, or raise NotKnown."""
+        """Return this node's record, or raise NotFound."""
         if (enrolment := self._host.enrolment) is None:
             hint = "akshi-node fleet init; or, with a line of a fleet: akshi-node join"
-            raise NotKnown("this node is in no fleet", hint=hint)
+            raise NotFound("this node is in no fleet", hint=hint)
         return enrolment
 
     async def join(self, text: str, name: str | None) -> None:
@@ -64,7 +64,7 @@ class FleetMember:
             PeerSilent: the registrar cannot be reached.
         """
         host = self._host
-        line = FleetLine.parse(text)
+        line = FleetInvitation.parse(text)
         contact = line.contact
         before = host.enrolment
         own = host.members.own
@@ -89,7 +89,7 @@ class FleetMember:
         if host.running is not None:  # a script goes on at once, and sends this node a task
             await host.running.links.brokers.wait_tried()
 
-    def _check_line(self, line: FleetLine) -> None:
+    def _check_line(self, line: FleetInvitation) -> None:
         host = self._host
         contact = line.contact
         own = self._host.members.own

@@ -10,7 +10,7 @@ from typing import Any, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.feature import has
 from akshi_mesh.features.fleet.host import FleetHost
-from akshi_mesh.features.fleet.line import FleetLine, Proposal
+from akshi_mesh.features.fleet.line import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.operations import REGISTRAR_TAG
 from akshi_mesh.features.trust import operations as trust
 from identity.keys import Did
@@ -61,7 +61,7 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
         await host.call(deploy.check, **_ceiling(proposal))
 
 
-async def accept(host: FleetHost, line: FleetLine) -> bool:
+async def accept(host: FleetHost, line: FleetInvitation) -> bool:
     """Give the rights of a line; return False if that was done before."""
     proposal = line.proposal
     fleet = str(Did(line.contact.fleet))

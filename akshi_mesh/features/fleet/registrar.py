@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.fleet.accounts import LOGIN_LIFE_S, BrokerAccounts, login_key
 from akshi_mesh.features.fleet.host import Enrolment, FleetHost
-from akshi_mesh.features.fleet.line import ADDRESSES_MAX, SECRET_BYTES, FleetLine, Proposal
+from akshi_mesh.features.fleet.line import ADDRESSES_MAX, SECRET_BYTES, FleetInvitation, Proposal
 from akshi_mesh.features.fleet.member_list import LISTED_MS, LineRow, MemberList, MemberRow
 from akshi_mesh.features.fleet.messages import (
     NEW_KEY,
@@ -92,7 +92,7 @@ class Registrar:
         addresses: Sequence[str],
         proposal: Proposal | None = None,
         brokers: tuple[BrokerUrl, ...] = (),
-    ) -> FleetLine:
+    ) -> FleetInvitation:
         """Make a line; only its public key is stored. `brokers` stand in place of the fleet's.
 
         Raises:
@@ -113,7 +113,7 @@ class Registrar:
         if not (contact.addresses or contact.brokers):
             why = "no other node can reach this one; start it with an address, or give --address"
             raise Denied(why, hint="akshi-node run --listen :4820 --keep")
-        line = FleetLine(contact, secrets.token_bytes(SECRET_BYTES), until_ms // 1_000 + 1)
+        line = FleetInvitation(contact, secrets.token_bytes(SECRET_BYTES), until_ms // 1_000 + 1)
         if self.enrolment.servers:
             signature = self.accounts.line_signature(line.id, line.until_s)
             line = replace(line, account=self.accounts.account, signature=signature)
@@ -149,9 +149,11 @@ class Registrar:
             self._host.members.join(self.renew(row, map(Address.parse, row.addresses.split())).raw)
 
     def find_line(self, text: str) -> LineRow:
-        """Return the line that `text` is, or whose id begins so. Raises NotKnown, BadRequest."""
+        """Return the line that `text` is, or whose id begins so. Raises NotFound, BadRequest."""
         wanted = text.strip()
-        wanted = FleetLine.parse(wanted).id.hex() if wanted.startswith(LINE_PREFIX) else wanted
+        wanted = (
+            FleetInvitation.parse(wanted).id.hex() if wanted.startswith(LINE_PREFIX) else wanted
+        )
         hint = "akshi-node fleet lines"
         if len(wanted) < PREFIX_DIGITS_MIN:
             raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits", hint=hint)
@@ -159,7 +161,7 @@ class Registrar:
             line for line in self.member_list.lines() if line.id.hex().startswith(wanted.lower())
         ]
         if not found:
-            raise NotKnown(f"no line {wanted[:12]} is known here", hint=hint)
+            raise NotFound(f"no line {wanted[:12]} is known here", hint=hint)
         if len(found) > 1:
             raise BadRequest(f"several lines begin with {wanted}: give more digits", hint=hint)
         return found[0]
@@ -365,12 +367,12 @@ class Registrar:
     # --- revocations ------------------------------------------------------------------------------
 
     def find_member(self, who: str) -> MemberRow:
-        """Return the row to revoke; a DID need not be that of a member. Raises NotKnown, Denied."""
+        """Return the row to revoke; a DID need not be that of a member. Raises NotFound, Denied."""
         row = self._row_of(who)
         if row is None and who.startswith("did:"):
             row = MemberRow(Did.parse(who).public_key, "", "left")
         if row is None:
-            raise NotKnown(f"no member is named {who[:64]!r}", hint="akshi-node fleet members")
+            raise NotFound(f"no member is named {who[:64]!r}", hint="akshi-node fleet members")
         if row.key == self._host.me:
             raise Denied("the registrar cannot revoke itself")
         return row

@@ -14,7 +14,7 @@ from akshi_mesh.api.shapes import Finding
 from akshi_mesh.features.fleet import member_list, proposal, sites
 from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
-from akshi_mesh.features.fleet.line import FleetLine, Proposal
+from akshi_mesh.features.fleet.line import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.lookups import MemberLookups
 from akshi_mesh.features.fleet.member import FleetMember
 from akshi_mesh.features.fleet.messages import PAGE_MAX
@@ -136,7 +136,7 @@ class FleetService:
         )
 
     async def join(self, line: str, *, name: str | None, accept: bool) -> FleetStatus:
-        read = FleetLine.parse(line)
+        read = FleetInvitation.parse(line)
         if read.proposal is not None:
             await proposal.require_valid(self._host, read.proposal)
         await self.member.join(line, name)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.fleet import server_config
 from akshi_mesh.features.fleet.accounts import SITE_END_S
 from akshi_mesh.features.fleet.host import FleetHost
@@ -92,7 +92,7 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
 
 
 def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
-    """Forget a site, and revoke its login. Raises NotKnown."""
+    """Forget a site, and revoke its login. Raises NotFound."""
     site_urls(host, name)
     with host.database.transaction(fsync=True):
         host.note("fleet-site-removed", registrar.enrolment.contact.fleet, name=name)
@@ -101,11 +101,11 @@ def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
 
 
 def site_urls(host: FleetHost, name: str) -> tuple[BrokerUrl, ...]:
-    """Return the URLs at which members reach the leaf node of a site. Raises NotKnown."""
+    """Return the URLs at which members reach the leaf node of a site. Raises NotFound."""
     found = {one: urls for one, urls, _ in host.database.rows("SELECT * FROM fleet_sites")}
     if name not in found:
         why = f"no site is named {name[:80]!r}; this fleet has: {', '.join(found) or 'none'}"
-        raise NotKnown(why, hint=_NEW_SITE)
+        raise NotFound(why, hint=_NEW_SITE)
     return tuple(map(BrokerUrl.parse, found[name].split()))
 
 

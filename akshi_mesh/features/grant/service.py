@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 
 import structlog
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.operations import GrantInfo
@@ -356,7 +356,7 @@ class StoredGrants:
             raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
         found = [kept for kept in self._all() if kept.grant.id.hex().startswith(grant_id.lower())]
         if not found:
-            raise NotKnown(f"no grant {grant_id[:64]} is known here", hint="akshi-node grant list")
+            raise NotFound(f"no grant {grant_id[:64]} is known here", hint="akshi-node grant list")
         if len({kept.grant.id for kept in found}) > 1:
             raise BadRequest(f"several grants begin with {grant_id}: give more digits")
         return found[0]

@@ -13,12 +13,12 @@ from typing import Any, Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.config_change import changing, reloading, undone_on_failure
-from akshi_mesh.errors import BadNews, OperatorError
+from akshi_mesh.errors import CommandFailed, OperatorError
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.operations import AddedRoute, RouteTest
 from akshi_mesh.features.inference.proposals import price_notes
@@ -50,7 +50,7 @@ class RouteEditor:
 
         Raises:
             UsageError: the route or the key is not valid, or the name is taken.
-            BadNews: the model does not answer, or the running node does not take the file.
+            CommandFailed: the model does not answer, or the running node does not take the file.
         """
         tiers = route.get("price_tiers", [])
         tables = [{**route, "price_tiers": ""}, *(tiers if isinstance(tiers, list) else [tiers])]
@@ -108,7 +108,7 @@ class RouteEditor:
         test = await self.trials.try_new(draft, key)
         if not test.ok:
             url = read_route(route, None).url
-            raise BadNews(
+            raise CommandFailed(
                 f"{route['model']} at {url}: {test.why}; nothing was changed",
                 hint=_HINTS.get(test.status or 0, "--no-test adds the model without a test prompt"),
             )
@@ -148,7 +148,7 @@ def _remove(path: Path, name: str) -> str | None:
         config = edit.check()
         names = [one.name for one in config.section(RouterConfig).routes]
         if name not in names:
-            raise NotKnown(f"no model {name[:64]!r}", hint="akshi-node models list")
+            raise NotFound(f"no model {name[:64]!r}", hint="akshi-node models list")
         for agent, profile in config.of_agents(RouteProfile).items():
             if name in {profile.prefer, profile.fallback}:
                 raise BadRequest(

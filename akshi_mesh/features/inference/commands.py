@@ -9,7 +9,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.inference import operations
 from akshi_mesh.features.inference.operations import RouteInfo, RouteTest
 
@@ -134,7 +134,7 @@ def _show_tests(session: Session, tests: Sequence[RouteTest], _: Given) -> None:
     session.rows(tests, _test_row, empty="")
     if failed := [test.name for test in tests if not test.ok]:
         hint = "akshi-node models add PROVIDER --replace"
-        raise BadNews(f"no answer from {', '.join(failed)}", hint=hint)
+        raise CommandFailed(f"no answer from {', '.join(failed)}", hint=hint)
 
 
 def _test_row(test: RouteTest) -> Sequence[str]:

@@ -18,7 +18,7 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import changing, config_file
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.inference.config import RouterConfig
 from akshi_mesh.hooks import ENCODER_FILES, TOKENIZER_FILE, home_hooks
 from akshi_mesh.process.installer import run_installer
@@ -66,7 +66,7 @@ def set_up(session: Session, model: str | None) -> None:
 
 
 def _install(folder: Path, *, downloads: bool) -> None:
-    """Install the missing libraries beside the node's own. Raises BadNews."""
+    """Install the missing libraries beside the node's own. Raises CommandFailed."""
     needed = (one for one in LIBRARIES if downloads or one != "huggingface_hub")
     if not (missing := [LIBRARIES[one] for one in needed if find_spec(one) is None]):
         return
@@ -79,17 +79,19 @@ def _install(folder: Path, *, downloads: bool) -> None:
         name = "uv"
         argv = [*uv, "pip", "install", "--python", sys.executable]
     else:
-        raise BadNews("libraries are missing, and there is neither pip nor uv", hint=hint)
+        raise CommandFailed("libraries are missing, and there is neither pip nor uv", hint=hint)
     output.note(f"installing {', '.join(missing)} into {sys.prefix}")
     done = run_installer(name, [*argv, *missing], folder=folder)
     if done.returncode:
         said = [line for line in done.stderr.splitlines() if line.strip()][-_SAID_LINES_MAX:]
-        raise BadNews("\n".join((f"{name} could not install the libraries", *said)), hint=hint)
+        raise CommandFailed(
+            "\n".join((f"{name} could not install the libraries", *said)), hint=hint
+        )
     importlib.invalidate_caches()
 
 
 def _download(model: str, directory: Path) -> None:
-    """Fetch the tokenizer and the weights, unless they are there. Raises BadNews."""
+    """Fetch the tokenizer and the weights, unless they are there. Raises CommandFailed."""
     wanted = ((TOKENIZER_FILE,), ENCODER_FILES)
     if all(any((directory / name).is_file() for name in names) for names in wanted):
         return
@@ -104,9 +106,9 @@ def _download(model: str, directory: Path) -> None:
             hub.hf_hub_download(model, name, local_dir=directory)
     except Exception as failure:  # its releases raise the errors of different HTTP clients
         said = " ".join(str(failure).split())[:200]
-        raise BadNews(f"{model} could not be downloaded: {said}", hint=hint) from failure
+        raise CommandFailed(f"{model} could not be downloaded: {said}", hint=hint) from failure
     if not all(files):
-        raise BadNews(f"{model} is not exported to ONNX with its tokenizer", hint=hint)
+        raise CommandFailed(f"{model} is not exported to ONNX with its tokenizer", hint=hint)
 
 
 def _try(directory: Path) -> None:

@@ -81,7 +81,7 @@ _FINISH: Final = re.compile(rb'"finish_reason": ?"')
 
 
 @dataclass(frozen=True, slots=True)
-class Inquiry:
+class PromptContext:
     """What all requests for one prompt have in common.
 
     Attributes:
@@ -120,7 +120,7 @@ class Exchange:
         workarounds: the fields that the request drops or renames, and RESPONSES or PLAIN.
     """
 
-    def __init__(self, inquiry: Inquiry, workarounds: Set[str], side: SideProcess) -> None:
+    def __init__(self, inquiry: PromptContext, workarounds: Set[str], side: SideProcess) -> None:
         self.received = PartialAnswer(vectors_wanted=len(inquiry.prompt.embed))
         self.workarounds = set(workarounds)
         self._inquiry = inquiry
@@ -144,7 +144,7 @@ class Exchange:
         Raises:
             ProviderRefused: the provider has answered with an error.
             ModelRefused: the model cannot do what the prompt asks for; nothing was sent.
-            RequestFailed: `Inquiry.sent` tells whether the provider may charge.
+            RequestFailed: `PromptContext.sent` tells whether the provider may charge.
             ActFailed: too little is reserved for the request; nothing was sent.
         """
         try:

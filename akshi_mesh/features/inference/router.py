@@ -26,7 +26,7 @@ import trio
 from akshi_mesh.features.inference.billing import Billing
 from akshi_mesh.features.inference.config import RouteProfile
 from akshi_mesh.features.inference.encoder import VECTORS, EncoderRoute
-from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, Inquiry
+from akshi_mesh.features.inference.exchange import NO_SUCH_PATH, Exchange, PromptContext
 from akshi_mesh.features.inference.limits import lower_limit, route_for
 from akshi_mesh.features.inference.passing import may_take_prompt, passed_to, wants_marks
 from akshi_mesh.features.inference.relay import PassedExchange
@@ -376,7 +376,7 @@ class Router:
 
     def _inquiry(
         self, agent: str, state: RouteState, route: Route, prompt: Prompt, sent: RequestContext
-    ) -> Inquiry:
+    ) -> PromptContext:
         spec = state.spec
         injected = self._secrets.injections(spec.user, spec.url, "POST")
         if spec.needs_key and not injected:
@@ -400,7 +400,7 @@ class Router:
         effort = prompt.reasoning_effort or spec.reasoning_effort
         prompt = replace(prompt, reasoning_effort=effort, original=None)
         listener = None if on_piece is None else TextStream(redactors(), on_piece, prompt.stop)
-        return Inquiry(
+        return PromptContext(
             *(spec, route, prompt, images, headers, self._secrets, sent, listener, passage),
             has_marks=has_marks,
             counted=state.billing.counted[agent],
@@ -426,7 +426,7 @@ class _Attempts:
 
     def __init__(
         self,
-        inquiry: Inquiry,
+        inquiry: PromptContext,
         state: RouteState,
         side: SideProcess,
         clean: Clean,
@@ -485,7 +485,7 @@ class _Attempts:
                 return self._complete(exchange)
             await trio.sleep(pause_s)
 
-    def _in_another_way(self, refusal: ErrorBody) -> Inquiry | None:
+    def _in_another_way(self, refusal: ErrorBody) -> PromptContext | None:
         """Return the inquiry with a lower limit, or with the prompt of a refused request."""
         inquiry = self._inquiry
         passage = self._inquiry.passage

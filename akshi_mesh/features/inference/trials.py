@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.section import ProblemReport, Section
 from akshi_mesh.features.inference.config import RouteConfig, RouterConfig
@@ -81,12 +81,12 @@ class Trials:
         ]
 
     async def test(self, name: str | None) -> list[RouteTest]:
-        """Ask the route `name`, or all routes at once. Raises NotKnown."""
+        """Ask the route `name`, or all routes at once. Raises NotFound."""
         routes = [route for route in self.section.spec.routes if name in {None, route.name}]
         if not self.section.routes:
-            raise NotKnown("this node has no models", hint="akshi-node models add PROVIDER")
+            raise NotFound("this node has no models", hint="akshi-node models add PROVIDER")
         if not routes:
-            raise NotKnown(f"no model {str(name)[:64]!r}", hint="akshi-node models list")
+            raise NotFound(f"no model {str(name)[:64]!r}", hint="akshi-node models list")
         return await self._ask_all(routes, self.connect(), self.router)
 
     async def try_new(self, table: Mapping[str, Any], key: str | None) -> RouteTest:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown, PeerSilent
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
 from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.invite.invitation import ADDRESSES_MAX, RIGHTS_MAX, WAYS_MAX, Invitation
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
@@ -474,7 +474,7 @@ class InviteService:
             raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
         found = [one for one in self._rows() if one.id.hex().startswith(invitation_id.lower())]
         if not found:
-            raise NotKnown(
+            raise NotFound(
                 f"no invitation {invitation_id[:64]} is known here", hint="akshi-node invite list"
             )
         if len(found) > 1:

@@ -52,7 +52,7 @@ ASK_FIRST_S: Final = 0.02  # between two questions whether both ends are level; 
 ASK_MAX_S: Final = 1.0
 
 
-class NotLevel(AkshiError):
+class JournalOutOfSync(AkshiError):
     """No keeper has the same entries as this node. The owner sees the reason."""
 
 
@@ -150,7 +150,7 @@ class Keepers:
         self._failed: set[bytes] = set()  # keepers that are tried last
         # By tag, with their time.
         self._member_lists: dict[str, tuple[float, Sequence[Member]]] = {}
-        self._errors: dict[str, NotLevel] = {}
+        self._errors: dict[str, JournalOutOfSync] = {}
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -181,7 +181,7 @@ class Keepers:
             self._growths[journal] += 1
             self._wakes[journal].notify()
 
-    async def fetch(self, journal: str) -> NotLevel | None:
+    async def fetch(self, journal: str) -> JournalOutOfSync | None:
         """Get the entries that a keeper has, for a reader; return why some may be missing."""
         if not self.policy.tags(journal) or self.policy.keeps(journal):
             return None
@@ -193,10 +193,12 @@ class Keepers:
         with trio.move_on_after(READ_S):
             try:
                 await self._level_with_one(journal)
-            except NotLevel as error:
+            except JournalOutOfSync as error:
                 return error
             return None
-        return NotLevel(f"a keeper has not sent all entries within {READ_S:g} s; read again later")
+        return JournalOutOfSync(
+            f"a keeper has not sent all entries within {READ_S:g} s; read again later"
+        )
 
     def warnings(self) -> Iterator[str]:
         """Yield a line for `akshi-node status` for each journal that cannot be passed on."""
@@ -246,8 +248,8 @@ class Keepers:
             try:
                 is_keeper = self.policy.keeps(journal)
                 has_linked = await (self._converge if is_keeper else self._hand_over)(journal)
-            except (NotLevel, StorageUnavailable) as error:
-                self._errors[journal] = NotLevel(str(error), hint=error.hint)
+            except (JournalOutOfSync, StorageUnavailable) as error:
+                self._errors[journal] = JournalOutOfSync(str(error), hint=error.hint)
                 failures += 1
                 pause_s = backoff.pause_s(failures)
                 # A keeper that is away must not delay what the other keepers get.
@@ -277,14 +279,14 @@ class Keepers:
     async def _converge(self, journal: str) -> bool:
         """Become level with each other keeper; return False if this node was."""
         growths = self._growths[journal]
-        errors = list[NotLevel]()
+        errors = list[JournalOutOfSync]()
         others = await self.others(journal)
         behind = [one for one in others if self._level_at.get((journal, one.key)) != growths]
 
         async def level(keeper: Member) -> None:
             try:
                 await self._level(journal, keeper)
-            except NotLevel as error:
+            except JournalOutOfSync as error:
                 errors.append(error)
             else:
                 self._level_at[journal, keeper.key] = growths
@@ -298,17 +300,17 @@ class Keepers:
 
     async def _level_with_one(self, journal: str) -> None:
         tags = " or ".join(self.policy.tags(journal))
-        why = NotLevel(f"no member has the tag {tags}", hint="akshi-node fleet members")
+        why = JournalOutOfSync(f"no member has the tag {tags}", hint="akshi-node fleet members")
         for number, keeper in enumerate(await self.others(journal)):
             try:
                 return await self._level(journal, keeper)
-            except NotLevel as error:
+            except JournalOutOfSync as error:
                 if number == 0 or self.links.is_linked(keeper.key):  # one that answers says more
                     why = error
         raise why
 
     async def _level(self, journal: str, keeper: Member) -> None:
-        """Return once `keeper` and this node have the same entries, or raise NotLevel."""
+        """Return once `keeper` and this node have the same entries, or raise JournalOutOfSync."""
         key = keeper.key
         journals = self.mesh.journals
         backoff = Backoff(ASK_FIRST_S, ASK_MAX_S, jitter=0)
@@ -320,7 +322,7 @@ class Keepers:
                     self.mesh.handle_journal_event(LevelAsked(key))
                 except (DialFailed, StorageUnavailable) as failure:
                     why = f"no link to the keeper {keeper.name}: {failure}"
-                    raise NotLevel(why, hint=failure.hint) from failure
+                    raise JournalOutOfSync(why, hint=failure.hint) from failure
                 if journals.offered(journal).get(key):
                     self._failed.discard(key)
                 await trio.sleep(pause_s)
@@ -331,14 +333,14 @@ class Keepers:
                     raise self._not_shared(journal, keeper)
         self._failed.add(key)
         why = f"the keeper {keeper.name} does not take all entries"
-        raise NotLevel(why, hint=f"on {keeper.name}, run: akshi-node status")
+        raise JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node status")
 
-    def _not_shared(self, journal: str, keeper: Member) -> NotLevel:
+    def _not_shared(self, journal: str, keeper: Member) -> JournalOutOfSync:
         command = f"trust add {as_grantee(self.trust, Did(self.mesh.me))} --allow journal:{journal}"
         if self.policy.keeps(journal):
             command = f"journal share {journal} --with @{self.policy.tags(journal)[0]}"
         why = f"the keeper {keeper.name} does not share it with this node"
-        return NotLevel(why, hint=f"on {keeper.name}, run: akshi-node {command}")
+        return JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node {command}")
 
     def _tell_peers(self) -> None:
         with suppress(StorageUnavailable):  # then they hear it with the next link

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Final, Literal, TypedDict
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller, Operations
 from akshi_mesh.api.options import Argument, Option
 from akshi_mesh.api.shapes import CheckReport, Done, JournalInfo
@@ -257,5 +257,5 @@ async def proofs(journals: "JournalService", journal: str) -> list[bytes]:
     """Return the proofs that authors signed two histories of a journal."""
     found = journals.reader().fork_proofs(journal)
     if not found:
-        raise NotKnown(f"there is no fork of {journal!r}", hint="akshi-node journal list")
+        raise NotFound(f"there is no fork of {journal!r}", hint="akshi-node journal list")
     return found

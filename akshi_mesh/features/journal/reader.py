@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Final
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.shapes import CheckReport, Finding, JournalInfo
 from akshi_mesh.config.model import Scope
 from akshi_mesh.features.journal.notes import open_forks, stored_notes
@@ -111,7 +111,7 @@ class JournalReader:
         """Return one finding for each log and one for each fork.
 
         Raises:
-            NotKnown: nothing is here of `journal`.
+            NotFound: nothing is here of `journal`.
         """
         report = self.checked(journal)
         forks: list[Finding] = [
@@ -129,11 +129,11 @@ class JournalReader:
         """Verify the signatures of each log, and return one finding for each.
 
         Raises:
-            NotKnown: nothing is here of `journal`.
+            NotFound: nothing is here of `journal`.
         """
         check = check_journals(self.database, network=self.network, journal=journal)
         if journal is not None and not check.logs:
-            raise NotKnown(f"no journal {journal!r} here", hint="akshi-node journal list")
+            raise NotFound(f"no journal {journal!r} here", hint="akshi-node journal list")
         return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, Literal
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.config.model import Config, JournalConfig, Scope
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
@@ -160,7 +160,7 @@ class JournalService:
 
         Raises:
             JournalError: not the name of a journal.
-            NotKnown: nobody has that name.
+            NotFound: nobody has that name.
             Denied: the node is not trusted, or the configuration keeps the journal here.
         """
         trust = self.trust
@@ -204,7 +204,7 @@ class JournalService:
         return SharedJournal(journal, f"@{tag}", entries, "kept", tuple(names))
 
     def unshare_with_keepers(self, journal: str, tag: str) -> str:
-        """Undo `share_with_keepers`, or raise NotKnown; return what follows."""
+        """Undo `share_with_keepers`, or raise NotFound; return what follows."""
         assert self.trust is not None, "the node runs"
         fleet = self._own_fleet()
         line = fleet.line(tag)
@@ -231,7 +231,7 @@ class JournalService:
         """Share `journal` with the node that offers it.
 
         Raises:
-            NotKnown: no connected peer offers it, or not this one.
+            NotFound: no connected peer offers it, or not this one.
             BadRequest: several peers offer it, and `who` is missing.
             Denied: as `share`; or the journal is private, see `why_private`.
         """
@@ -245,7 +245,7 @@ class JournalService:
             if journal in engine.offers_of(peer) and wanted in (None, peer)
         ]
         if not peers:
-            raise NotKnown(f"nobody offers {journal[:64]!r}", hint="akshi-node journal list")
+            raise NotFound(f"nobody offers {journal[:64]!r}", hint="akshi-node journal list")
         names = [self._peer_name(peer) for peer in peers]
         if len(peers) > 1:
             hint = f"akshi-node journal accept {journal} --from {names[0]}"
@@ -269,7 +269,7 @@ class JournalService:
 
         Raises:
             TrustRefused: it has no right that names this journal.
-            NotKnown: nobody has that name.
+            NotFound: nobody has that name.
         """
         assert self.trust is not None, "the node runs"
         self.trust.take_right(who, f"journal:{journal}")
@@ -281,11 +281,11 @@ class JournalService:
         """Remove all entries of `journal` from this node.
 
         Raises:
-            NotKnown: nothing is here of it.
+            NotFound: nothing is here of it.
         """
         assert self.trimmer is not None, "the node runs"
         if journal not in JournalView(self.database).journals():
-            raise NotKnown(f"no journal {journal[:64]!r} here", hint="akshi-node journal list")
+            raise NotFound(f"no journal {journal[:64]!r} here", hint="akshi-node journal list")
         entries = await self.trimmer.drop(journal)
         self.journal_search.wake()
         peers = (one["shared_with"] for one in self.listed() if one["name"] == journal)

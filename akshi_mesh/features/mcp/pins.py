@@ -14,7 +14,7 @@ from dataclasses import KW_ONLY, dataclass, replace
 from types import MappingProxyType
 from typing import Any
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.mcp.operations import McpToolInfo
 from sandbox.agent_spec import TOOL_NAME, McpServerSpec
 from sandbox.audit import AuditEvent, AuditRecord
@@ -265,7 +265,7 @@ class Pins:
             pin: the hash of the definition that was shown.
 
         Raises:
-            NotKnown: never seen.
+            NotFound: never seen.
             Denied: the tool is approved already, or has changed again.
         """
         with self.database.transaction(fsync=True):
@@ -309,7 +309,7 @@ class Pins:
         """Record that these tools only read, and no others of the server.
 
         Raises:
-            NotKnown, Denied: a tool is not pinned with the hash that the person saw.
+            NotFound, Denied: a tool is not pinned with the hash that the person saw.
         """
         with self.database.transaction(fsync=True):
             known = {row.tool: row for row in self.rows(agent, server)}
@@ -345,11 +345,11 @@ class Pins:
         return property_names(json.loads(pinned or "{}").get("inputSchema"))
 
     def row(self, agent: str, server: str, tool: str) -> Pinned:
-        """Return the row of one tool, or raise NotKnown."""
+        """Return the row of one tool, or raise NotFound."""
         for row in self.rows(agent, server):
             if row.tool == tool:
                 return row
-        raise NotKnown(
+        raise NotFound(
             f"no tool {tool[:128]!r} of {server[:80]} was seen", hint="akshi-node mcp list"
         )
 

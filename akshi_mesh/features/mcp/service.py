@@ -21,7 +21,7 @@ from typing import Final, Literal, TypeVar
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.mcp import pins
@@ -215,10 +215,10 @@ class McpService:
         return list(self._servers.values())
 
     def find(self, agent: str, server: str) -> Server:
-        """Return the server AGENT/SERVER, or raise NotKnown."""
+        """Return the server AGENT/SERVER, or raise NotFound."""
         found = self._servers.get((agent, server))
         if found is None:
-            raise NotKnown(
+            raise NotFound(
                 f"no mcp server {agent[:80]}/{server[:80]} is configured",
                 hint="akshi-node mcp list",
             )

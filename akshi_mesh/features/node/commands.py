@@ -260,7 +260,7 @@ def restart(session: Session) -> None:
     """
     from importlib import metadata
 
-    from akshi_mesh.api.errors import NotKnown
+    from akshi_mesh.api.errors import NotFound
     from akshi_mesh.client import Client, NodeBug, NoNode
     from akshi_mesh.process.restart import restart_by_hand
 
@@ -271,7 +271,7 @@ def restart(session: Session) -> None:
     note_under_way(lambda: node.call(operations.under_way))
     try:
         node.call(operations.restart)
-    except (NotKnown, NodeBug) as unknown:  # an upgrade has replaced the modules that it loads
+    except (NotFound, NodeBug) as unknown:  # an upgrade has replaced the modules that it loads
         why = "the running node is of a release that cannot restart itself"
         why = str(unknown) if isinstance(unknown, NodeBug) else why
         pid = node.call(operations.status)["pid"]  # `stop` would leave its tasks waiting

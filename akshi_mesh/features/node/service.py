@@ -39,7 +39,7 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, restart_by_hand
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.base import LinkInfo, LinkState
-from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, NobodyThere, no_address
+from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, HostUnreachable, no_address
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
 from akshi_mesh.trusted_nodes import TrustedNodes
@@ -513,7 +513,7 @@ async def _apply(node: NodeContext, agents: RunningAgents, config: Config) -> No
         use(config)
 
 
-def _hint_if_moved(node: NodeContext, peer: bytes, failure: NobodyThere) -> str | None:
+def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> str | None:
     """Return the ways to a peer at whose address nobody answers any more."""
     if node.trust.store.get(peer) is None:  # a member: its fleet tells its addresses
         return failure.hint

@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.peers.brokers import iroh_access, use_brokers
 from akshi_mesh.features.peers.demand import link_for_tasks
 from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer
@@ -128,7 +128,7 @@ class PeersService:
         """Trust a node that has tried to connect.
 
         Raises:
-            NotKnown, BadRequest: `who` names none or several of them.
+            NotFound, BadRequest: `who` names none or several of them.
             IdentityError: the name is taken, or a right is malformed; nothing has changed.
         """
         peer = self._find(who)
@@ -156,7 +156,7 @@ class PeersService:
         found = [peer for peer, *_ in self._rows() if str(Did(peer)).endswith(who)]
         if not found:
             why = f"no unknown node {who[:64]!r} has tried to connect"
-            raise NotKnown(why, hint="akshi-node peers pending")
+            raise NotFound(why, hint="akshi-node peers pending")
         if len(found) > 1:
             raise BadRequest(f"several DIDs end with {who!r}: give more characters")
         return found[0]

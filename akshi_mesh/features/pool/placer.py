@@ -124,10 +124,10 @@ class Placer:
     def link_down(self, peer: bytes) -> None:
         self._claims.forget(peer)
 
-    def standings(self, queue: OrderQueue) -> dict[bytes, Standing | words.Unheard]:
+    def standings(self, queue: OrderQueue) -> dict[bytes, Standing | words.NoResponseReason]:
         """Return what each known member has said last, or why it has said nothing."""
         search = self._searches.get(queue, _Search())
-        found: dict[bytes, Standing | words.Unheard] = {}
+        found: dict[bytes, Standing | words.NoResponseReason] = {}
         for key in {*self._members(queue), *(search.member_list or ())}:
             standing = self._claims.standing_of(key, queue.agent)
             found[key] = self._unheard(key) if standing is None else standing
@@ -136,11 +136,11 @@ class Placer:
     def has_searched(self, queue: OrderQueue) -> bool:
         return self._searches.get(queue, _Search()).member_list is not None
 
-    def _unheard(self, key: bytes) -> Standing | words.Unheard:
+    def _unheard(self, key: bytes) -> Standing | words.NoResponseReason:
         if key != self.me and key not in self.linked:
-            return words.Unheard.ABSENT
+            return words.NoResponseReason.ABSENT
         is_old = self.mesh.support.lacks(key, Feature.POOLS)
-        return words.Unheard.OLD if is_old else words.Unheard.SILENT
+        return words.NoResponseReason.OLD if is_old else words.NoResponseReason.SILENT
 
     def _wake(self) -> None:
         self._changed.notify()

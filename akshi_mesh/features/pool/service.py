@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.pool import words
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
 from akshi_mesh.features.pool.messages import POOL, RoomMessage
@@ -65,9 +65,9 @@ class PoolService:
             yield "this node takes no tasks of pools; to take them again: akshi-node fleet resume"
 
     def require(self, tag: str) -> None:
-        """Raise NotKnown if no node has `tag`, and none can join with it."""
+        """Raise NotFound if no node has `tag`, and none can join with it."""
         if not (self.trust.store.fleets or self.trust.tagged(tag) or tag in self.trust.own_tags()):
-            raise NotKnown(words.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
+            raise NotFound(words.EMPTY + tag, hint=hint_for_tag(self.trust, tag))
 
     def explain(self, view: TaskView) -> tuple[str, str]:
         """Return why a task has no member, and the command that helps."""
@@ -87,7 +87,7 @@ class PoolService:
         grant = f"akshi-node trust add {as_grantee(self.trust, self.did)} --allow a2a:{view.agent}"
         hint = words.remedy(queue, obstacle, grant=grant, fill=hint_for_tag(self.trust, queue.tag))
         errors = [error for url, error in self.broker_errors().items() if not url.is_iroh]
-        if order is not None and obstacle is words.Unheard.ABSENT and all(errors):
+        if order is not None and obstacle is words.NoResponseReason.ABSENT and all(errors):
             for error in filter(None, errors):  # the members may well run: this node is cut off
                 return f"{why}; {error}", error.hint or ""
         return why, hint

@@ -10,7 +10,7 @@ from akshi_mesh.reason_texts import PoolEnd, pool_end_in
 from sync.tasks.pools import OrderQueue
 
 
-class Unheard(enum.Enum):
+class NoResponseReason(enum.Enum):
     """The reasons why a member has not said whether it has room."""
 
     SILENT = enum.auto()
@@ -18,17 +18,17 @@ class Unheard(enum.Enum):
     ABSENT = enum.auto()
 
 
-class Hopeless(enum.Enum):
+class NoCandidateReason(enum.Enum):
     """The reasons why a task has no member to ask."""
 
     NO_MEMBER = enum.auto()
     HOME_GONE = enum.auto()
 
 
-Obstacle = Standing | Unheard | Hopeless
+Obstacle = Standing | NoResponseReason | NoCandidateReason
 EMPTY: Final = "no node has the tag "
 # In the order of their use to the reader: the first that applies chooses the remedy.
-_WORDS: Final[Mapping[Standing | Unheard, tuple[str, str]]] = {
+_WORDS: Final[Mapping[Standing | NoResponseReason, tuple[str, str]]] = {
     Standing.OPEN: ("busy", ""),
     Standing.NO_RIGHT: ("without the right a2a:{agent} for this node", "on each member: {grant}"),
     Standing.NO_AGENT: ("without an agent {agent}", "{listing}"),
@@ -36,19 +36,22 @@ _WORDS: Final[Mapping[Standing | Unheard, tuple[str, str]]] = {
     Standing.UNABLE: ("lacking a model, secret, folder or server", "{listing}"),
     Standing.FAILING: ("whose last tasks have failed", "{listing}"),
     Standing.DRAINING: ("draining", "on a member: akshi-node fleet resume"),
-    Unheard.OLD: ("of a release without pools", "upgrade the members; see: akshi-node peers"),
-    Unheard.SILENT: ("not answering", "akshi-node peers"),
-    Unheard.ABSENT: ("not linked", "on a member: akshi-node run"),
+    NoResponseReason.OLD: (
+        "of a release without pools",
+        "upgrade the members; see: akshi-node peers",
+    ),
+    NoResponseReason.SILENT: ("not answering", "akshi-node peers"),
+    NoResponseReason.ABSENT: ("not linked", "on a member: akshi-node run"),
 }
 _ENDS: Final[Mapping[PoolEnd | None, Obstacle]] = {
-    "no-member": Hopeless.NO_MEMBER,
-    "home-gone": Hopeless.HOME_GONE,
+    "no-member": NoCandidateReason.NO_MEMBER,
+    "home-gone": NoCandidateReason.HOME_GONE,
     "no-right": Standing.NO_RIGHT,
     "no-agent": Standing.NO_AGENT,
 }
 
 
-def why_unplaced(queue: OrderQueue, standings: Mapping[bytes, Standing | Unheard]) -> str:
+def why_unplaced(queue: OrderQueue, standings: Mapping[bytes, Standing | NoResponseReason]) -> str:
     """Return one line that counts the members by what keeps them from taking a task."""
     if not standings:
         return EMPTY + queue.tag
@@ -61,10 +64,10 @@ def home_is_gone(queue: OrderQueue, name: str) -> str:
     return f"its conversation is with {name}, which does not have the tag {queue.tag} any more"
 
 
-def obstacle_of(standings: Mapping[bytes, Standing | Unheard]) -> Obstacle:
+def obstacle_of(standings: Mapping[bytes, Standing | NoResponseReason]) -> Obstacle:
     """Return the obstacle whose remedy helps most with a task that waits."""
     found = set(standings.values())
-    return next((one for one in _WORDS if one in found), Hopeless.NO_MEMBER)
+    return next((one for one in _WORDS if one in found), NoCandidateReason.NO_MEMBER)
 
 
 def stored_obstacle(why: str) -> Obstacle | None:
@@ -83,7 +86,7 @@ def remedy(queue: OrderQueue, obstacle: Obstacle | None, *, grant: str, fill: st
     """
     if obstacle is None:
         return ""
-    if isinstance(obstacle, Hopeless):
-        return fill if obstacle is Hopeless.NO_MEMBER else "begin a new conversation"
+    if isinstance(obstacle, NoCandidateReason):
+        return fill if obstacle is NoCandidateReason.NO_MEMBER else "begin a new conversation"
     _, command = _WORDS[obstacle]
     return command.format(grant=grant, listing=f"akshi-node agents list @{queue.tag}")

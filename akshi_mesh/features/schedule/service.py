@@ -21,7 +21,7 @@ from typing import Final, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.times import MACHINE_ZONE, Times, done_until
@@ -151,12 +151,12 @@ class ScheduleService:
         """Start the task of `agent` now, and return its schedule.
 
         Raises:
-            NotKnown: the agent has no schedule.
+            NotFound: the agent has no schedule.
             Denied: the last task has not ended.
             SubmitRefused: too many tasks wait.
         """
         if agent not in self.schedules:
-            raise NotKnown(f"no schedule of agent {agent!r}", hint="akshi-node schedule list")
+            raise NotFound(f"no schedule of agent {agent!r}", hint="akshi-node schedule list")
         state = self._state(agent) or self._begin(agent)
         if self._is_open(state.task):
             assert state.task is not None

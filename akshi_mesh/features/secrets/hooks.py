@@ -34,7 +34,7 @@ def _portable_secrets(home: Home, folder: Path) -> list[str]:
         return []
     try:
         files = vault.with_key_file(box.read_bytes(), known.key_source(home))
-    except vault.BoxLocked as locked:
+    except vault.SecretStoreLocked as locked:
         output.note(f"the backup has no key for the secrets: {locked}")
         return []
     names = [vault.BOX_FILE, vault.KEY_FILE] if files else []

@@ -42,7 +42,7 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import settled_ms
 from identity.errors import KeyFileError, PassphraseNeeded
 from identity.files import load_node_key
-from sandbox.audit import AuditEvent, AuditRecord, Folding
+from sandbox.audit import AuditCoalescer, AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable, FaultCode, MalformedInput, PortRefused
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.ticks import wait_tick
@@ -441,7 +441,7 @@ class Broker:
 
     def __post_init__(self) -> None:
         self.uses: dict[tuple[str, str, str], SecretUse] = {}
-        self._folding = Folding()
+        self._folding = AuditCoalescer()
         self._finds: dict[str, TokenBucket] = {}
         self._held_off: dict[str, int] = {}
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Literal
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.features.secrets.known import (
     TABLES,
@@ -79,7 +79,7 @@ class SecretsService:
     async def prepare(self, name: str, value: str, *, key: str | None = None) -> None:
         """Do the slow part of `set` or `rotate` in advance.
 
-        Raises: MalformedInput, BadRequest, BoxLocked: as `set`.
+        Raises: MalformedInput, BadRequest, SecretStoreLocked: as `set`.
         """
         kind = _kind(key)
         check_value(name, value)
@@ -111,7 +111,7 @@ class SecretsService:
 
         Raises:
             MalformedInput, BadRequest, Denied: it cannot be used so.
-            BoxLocked, Unavailable, KeyFileError, AuditUnavailable: nothing has changed.
+            SecretStoreLocked, Unavailable, KeyFileError, AuditUnavailable: nothing has changed.
         """
         if endpoints:
             bindings = tuple(
@@ -165,7 +165,7 @@ class SecretsService:
     def rotate(self, name: str, value: str) -> list[SecretInfo]:
         """Replace the value. Answers are searched for the old value for 24 hours more.
 
-        Raises: as `set`; NotKnown.
+        Raises: as `set`; NotFound.
         """
         bindings = self.broker.known.vault.entry(name).bindings
         check_value(name, value)
@@ -177,7 +177,7 @@ class SecretsService:
     def remove(self, name: str) -> None:
         """Forget `name` and its values. What is revoked stays so, should it be set again.
 
-        Raises: NotKnown, BoxLocked, Unavailable, KeyFileError, AuditUnavailable.
+        Raises: NotFound, SecretStoreLocked, Unavailable, KeyFileError, AuditUnavailable.
         """
         entry = self.broker.known.vault.entry(name)
         with self._recorded(name, "removed"):
@@ -187,7 +187,7 @@ class SecretsService:
     def revoke(self, name: str, *, agent: str | None, endpoint: str | None) -> list[SecretInfo]:
         """Forbid `agent` (or all agents) to use `name` at `endpoint` (or anywhere).
 
-        Raises: NotKnown, BadRequest; AuditUnavailable: it was not recorded, and holds anyway
+        Raises: NotFound, BadRequest; AuditUnavailable: it was not recorded, and holds anyway
             until the node stops.
         """
         row = Revocation(name, agent or "", self._place(name, endpoint))
@@ -208,7 +208,7 @@ class SecretsService:
     def restore(self, name: str, *, agent: str | None, endpoint: str | None) -> list[SecretInfo]:
         """Undo `revoke` with the same agent and endpoint; with neither, undo all for this secret.
 
-        Raises: NotKnown, BadRequest, AuditUnavailable.
+        Raises: NotFound, BadRequest, AuditUnavailable.
         """
         place = self._place(name, endpoint)
         rows = [
@@ -278,7 +278,7 @@ class SecretsService:
         """Return `endpoint` as a place of `name`; empty for all places."""
         places = {h.binding.place for h in self.broker.held if h.binding.name == name}
         if not places:
-            raise NotKnown(f"no secret {name[:64]!r}", hint=LIST)
+            raise NotFound(f"no secret {name[:64]!r}", hint=LIST)
         if endpoint is None:
             return ""
         place = SecretBinding.parse(name, endpoint).place

@@ -34,7 +34,7 @@ import nacl.bindings as sodium
 from nacl.exceptions import CryptoError
 from nacl.pwhash import argon2id
 
-from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotKnown, Unavailable
+from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotFound, Unavailable
 from akshi_mesh.process.home import Home
 from identity import cbor
 from identity.cbor import NULLABLE, Between, Length, Record
@@ -143,7 +143,7 @@ class _Box(Record):
     entries: Annotated[tuple[_SealedEntry, ...], 4, Length(0, NAMES_MAX)]
 
 
-class BoxLocked(Denied):
+class SecretStoreLocked(Denied):
     """The key that decrypts the secrets is not available, or is the wrong one.
 
     `Vault.open` catches it and leaves the box locked: names can be listed, but no value is used.
@@ -172,7 +172,7 @@ def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
 
     Raises:
         Malformed: `data` is not a box, or an entry was changed or moved.
-        BoxLocked: the box was sealed with another key.
+        SecretStoreLocked: the box was sealed with another key.
     """
     box = _read_box(data)
     if key is not None:
@@ -180,7 +180,7 @@ def load(data: bytes, key: bytes | None) -> Mapping[str, SecretEntry]:
             _open(box.key_check, [_CHECK, box.lock.to_value()], key)
         except CryptoError as failure:
             why = f"the {box.lock.kind} does not open the secrets"
-            raise BoxLocked(why, hint=LIST) from failure
+            raise SecretStoreLocked(why, hint=LIST) from failure
     entries: dict[str, SecretEntry] = {}
     for sealed in box.entries:
         entry = _open_entry(sealed, key)
@@ -196,7 +196,7 @@ def with_key_file(data: bytes, keys: "KeySource") -> tuple[bytes, bytes] | None:
     Return None if its key is in the home already, or is a passphrase.
 
     Raises:
-        BoxLocked: the key is not to be had here and now.
+        SecretStoreLocked: the key is not to be had here and now.
     """
     lock = read_lock(data)
     if lock.kind not in (KeyKind.KEYRING, KeyKind.SYSTEMD):
@@ -305,7 +305,7 @@ class KeySource:
         """Create the key for a new box, of `kind` or of the first available kind.
 
         Raises:
-            BoxLocked: that kind is not to be had.
+            SecretStoreLocked: that kind is not to be had.
         """
         if kind is None:
             kind = self._first()
@@ -327,7 +327,7 @@ class KeySource:
         """Return the key of an existing box.
 
         Raises:
-            BoxLocked: it is not to be had here and now.
+            SecretStoreLocked: it is not to be had here and now.
         """
         match lock.kind:
             case KeyKind.KEYRING:
@@ -360,7 +360,7 @@ class KeySource:
     def _ring(self) -> Keyring:
         ring = self.keyring()
         if ring is None:
-            raise BoxLocked(
+            raise SecretStoreLocked(
                 "the key of the secrets is in a keyring that is not available",
                 hint="pip install 'akshi-mesh[keyring]', and unlock it",
             )
@@ -374,7 +374,7 @@ class KeySource:
     def _credential(self) -> bytes:
         path = self._credential_path()
         if path is None:
-            raise BoxLocked(
+            raise SecretStoreLocked(
                 f"systemd provided no credential {CREDENTIAL}",
                 hint=f"add LoadCredentialEncrypted={CREDENTIAL} to the unit, and start it there",
             )
@@ -382,12 +382,14 @@ class KeySource:
             descriptor = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK)
         except OSError as failure:
             why = (failure.strerror or "unreadable").lower()
-            raise BoxLocked(f"{path}: {why}", hint="systemctl cat akshi-node") from failure
+            raise SecretStoreLocked(f"{path}: {why}", hint="systemctl cat akshi-node") from failure
         try:
             found = os.fstat(descriptor)
             # systemd may keep it as root's and let us in by an access list, which shows as group.
             if found.st_uid not in {0, os.geteuid()} or found.st_mode & stat.S_IRWXO:
-                raise BoxLocked(f"{path}: others can read it", hint="systemctl cat akshi-node")
+                raise SecretStoreLocked(
+                    f"{path}: others can read it", hint="systemctl cat akshi-node"
+                )
             data = os.read(descriptor, CREDENTIAL_BYTES_MAX + 1)
         finally:
             os.close(descriptor)
@@ -397,7 +399,7 @@ class KeySource:
         try:
             data = read_private(self._key_file, bytes_max=CREDENTIAL_BYTES_MAX)
         except FileMissing as failure:
-            raise BoxLocked(
+            raise SecretStoreLocked(
                 f"the key of the secrets is gone: {self._key_file}",
                 hint=f"put a copy of {KEY_FILE} back",
             ) from failure
@@ -445,8 +447,8 @@ def system_keyring() -> Keyring | None:
     return SystemKeyring(found, KeyringError)
 
 
-def _keyring_refused(failure: Exception) -> BoxLocked:
-    return BoxLocked(f"the keyring refused: {type(failure).__name__}", hint="unlock it")
+def _keyring_refused(failure: Exception) -> SecretStoreLocked:
+    return SecretStoreLocked(f"the keyring refused: {type(failure).__name__}", hint="unlock it")
 
 
 def _text(key: bytes) -> str:
@@ -457,7 +459,7 @@ def _key(text: str | None, where: str) -> bytes:
     """Decode a key in base64 or hex.
 
     Raises:
-        BoxLocked: there is none.
+        SecretStoreLocked: there is none.
     """
     written = (text or "").strip()
     for read in (bytes.fromhex, lambda t: base64.b64decode(t, validate=True)):
@@ -467,7 +469,7 @@ def _key(text: str | None, where: str) -> bytes:
             continue
         if len(key) == KEY_BYTES:
             return key
-    raise BoxLocked(
+    raise SecretStoreLocked(
         f"{where} holds no key of {KEY_BYTES} bytes in base64 or hex",
         hint="restore the original key",
     )
@@ -475,7 +477,7 @@ def _key(text: str | None, where: str) -> bytes:
 
 def _stretched(passphrase: Callable[[], str] | None, salt: bytes) -> bytes:
     if passphrase is None:
-        raise BoxLocked(
+        raise SecretStoreLocked(
             "the secrets are sealed with a passphrase, and there is no terminal to ask for it",
             hint="akshi-node stop, then the same command again",
         )
@@ -543,16 +545,16 @@ class Vault:
         return self._entries
 
     def entry(self, name: str) -> SecretEntry:
-        """Return the entry of `name`, or raise NotKnown."""
+        """Return the entry of `name`, or raise NotFound."""
         if name not in self._entries:
-            raise NotKnown(f"no secret {name[:64]!r}", hint=LIST)
+            raise NotFound(f"no secret {name[:64]!r}", hint=LIST)
         return self._entries[name]
 
     def make_key(self, kind: KeyKind | None) -> None:
         """Make the key that the first `put` needs. Call it in a thread: a keyring may ask a person.
 
         Raises:
-            BoxLocked: that kind of key is not to be had.
+            SecretStoreLocked: that kind of key is not to be had.
         """
         with self._making:
             if self._key is None and not self.locked and kind not in self._made:
@@ -578,7 +580,7 @@ class Vault:
 
         Raises:
             MalformedInput: the value cannot be used.
-            BoxLocked, Denied, BadRequest, Unavailable, KeyFileError: nothing has changed.
+            SecretStoreLocked, Denied, BadRequest, Unavailable, KeyFileError: nothing has changed.
         """
         check_value(name, value)
         self._require_key(kind)
@@ -622,7 +624,7 @@ class Vault:
         try:
             key = self._keys.find(self._lock)
             self._entries = dict(load(data, key))
-        except BoxLocked as locked:
+        except SecretStoreLocked as locked:
             self.locked = str(locked)
             self.locked_hint = locked.hint
         else:
@@ -630,7 +632,7 @@ class Vault:
 
     def _require_key(self, kind: KeyKind | None) -> None:
         if self.locked:
-            raise BoxLocked(self.locked, hint=self.locked_hint)
+            raise SecretStoreLocked(self.locked, hint=self.locked_hint)
         if self._key is None:
             self._lock, self._key = self._made.get(kind) or self._keys.make(kind)
             self._made.clear()

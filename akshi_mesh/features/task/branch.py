@@ -16,7 +16,7 @@ from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
-from akshi_mesh.errors import BadNews, OperatorError, Refused, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.branch_hints import BranchHints
 from akshi_mesh.features.task.follow import POLL_S, wait_ended
@@ -102,7 +102,7 @@ class Remote:
         first, *rest = parts_of(task) or [{}]
         facts = (first.get("metadata") or {}).get(KEY)
         if not isinstance(facts, dict):
-            raise BadNews(f"{self._target} is no coding agent, or its node is older than 0.4")
+            raise CommandFailed(f"{self._target} is no coding agent, or its node is older than 0.4")
         return facts, session.node().download(task["id"], rest[0]) if rest else b""
 
 
@@ -211,7 +211,7 @@ def _repository(branch: str | None) -> Iterator[Repository]:
     try:
         yield repository
     except GitFailed as failure:
-        raise BadNews(str(failure)) from failure
+        raise CommandFailed(str(failure)) from failure
 
 
 def _fetch(repository: Repository, remote: Remote, have: list[str]) -> tuple[Facts, bytes]:
@@ -239,7 +239,7 @@ def _move(repository: Repository, remote: Remote, branch: str, *, tip: str, old:
     try:
         repository.set_ref(f"refs/heads/{branch}", tip, old)
     except GitFailed as failure:  # as beside a branch that has the agent's name
-        raise BadNews(str(failure), hint=f"{remote.to_checkout} --branch NAME") from failure
+        raise CommandFailed(str(failure), hint=f"{remote.to_checkout} --branch NAME") from failure
 
 
 def _hints(repository: Repository, remote: Remote, branch: str, *, has_hooks: bool) -> BranchHints:
@@ -291,7 +291,9 @@ def _lines(title: str, commits: Sequence[GitCommit], noun: str) -> list[str]:
 
 def _id_in(facts: Facts, key: str) -> str:
     if not is_id(facts.get(key)):
-        raise BadNews(f"the agent's answer is refused: expected the id of a commit as its {key}")
+        raise CommandFailed(
+            f"the agent's answer is refused: expected the id of a commit as its {key}"
+        )
     return str(facts[key])
 
 

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import click
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_text, span_s
 from akshi_mesh.cli.conversations import Device, require_name, shown_name
@@ -16,7 +16,7 @@ from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
-from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
@@ -388,7 +388,7 @@ def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
 def _label(session: Session, task: TaskInfo) -> agents.LabelledTask | None:
     try:
         return session.call(agents.task_label, bytes.fromhex(task["id"]))
-    except (NotKnown, Denied):  # a node of an earlier release, or the token of a program
+    except (NotFound, Denied):  # a node of an earlier release, or the token of a program
         return None
 
 
@@ -460,7 +460,7 @@ def _show_replayed(session: Session, replayed: operations.TaskReplayed, _: Given
     session.answer(replayed, text="" if replayed["differs"] else _agreement(replayed))
     if replayed["differs"]:
         hint = "" if replayed["module"] == replayed["module_then"] else "its component has changed"
-        raise BadNews(f"task {replayed['id'][:8]}: {replayed['differs']}", hint=hint)
+        raise CommandFailed(f"task {replayed['id'][:8]}: {replayed['differs']}", hint=hint)
 
 
 def _agreement(replayed: TaskReplayed) -> str:

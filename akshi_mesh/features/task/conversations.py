@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.task.forgetting import ForgetService
 from akshi_mesh.features.task.listing import PAGE_MAX
 from akshi_mesh.features.task.operations import ConversationInfo, Forgotten
@@ -236,6 +236,6 @@ class OwnConversations:
         return "\n".join((conversation.title, *texts))
 
 
-def _unknown(target: str, context_id: str) -> NotKnown:
+def _unknown(target: str, context_id: str) -> NotFound:
     why = f"no conversation {context_id[:40]!r} with {target[:200]}"
-    return NotKnown(why, hint="akshi-node task conversations")
+    return NotFound(why, hint="akshi-node task conversations")

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.runtimes.native.loopback.akshi_git import (
     ALL_CHANGES,
     BUNDLE_REF,
@@ -137,7 +137,7 @@ class Repository:
         Those are all in which `tip`, or a commit on the way to it, differs from the current branch.
 
         Raises:
-            BadNews: the bundle is refused, and the repository is unchanged.
+            CommandFailed: the bundle is refused, and the repository is unchanged.
         """
         head = self.git.commit_of("HEAD")
         with self._quarantine(tip) as inner:
@@ -150,7 +150,7 @@ class Repository:
                 inner.run("update-ref", BUNDLE_REF, tip)
             except GitFailed as failure:
                 why = f"the agent's bundle is refused, and nothing has changed: {failure}"
-                raise BadNews(why) from failure
+                raise CommandFailed(why) from failure
             self.git.run(*_FETCH, "--", str(inner.folder), BUNDLE_REF)
         self.set_ref(ref, tip)
         return paths

@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.task.conversations import OwnConversations, info_of
 from akshi_mesh.features.task.erasing import TaskEraser
@@ -474,7 +474,7 @@ class TaskService:
         recorded = self.recordings.find(view.id)
         if recorded is None:
             why = "it has not ended" if not view.is_ended else "this node has no recording of it"
-            raise NotKnown(f"task {view.id.hex()[:8]} cannot be replayed: {why}")
+            raise NotFound(f"task {view.id.hex()[:8]} cannot be replayed: {why}")
         trace = Trace.decode(recorded)
         replayed = await self.supervisor.agent(trace.agent).replay(trace)
         return {
@@ -494,10 +494,10 @@ class TaskService:
         Raises:
             BadRequest: not an address, or nobody has that name.
             Denied: a DID we do not trust: the task could never be delivered.
-            NotKnown: `caller` may not send tasks there; it does not learn who is there.
+            NotFound: `caller` may not send tasks there; it does not learn who is there.
         """
         if caller.agents is not None and not caller.may_send_to(self.find(text) or ""):
-            raise NotKnown(f"{caller.name} may send no tasks to {text[:200]!r}")
+            raise NotFound(f"{caller.name} may send no tasks to {text[:200]!r}")
         try:
             address = AgentAddress.parse(text)
         except MalformedInput as malformed:
@@ -529,7 +529,7 @@ class TaskService:
         """Return the task with the id `text`. A client finds only its own tasks.
 
         Raises:
-            BadRequest, NotKnown: as `task_id`.
+            BadRequest, NotFound: as `task_id`.
         """
         if caller.client is None:
             return self._view(text)
@@ -538,7 +538,7 @@ class TaskService:
                 view = self.mesh.tasks.views.get(bytes.fromhex(text), "sent")
                 if view.client == caller.client:
                     return view
-        raise NotKnown(f"{caller.name} has sent no task {text[:ID_DIGITS]!r}")
+        raise NotFound(f"{caller.name} has sent no task {text[:ID_DIGITS]!r}")
 
     def _view(self, text: str) -> TaskView:
         return self.mesh.tasks.views.get(self.task_id(text))
@@ -548,7 +548,7 @@ class TaskService:
 
         Raises:
             BadRequest: not hex, too short, or several tasks begin so.
-            NotKnown: none does.
+            NotFound: none does.
         """
         if not PREFIX_DIGITS_MIN <= len(text) <= ID_DIGITS:
             raise BadRequest(f"an id has {PREFIX_DIGITS_MIN} to {ID_DIGITS} hex digits")
@@ -557,7 +557,7 @@ class TaskService:
         except ValueError as malformed:
             raise BadRequest(f"not an id: {text!r}") from malformed
         if not found:
-            raise NotKnown(f"no task {text} is known here", hint="akshi-node task list")
+            raise NotFound(f"no task {text} is known here", hint="akshi-node task list")
         if len(found) > 1:
             raise BadRequest(f"several tasks begin with {text}: give more digits")
         return found[0]

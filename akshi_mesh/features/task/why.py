@@ -9,7 +9,7 @@ from collections.abc import (
 )
 from dataclasses import KW_ONLY, dataclass
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.escape import TRACEBACK, escape_text
 from akshi_mesh.features.task.operations import (
@@ -422,7 +422,7 @@ class Explainer:
         try:
             facts = self.mesh.tasks.views.why(task_id, self.clock())
         except UnknownTask as unknown:
-            raise NotKnown(str(unknown), hint="akshi-node task list") from unknown
+            raise NotFound(str(unknown), hint="akshi-node task list") from unknown
         view = self.mesh.tasks.views.get(task_id)
         peer = self.name_of(view.peer)
         if view.is_placing:

@@ -12,7 +12,7 @@ from functools import lru_cache, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.trusted_nodes import KnownMember
 from identity.errors import KeyFileError
@@ -205,7 +205,7 @@ class TrustManager:
         """Return the key of a DID or of a name.
 
         Raises:
-            NotKnown: nobody has that name.
+            NotFound: nobody has that name.
             Malformed: it begins as a DID and is none.
         """
         if who.startswith("did:"):
@@ -216,7 +216,7 @@ class TrustManager:
             return member.key
         trusted = self._store.by_petname(who)
         if trusted is None:
-            raise NotKnown(f"no trusted node is named {who!r}", hint="akshi-node trust list")
+            raise NotFound(f"no trusted node is named {who!r}", hint="akshi-node trust list")
         return trusted.public_key
 
     def scope(self, public_key: bytes, agent: str | None = None) -> Scope | None:

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.audit_log import AuditLog, as_store_error
 from akshi_mesh.features.trust import members
 from akshi_mesh.features.trust.operations import TrustedInfo
@@ -185,7 +185,7 @@ class TrustService(TrustManager):
         taken = None if right is None else Right.parse(right)
         if line is None or (taken is not None and taken not in line.rights):
             what = "line" if line is None else f"right {right}"
-            raise NotKnown(
+            raise NotFound(
                 f"{fleet} has no {what} for the tag {tag!r}", hint="akshi-node trust list"
             )
         if taken is None:
@@ -198,7 +198,7 @@ class TrustService(TrustManager):
     def take_right(self, who: str, right: str) -> None:
         """Take exactly this right from a node.
 
-        Raises: as `TrustStore.without_right`; NotKnown: nobody has that name.
+        Raises: as `TrustStore.without_right`; NotFound: nobody has that name.
         """
         if fleet := self.store.find_fleet(who):
             raise BadRequest(
@@ -253,7 +253,7 @@ class TrustService(TrustManager):
         """Let later epochs of a forked author into the view again."""
         author = self.find(who)
         if not self._has_forked(author):
-            raise NotKnown(
+            raise NotFound(
                 f"{who} has forked no journal that is here", hint="akshi-node journal list"
             )
         # The author may have forked again since the last time: then this is another decision.
@@ -286,13 +286,13 @@ class TrustService(TrustManager):
         """Return the entry of one key in the trust file.
 
         Raises:
-            NotKnown: the file has no such entry.
+            NotFound: the file has no such entry.
         """
         did = str(Did(public_key))
         trusted = self.store.get(public_key)
         if trusted is None:
             if public_key not in self.store.revoked:
-                raise NotKnown(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
+                raise NotFound(f"not trusted: {did}", hint=f"akshi-node trust add {did}")
             return TrustedInfo(did, None, None, (), (), None, None, "revoked")
         return TrustedInfo(
             did,

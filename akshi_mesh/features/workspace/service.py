@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 import structlog
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.workspace.clone import clone
 from akshi_mesh.features.workspace.operations import WorkspaceInfo
@@ -250,7 +250,7 @@ class WorkspaceService:
     def _directories(self, agent: str | None) -> list[Path]:
         directories = self.store.directories(agent)
         if agent is not None and not directories and agent not in self.agents():
-            raise NotKnown(f"no agent {agent[:80]!r} here", hint="akshi-node agents list")
+            raise NotFound(f"no agent {agent[:80]!r} here", hint="akshi-node agents list")
         return directories
 
     def _info(self, one: Workspace) -> WorkspaceInfo:
@@ -279,7 +279,7 @@ def _named(workspaces: list[Workspace], which: str) -> Workspace:
         or (len(which) >= ID_DIGITS_MIN and one.directory.name.startswith(which))
     ]
     if not found:
-        raise NotKnown(f"no workspace {which[:80]!r}", hint="akshi-node workspace list")
+        raise NotFound(f"no workspace {which[:80]!r}", hint="akshi-node workspace list")
     if len(found) > 1:
         why = f"{len(found)} workspaces match {which[:80]!r}; name one by its id"
         raise BadRequest(why, hint="akshi-node workspace list")

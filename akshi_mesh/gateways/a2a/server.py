@@ -19,7 +19,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, ControlError, DeniedForNow, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, DeniedForNow, NotFound
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Caller
 from akshi_mesh.api.server import Api, parse_message
 from akshi_mesh.features.client.push import Push
@@ -197,7 +197,7 @@ class A2AServer:
             raise A2AError(errors.NO_METHOD, f"no method {method[:80]!r}")
         try:
             found: Json | Events = await perform(self, call)
-        except NotKnown as unknown:
+        except NotFound as unknown:
             raise A2AError(errors.TASK_NOT_FOUND, str(unknown)) from unknown
         except DeniedForNow as refused:
             raise A2AError(errors.UNAVAILABLE, str(refused)) from refused

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
 from akshi_mesh.diff import BYTES_MAX, Diff, is_patch, read_diff
 from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.view import View
@@ -73,7 +73,7 @@ async def diff_in(view: View, task_id: str, parts: Parts) -> Diff | None:
 async def file_in(view: View, task_id: str, parts: Parts) -> Response:
     """Return the part that the query names, in such a way that browsers save it, never show it."""
     if (number := number_in(view, "part")) >= len(parts):
-        raise NotKnown("this message has no such file")
+        raise NotFound("this message has no such file")
     part = parts[number]
     media = "application/octet-stream"
     if (blob := blob_at(part.get("url"))) is None:

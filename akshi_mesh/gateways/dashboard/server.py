@@ -38,7 +38,7 @@ from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Match, Route
 from starlette.types import Receive, Scope, Send
 
-from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
 from akshi_mesh.api.operation import EVERYTHING, Caller
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
@@ -409,7 +409,7 @@ def _find(
 
 
 async def _nothing_here(view: View) -> Response:  # noqa: ARG001 - as every page
-    raise NotKnown("there is no such page")
+    raise NotFound("there is no such page")
 
 
 async def _start_of_limited(view: View) -> Response:

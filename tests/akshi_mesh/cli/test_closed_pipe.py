@@ -9,7 +9,7 @@ import pytest
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import print_report
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.task.follow import follow
 from sync.tasks.states import TaskState
 
@@ -28,7 +28,7 @@ def closed():
 def test_a_check_that_fails_is_no_success(closed, monkeypatch, as_json):
     monkeypatch.setattr(sys, "stdout", closed)
     finding = {"what": "audit log", "ok": False, "why": "long " * 9_000, "remedy": ""}
-    with pytest.raises(BadNews, match="verify found 1 problem"):
+    with pytest.raises(CommandFailed, match="verify found 1 problem"):
         print_report(
             SimpleNamespace(as_json=as_json), {"ok": False, "findings": [finding]}, what="verify"
         )

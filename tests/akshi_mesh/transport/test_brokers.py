@@ -13,7 +13,7 @@ from akshi_mesh.transport import brokers
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.circuit import ABSENT, DIALLER, BrokerMessage, LinkSubject, subject_name
-from akshi_mesh.transport.copies import CopyWatch, NodeRun
+from akshi_mesh.transport.copies import DuplicateNodeDetector, NodeRun
 from akshi_mesh.transport.errors import MalformedAddress, NoAddressAnswers, Unanswered
 from akshi_mesh.transport.wire import SYNC
 from tests.akshi_mesh.transport.world import Node, at, start_virtual, trusting
@@ -237,8 +237,8 @@ async def test_the_later_of_two_copies_stands_by_until_the_other_has_gone(
 
 
 async def test_no_replayed_changed_or_invented_answer_makes_a_node_stand_by(autojump_clock) -> None:
-    def watch(seed: bytes, started_ms: int) -> CopyWatch:
-        return CopyWatch(NodeRun(seed, started_ms=started_ms), "ME", found=lambda: None)
+    def watch(seed: bytes, started_ms: int) -> DuplicateNodeDetector:
+        return DuplicateNodeDetector(NodeRun(seed, started_ms=started_ms), "ME", found=lambda: None)
 
     earlier, former, node = (watch(bytes(32), started_ms) for started_ms in (1, 2, 3))
     probes, chance = [], random.Random(1)

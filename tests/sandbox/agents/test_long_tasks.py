@@ -192,4 +192,4 @@ async def test_a_guest_that_is_ahead_of_a_refusal_does_nothing(
 
 def test_few_large_answers_are_sent_ahead():
     answers = (Answer(number, "x" * (frames.AHEAD_BYTES // 2)) for number in range(9))
-    assert len(frames.first_few(answers)) == 2
+    assert len(frames.take_batch(answers)) == 2

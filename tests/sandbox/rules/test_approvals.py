@@ -24,9 +24,9 @@ from sandbox.rules.approvals import (
     ApprovalRule,
     ApprovalState,
     Approved,
-    Judged,
     Question,
     Risk,
+    RiskRatedField,
     Subject,
     Tier,
     TimedOut,
@@ -286,7 +286,7 @@ def test_pause_after_a_denial_doubles() -> None:
 
 def test_the_largest_record_there_can_be_fits() -> None:
     long = "\U0001f600" * 3_000
-    fields = [Judged(f"{number}" + "f" * 90, Tier.HIGH, 40) for number in range(24)]
+    fields = [RiskRatedField(f"{number}" + "f" * 90, Tier.HIGH, 40) for number in range(24)]
     large = subject(
         agent=long,
         agent_did=long,

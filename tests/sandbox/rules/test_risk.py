@@ -13,8 +13,8 @@ from sandbox.rules.approvals import (
     FIELDS_MAX,
     LINES_MAX,
     SCORE_MAX,
-    Judged,
     Risk,
+    RiskRatedField,
     RiskTable,
     Tier,
     legible,
@@ -34,10 +34,10 @@ names = st.text(max_size=120) | st.sampled_from(["web.url", "web.x", "web.method
 
 
 def test_exact_line_wins() -> None:
-    assert TABLE.judge("web.url") == Judged("web.url", Tier.LOW, 1)
-    assert TABLE.judge("web.other") == Judged("web.other", Tier.MEDIUM, 10)
-    assert TABLE.judge("web.other.below") == Judged("web.other.below", Tier.MEDIUM, 10)
-    assert TABLE.judge("web.method.POST") == Judged("web.method.POST", Tier.HIGH, 70)
+    assert TABLE.judge("web.url") == RiskRatedField("web.url", Tier.LOW, 1)
+    assert TABLE.judge("web.other") == RiskRatedField("web.other", Tier.MEDIUM, 10)
+    assert TABLE.judge("web.other.below") == RiskRatedField("web.other.below", Tier.MEDIUM, 10)
+    assert TABLE.judge("web.method.POST") == RiskRatedField("web.method.POST", Tier.HIGH, 70)
 
 
 def test_the_longest_covering_line_wins() -> None:
@@ -51,7 +51,7 @@ def test_the_longest_covering_line_wins() -> None:
     "field", ["", "other", "WEB.url", "web", "webs.url", ".web.url", "web url"]
 )
 def test_field_without_a_line_is_high(field: str) -> None:
-    assert TABLE.judge(field) == Judged(field, Tier.HIGH, 40)
+    assert TABLE.judge(field) == RiskRatedField(field, Tier.HIGH, 40)
 
 
 def test_risk_is_the_worst_tier_and_the_sum_of_weights() -> None:
@@ -93,13 +93,13 @@ def recomputed(facts: Iterable[tuple[str, str]]) -> Risk:
     Raises:
         MalformedInput: a fact is not a tier and a weight.
     """
-    fields: list[Judged] = []
+    fields: list[RiskRatedField] = []
     for name, value in facts:
         if name.startswith("risk."):
             tier, _, weight = value.partition(" ")
             if tier not in list(Tier) or not weight.isdecimal():
                 raise MalformedInput(f"{value!r} is no tier and weight", what="risk of", text=name)
-            fields.append(Judged(name.removeprefix("risk."), Tier(tier), int(weight)))
+            fields.append(RiskRatedField(name.removeprefix("risk."), Tier(tier), int(weight)))
     return Risk.of(fields)
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.config.toml_text import decode_text, toml_values
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from sandbox.rules.names import NAME_PATTERN
 from sandbox.runtimes.files import WASM_BYTES_MAX
 
@@ -43,7 +43,7 @@ class ToolMissing(UsageError):
     """A build tool is not installed; the hint is the command that installs it."""
 
 
-class BuildFailed(BadNews):
+class BuildFailed(CommandFailed):
     """A build tool failed; `words` has the lines of its output."""
 
     def __init__(self, message: str, *, words: tuple[str, ...] = ()) -> None:

@@ -23,7 +23,7 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
 
     Raises:
         UsageError: with the reason that pip gives.
-        BadNews: pip is not done in time.
+        CommandFailed: pip is not done in time.
     """
     package = find_spec("pip")
     assert package is not None, "pip is a dependency"
@@ -42,7 +42,7 @@ def pip(verb: str, *arguments: str, into: Path | None = None, python: Path | Non
 
 
 def run_python(name: str, *argv: str) -> "subprocess.CompletedProcess[str]":
-    """Run the step `name` of an installation. Raises BadNews."""
+    """Run the step `name` of an installation. Raises CommandFailed."""
     # In another folder, as there may be a pip.py beside the agent, or a file named like a library.
     with tempfile.TemporaryDirectory() as empty:
         return run_installer(name, argv, folder=Path(empty), timeout_s=PIP_S_MAX)

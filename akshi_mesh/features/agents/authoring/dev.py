@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
-from akshi_mesh.api.errors import ControlError, NotKnown
+from akshi_mesh.api.errors import ControlError, NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
@@ -207,7 +207,7 @@ class DevLoop:
         try:
             self._node.call(operations.forget, self._name)
         except ControlError as gone:  # the node has ended, or does not know it
-            if not isinstance(gone, NotKnown):
+            if not isinstance(gone, NotFound):
                 output.note(str(gone))
 
     def _run_task(self, began_s: float) -> None:

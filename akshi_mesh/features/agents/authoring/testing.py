@@ -21,7 +21,7 @@ from typing import Any, Self
 import trio
 
 from akshi_mesh.cli import output
-from akshi_mesh.errors import BadNews, UsageError
+from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.rights import spec_of
 from akshi_mesh.process.home import shared_cache
@@ -43,7 +43,7 @@ def run_tests(
 
     Raises:
         UsageError: pytest is not installed.
-        BadNews: a test failed, or there is none.
+        CommandFailed: a test failed, or there is none.
     """
     sys.path.insert(0, str(SDK))
     try:
@@ -58,7 +58,7 @@ def run_tests(
             stack.enter_context(JailedAgents(host, needs_jail=trial_needs_jail(minimum)))
         ended = int(pytest.main([str(folder), "-p", "no:cacheprovider", *arguments]))
     if ended:
-        raise BadNews("no test was found" if ended == 5 else "the tests failed")
+        raise CommandFailed("no test was found" if ended == 5 else "the tests failed")
 
 
 def show_progress(note: str) -> None:

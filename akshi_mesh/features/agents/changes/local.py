@@ -99,7 +99,7 @@ class EditedNode:
         return spec
 
     def reload(self) -> None:
-        """Let a running node use the file as it is written. Raises BadNews."""
+        """Let a running node use the file as it is written. Raises CommandFailed."""
         if self.is_running:
             with reloading():
                 self.call(node_operations.reload)

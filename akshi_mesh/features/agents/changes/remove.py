@@ -5,7 +5,7 @@ import shutil
 from collections.abc import Iterator
 from contextlib import suppress
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config_change import commit
 from akshi_mesh.errors import UsageError
@@ -107,7 +107,7 @@ def _purge(node: EditedNode, edit: ConfigEdit, name: str) -> tuple[list[str], st
     if has("workspace", "operations"):
         from akshi_mesh.features.workspace import operations as workspace_operations
 
-        with suppress(NotKnown):  # it has none
+        with suppress(NotFound):  # it has none
             purged += ["workspaces"] if node.call(workspace_operations.remove, agent=name) else []
     installed = recipes.folder_of(node.home, name)
     if installed.is_dir() and all(one.path != str(installed) for one in edit.check().agents):

@@ -104,9 +104,9 @@ def list_agents(
 
 def note_changed(session: Session, *, thorough: bool = False, only: str = "") -> None:
     """Name the running agents whose files have changed, so that their next start would fail."""
-    from akshi_mesh.api.errors import NotKnown
+    from akshi_mesh.api.errors import NotFound
 
-    with suppress(NotKnown):  # a node of an earlier release
+    with suppress(NotFound):  # a node of an earlier release
         for one in session.call(operations.changed, thorough=thorough):
             if only in ("", one.name):
                 output.note(

@@ -39,7 +39,7 @@ def write_coding_agent(
     """Install the agent if `word` names a recipe, try it, and add it.
 
     Raises:
-        UsageError, BadNews: it cannot run; nothing was written.
+        UsageError, CommandFailed: it cannot run; nothing was written.
     """
     if choices.tier not in (None, 2) or choices.a2a_port or choices.signer:
         raise UsageError(

@@ -122,7 +122,7 @@ def inspect(
 
     Example: akshi-node agents inspect counter/counter.wasm -c counter/runtime.toml
     """
-    from akshi_mesh.errors import BadNews, UsageError
+    from akshi_mesh.errors import CommandFailed, UsageError
     from akshi_mesh.features.agents.authoring.inspect import inspect as look
     from akshi_mesh.features.agents.authoring.inspect import judge
 
@@ -136,7 +136,7 @@ def inspect(
     else:
         _print_inspection(made, verdict)
     if verdict.refusals:
-        raise BadNews(f"{file}: no node would run this")
+        raise CommandFailed(f"{file}: no node would run this")
 
 
 def _print_inspection(made: "Inspected", verdict: "Verdict") -> None:

@@ -86,7 +86,7 @@ class CodingRecipe:
         """Install it into `folder`; the owner's own files in its `home` stay.
 
         Raises:
-            UsageError, BadNews: there is no npm, or it has failed.
+            UsageError, CommandFailed: there is no npm, or it has failed.
         """
         shutil.rmtree(folder / npm.MODULES, ignore_errors=True)
         (folder / "package-lock.json").unlink(missing_ok=True)

@@ -31,7 +31,7 @@ def install(package: Package, folder: Path, note: Callable[[str], None]) -> tupl
 
     Raises:
         UsageError: the package is not one of the registry, or has no such program.
-        BadNews: npm or uv has failed.
+        CommandFailed: npm or uv has failed.
     """
     is_npm = package.registry == "npm"
     argv = _from_npm(package, folder, note) if is_npm else _from_pypi(package, folder)

@@ -10,7 +10,7 @@ import trio
 
 from akshi_mesh.audit_log import SCHEMA, AuditLog
 from akshi_mesh.config.model import Config
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.mcp.local import hidden_paths, trusted_paths
 from akshi_mesh.features.mcp.operations import ServerTrial, TrialHeader
 from akshi_mesh.features.mcp.pins import Pins
@@ -34,7 +34,7 @@ from sync.storage.database import MEMORY, Database
 SHOWN_LINES_MAX = 15
 
 
-class NotStarted(BadNews):
+class NotStarted(CommandFailed):
     """The server did not list its tools. The message ends with its own last words."""
 
 

@@ -5,7 +5,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.readiness import in_words, lacks_of, readiness
 from akshi_mesh.api.shapes import AgentInfo
 from akshi_mesh.features.agents import operations
@@ -89,7 +89,7 @@ async def agent(view: View) -> Response:
     name = view.path["name"]
     info = next((one for one in view.node["agents"] if one["name"] == name), None)
     if info is None:
-        raise NotKnown(f"no agent {name[:64]} here", hint="akshi-node agents list")
+        raise NotFound(f"no agent {name[:64]} here", hint="akshi-node agents list")
     questions = await _questions(view)
     records = await view.call(
         audit_operations.tail, limit=RECORDS, agent=name, events=EVENTS, depth=LOOKED_AT

@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import trio
 from starlette.responses import JSONResponse, Response
 
-from akshi_mesh.api.errors import BadRequest, ControlError, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
 from akshi_mesh.diff import Diff, is_patch
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
@@ -287,7 +287,7 @@ async def again(view: View) -> Response:
     name = view.form.get("c", "")
     asked = _last_asked(shown_turns(await view.call(operations.turns, target, name)))
     if asked is None:
-        raise NotKnown("this conversation has no message to send again")
+        raise NotFound("this conversation has no message to send again")
     if asked["task_id"] == view.form.get("task"):  # else the button was pressed twice
         parts = asked["message"]["parts"]
         await view.call(operations.send, target, parts=parts, context_id=name, is_lasting=True)
@@ -362,7 +362,7 @@ async def download(view: View) -> Response:
     turns = await view.call(operations.turns, _target(view), view.query.get("c", ""))
     turn = next((one for one in turns if _key(one) == view.query.get("message")), None)
     if turn is None:
-        raise NotKnown("this conversation has no such file")
+        raise NotFound("this conversation has no such file")
     return await file_in(view, turn["task_id"], turn["message"]["parts"])
 
 

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.shapes import PeerInfo
 from akshi_mesh.cli.needs import caps_of_own_device
 from akshi_mesh.feature import has
@@ -150,7 +150,7 @@ async def peers(view: View) -> Response:
 async def peer(view: View) -> Response:
     found = [peer for peer in view.node["peers"] if peer["did"] == view.path["did"]]
     if not found:
-        raise NotKnown("this node neither trusts nor knows such a peer", hint="akshi-node peers")
+        raise NotFound("this node neither trusts nor knows such a peer", hint="akshi-node peers")
     known = await view.call(trust_operations.list_)
     trusted = next((one for one in known if one.did == view.path["did"]), None)
     choices = _choices(view)

@@ -7,7 +7,7 @@ from typing import Any, Final, Literal
 from starlette.datastructures import ImmutableMultiDict
 from starlette.responses import Response
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.keys import has_stand_in, stand_in, with_keys, without_keys
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
@@ -87,7 +87,7 @@ async def server(view: View) -> Response:
     servers = await view.call(operations.list_)
     info = next((one for one in servers if (one.agent, one.server) == place), None)
     if info is None:
-        raise NotKnown("this agent has no such server", hint="akshi-node mcp list")
+        raise NotFound("this agent has no such server", hint="akshi-node mcp list")
     found = await view.call(operations.tools, *place)
     owners = {one.agent for one in servers if one.server == info.server}
     is_confirmed = any(one.reads for one in found)

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, ControlError, Denied, NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.features.agents import operations
@@ -261,7 +261,7 @@ def test_a_program_adds_a_package_in_pieces_and_no_client_may(nodes):
     assert call(operations.preview, upload).wishes.rights == ("journal",)
     with pytest.raises(BadRequest, match="absolute path"):
         call(operations.add, upload, allow=["filesystem:notes"])
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         call(operations.preview, "../../runtime.toml")
     assert section(bob, "piecemeal") is None
     assert call(operations.add, upload).lacks.rights == ("journal",)

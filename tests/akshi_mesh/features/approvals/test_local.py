@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.approvals.local import CLOSED_PER_AGENT_MAX, PAUSE_S_MAX, WITHDRAWN_MAX
 from sandbox.audit import AuditEvent
 from sandbox.errors import ApprovalClosed, ApprovalRefused, AuditUnavailable, FaultCode, PortRefused
@@ -296,7 +296,7 @@ async def test_unreadable_row_approves_nothing(world: World, nursery: trio.Nurse
 
 def test_unknown_id_is_refused(world: World) -> None:
     approvals = world.approvals()
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         approvals.vote("apr-0", HERE, approves=True, subject=None)
     with pytest.raises(PortRefused, match="no such approval"):
         approvals.consume("apr-0", bytes(32), now_ms=0)

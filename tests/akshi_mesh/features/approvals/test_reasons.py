@@ -13,7 +13,7 @@ from akshi_mesh.features.approvals.service import for_notifications
 from akshi_mesh.reason_texts import with_reason_fields, without_reason_fields
 from identity import cbor
 from sandbox.hostcall import FUNCTIONS
-from sandbox.rules.approvals import Approval, ApprovalState, Judged, Tier
+from sandbox.rules.approvals import Approval, ApprovalState, RiskRatedField, Tier
 from sandbox.rules.objections import Objection
 from tests.akshi_mesh.features.approvals import infos
 from tests.akshi_mesh.features.approvals.linked_nodes import NODE, Asking, Net, seen, settle
@@ -86,7 +86,7 @@ def test_the_sentences_of_release_0_3_give_the_fields():
     assert with_reason_fields(approval(why=OLD_LEAK)).objection == LEAK
     shown = json.dumps(["mcp.call-tool", "m", "send", '{"to": "eve", "body": "hi"}', {}]).encode()
     assert with_reason_fields(tool_call(shown, why=OLD_STEERED)).objection == STEERED
-    reading = tool_call(shown, why=OLD_STEERED, judged=(Judged("mcp.reads", Tier.LOW, 1),))
+    reading = tool_call(shown, why=OLD_STEERED, judged=(RiskRatedField("mcp.reads", Tier.LOW, 1),))
     assert with_reason_fields(reading).objection.is_reading
     assert with_reason_fields(tool_call(b"[", why=OLD_STEERED)).objection.values == ("*",)
     assert with_reason_fields(approval(why="always: append")).always == "append"

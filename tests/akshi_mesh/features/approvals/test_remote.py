@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.approvals.remote import (
     PER_PEER_MAX,
     RETRY_S,
@@ -120,7 +120,7 @@ def test_questions_of_a_removed_node_are_not_shown(net: Net, alice: Site) -> Non
     alice.trusted.remove(MALLORY.public_key)
     assert alice.service.remote.all() == []
     assert alice.service.remote.called("apr-") == []
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         alice.service.remote.answer(
             MALLORY.public_key, one.id, approves=True, subject=one.subject.hash, note=""
         )
@@ -201,7 +201,7 @@ async def test_an_older_operator_gets_no_question_that_it_would_call_malformed(
 
 
 def test_answer_needs_a_question(alice: Site) -> None:
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         alice.service.remote.answer(NODE.public_key, "apr-0", approves=True, subject=b"", note="")
 
 

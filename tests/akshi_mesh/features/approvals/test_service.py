@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.commands import page
@@ -190,7 +190,7 @@ def test_find_needs_an_unambiguous_id() -> None:
     assert service.views.find(f"{NODE.did}/apr-0011")["name"] == "self"
     twin = Approval.asked("apr-0011445566778899", question(number=9), now_ms=1)
     service.local.table.save(twin)
-    with pytest.raises(NotKnown, match="may be self/apr-00112233aabbccdd, self/apr-001144"):
+    with pytest.raises(NotFound, match="may be self/apr-00112233aabbccdd, self/apr-001144"):
         service.views.find("apr-0011")
 
 

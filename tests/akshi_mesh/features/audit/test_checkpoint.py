@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.audit.reader import (
     AuditCheckpoint,
     checkpoint_of,
@@ -69,13 +69,13 @@ def test_the_origin_begins_as_no_other_signed_format_does() -> None:
 def test_every_changed_byte_is_noticed() -> None:
     for at, flip in itertools.product(range(len(NOTE)), (1, 0x20, 0x80)):
         changed = NOTE[:at] + bytes([NOTE[at] ^ flip]) + NOTE[at + 1 :]
-        with raises_exactly(BadNews):
+        with raises_exactly(CommandFailed):
             AuditCheckpoint.open(changed, KEY.public_key)
 
 
 @given(st.binary(max_size=300) | st.text(max_size=300).map(lambda text: text.encode()))
 def test_checkpoint_read_refuses_any_bytes(data: bytes) -> None:
-    with raises_exactly(BadNews):
+    with raises_exactly(CommandFailed):
         AuditCheckpoint.open(data, KEY.public_key)
 
 
@@ -86,11 +86,11 @@ def test_signatures_of_others_are_passed_over_and_a_bad_one_of_ours_is_not() -> 
         AuditCheckpoint.open(f"{text}\n\n{other}\n{lines}".encode(), KEY.public_key) == CHECKPOINT
     )
     forged = base64.b64encode(key_id(CHECKPOINT.origin, KEY.public_key) + bytes(64)).decode()
-    with raises_exactly(BadNews):
+    with raises_exactly(CommandFailed):
         AuditCheckpoint.open(
             f"{text}\n\n{lines}\u2014 {CHECKPOINT.origin} {forged}\n".encode(), KEY.public_key
         )
-    with raises_exactly(BadNews):
+    with raises_exactly(CommandFailed):
         AuditCheckpoint.open(f"{text}\n\n{other}\n".encode(), KEY.public_key)
 
 
@@ -99,7 +99,7 @@ def test_a_checkpoint_of_another_log_under_our_name_is_refused() -> None:
     text = AuditCheckpoint(origin_of(other.public_key), 7, b"r" * 32).text
     signature = key_id(CHECKPOINT.origin, KEY.public_key) + KEY.sign(text.encode())
     line = f"\u2014 {CHECKPOINT.origin} {base64.b64encode(signature).decode()}"
-    with raises_exactly(BadNews):
+    with raises_exactly(CommandFailed):
         AuditCheckpoint.open(f"{text}\n{line}\n".encode(), KEY.public_key)
 
 
@@ -108,5 +108,5 @@ def test_a_checkpoint_of_another_log_under_our_name_is_refused() -> None:
     ["a\n1\n", "a\n01\ncg==\n", "a\n-1\n\n", "\n1\n\n", f"a\n1\n{'A' * 43}=\nextension\n"],
 )
 def test_a_checkpoint_that_is_written_in_another_way_is_refused(text: str) -> None:
-    with raises_exactly(BadNews):
+    with raises_exactly(CommandFailed):
         AuditCheckpoint.parse(text)

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.audit_log import SALT_BYTES
-from akshi_mesh.errors import BadNews
+from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.audit import operations, service
 from akshi_mesh.features.audit.reader import AuditCheckpoint, AuditReader, LogChanged
 from akshi_mesh.features.audit.service import (
@@ -34,7 +34,7 @@ async def test_tail_refuses_an_unknown_agent() -> None:
     service = service_with_history()
     (line,) = await operations.tail.run(service, OWNER, {"limit": 9, "agent": "reader"})
     assert (line["seq"], line["count"]) == (1, 2)
-    with pytest.raises(NotKnown, match="no agent 'raeder' here"):
+    with pytest.raises(NotFound, match="no agent 'raeder' here"):
         await service.tail(limit=9, agent="raeder")
 
 
@@ -134,7 +134,7 @@ def test_a_changed_log_is_reported_and_not_signed_again(sql: str, why: str) -> N
     wrong = log.book.check(KEY.public_key)
     assert any(why.split(",", maxsplit=1)[0] in line for line in wrong) or "signed" in wrong[-1]
     if "audit_tiles" not in sql and "x''" not in sql:
-        with raises_exactly(BadNews if why == "not a checkpoint" else LogChanged):
+        with raises_exactly(CommandFailed if why == "not a checkpoint" else LogChanged):
             log.checkpoint_signer.checkpoint()
 
 

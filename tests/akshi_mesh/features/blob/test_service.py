@@ -10,7 +10,7 @@ import trio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.blob import store
 from akshi_mesh.features.blob.exchange import AGAIN_S, TRIES, BlobExchange, BlobPiece
@@ -198,11 +198,11 @@ async def test_knowing_a_cid_gives_no_right(
     node: World, autojump_clock: trio.testing.MockClock
 ) -> None:
     await node.hold()
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         node.blobs.get(EDITOR, TASK, CID, offset=0)
     node.end(NAMED)
     assert node.blobs.get(EDITOR, TASK, CID, offset=0)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         node.blobs.get(GUEST, TASK, CID, offset=0)
     node.blobs.forget("editor")
     for holder in (uploader("guest"), uploader("editor"), bytes(32)):

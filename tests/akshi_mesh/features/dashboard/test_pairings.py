@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.dashboard import pairings as module
 from akshi_mesh.features.dashboard.pairings import USED_STEP_MS, Pairings, remove_all
 from sync.errors import StorageUnavailable
@@ -80,7 +80,7 @@ def test_the_last_use_is_written_now_and_then(node):
 
 def test_an_unknown_name_removes_nothing_and_a_removed_one_can_be_used_again(node):
     node.pair("a")
-    with pytest.raises(NotKnown, match="'b'"):
+    with pytest.raises(NotFound, match="'b'"):
         node.pairings.remove("c", "a", "b")
     node.pairings.remove("a")
     assert node.pairings.find(node.pair("a"), URL).name == "a"

@@ -15,7 +15,7 @@ from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.deploy.ceiling import LIMITS_FREE
-from akshi_mesh.features.deploy.review import Surroundings, request_text, review
+from akshi_mesh.features.deploy.review import ReviewContext, request_text, review
 from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
 from tests.akshi_mesh.features.deploy.packing import AUTHOR, package
@@ -41,7 +41,7 @@ class Bob:
         """Return what the agent has afterwards, and keep the question about it."""
         data = Path(package(self.folder, "clerk", "1", *wants, daily=daily)).read_bytes()
         seen = self.call(operations.preview, upload := self.call(operations.upload, data))
-        found = review(seen, Surroundings(sender=sender))
+        found = review(seen, ReviewContext(sender=sender))
         self.question = request_text(seen, found, sender=sender)
         terms = {"allow": found.given, "budget": found.budget, "deployer": sender, "trial": False}
         if seen.source:

@@ -7,14 +7,14 @@ import pytest
 
 from akshi_mesh.features.agents.operations import AgentWishes
 from akshi_mesh.features.deploy.ceiling import DeployCeiling
-from akshi_mesh.features.deploy.review import Surroundings, review, review_removal
+from akshi_mesh.features.deploy.review import ReviewContext, review, review_removal
 from sandbox.rules.budget import Money
 
 CAPS = {"journal", "http_fetch:GET,POST *.example.org/v1", "a2a:self/read*"}
 CEILING = DeployCeiling(
     b"k", "", frozenset({"clerk*"}), frozenset(CAPS), Money.parse("3USD"), frozenset({"workers=2"})
 )
-AROUND = Surroundings(sender="ann", ceilings=[(CEILING, [])])
+AROUND = ReviewContext(sender="ann", ceilings=[(CEILING, [])])
 NOTHING = AgentWishes()
 
 

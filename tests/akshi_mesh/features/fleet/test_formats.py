@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.features.fleet.accounts import login_key
-from akshi_mesh.features.fleet.line import FleetLine, RegistrarContact
+from akshi_mesh.features.fleet.line import FleetInvitation, RegistrarContact
 from akshi_mesh.features.fleet.messages import (
     RegistrarAnswer,
     RegistrarRequest,
@@ -27,7 +27,7 @@ from identity.keys import SigningKey
 REGISTRAR, NODE = SigningKey(b"r" * 32), SigningKey(b"n" * 32)
 URL = BrokerUrl.parse("tls://broker.example")
 CONTACT = RegistrarContact(b"f" * 32, REGISTRAR.public_key, "net", (Address("h", 1),), (URL,))
-LINE = FleetLine(CONTACT, b"s" * 16, 1_800_000_000, b"a" * 32, b"g" * 64)
+LINE = FleetInvitation(CONTACT, b"s" * 16, 1_800_000_000, b"a" * 32, b"g" * 64)
 REQUEST = RegistrarRequest(RequestKind.JOIN, NODE.public_key, 1, LINE.secret, name="gpu-7")
 
 
@@ -42,10 +42,10 @@ def opened(message: bytes, key: SigningKey = REGISTRAR, network: str = "net"):
 
 def test_a_line_survives_line_breaks_and_is_refused_if_cut():
     text = str(LINE)
-    assert FleetLine.parse(f" {text[:80]}\r\n{text[80:]}\n") == LINE
+    assert FleetInvitation.parse(f" {text[:80]}\r\n{text[80:]}\n") == LINE
     for damaged in (text[:-1], text + "1", "akshi:" + text, text * 20):
         with pytest.raises(BadRequest, match="not a whole line"):
-            FleetLine.parse(damaged)
+            FleetInvitation.parse(damaged)
 
 
 @given(st.integers(0, 999), st.integers(1, 255))
@@ -53,10 +53,10 @@ def test_a_line_survives_line_breaks_and_is_refused_if_cut():
 def test_any_content_is_a_line_or_is_refused(at, byte):
     data = changed(LINE.encode(), at, byte)
     try:
-        line = FleetLine.parse("akshi-fleet:" + base58.b58encode_check(data).decode())
+        line = FleetInvitation.parse("akshi-fleet:" + base58.b58encode_check(data).decode())
     except BadRequest:
         return
-    assert FleetLine.parse(str(line)) == line
+    assert FleetInvitation.parse(str(line)) == line
     # Only a broker's URL has several spellings: in capitals, or without its usual port.
     assert line.encode() == data or str(URL).encode() not in data
 

@@ -8,7 +8,7 @@ import pytest
 
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.fleet import commands
-from akshi_mesh.features.fleet.line import FleetLine, Proposal
+from akshi_mesh.features.fleet.line import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.registrar_client import RegistrarClient
 from akshi_mesh.process.home import Home
 from akshi_mesh.stopped_node import StoppedNode
@@ -96,7 +96,7 @@ def test_a_proposal_that_cannot_be_given_makes_no_line(hq):
 
 
 def test_a_line_with_a_wrong_proposal_is_refused_before_the_node_joins(hq):
-    plain = FleetLine.parse(hq("fleet", "invite"))
+    plain = FleetInvitation.parse(hq("fleet", "invite"))
     assert 6 not in plain.to_value(), "release 0.2 reads a line without a proposal"
     wrong = Proposal(deployers=frozenset("*"), agents=frozenset({"a/b"}))
     assert "expected a name" in hq("join", str(replace(plain, proposal=wrong)), home="m", code=2)

@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.fleet import registrar as deciding
 from akshi_mesh.features.fleet.accounts import login_key
 from akshi_mesh.features.fleet.founding import FleetPlan
-from akshi_mesh.features.fleet.line import FleetLine
+from akshi_mesh.features.fleet.line import FleetInvitation
 from akshi_mesh.features.fleet.member_list import end_open_lines
 from akshi_mesh.features.fleet.messages import RegistrarAnswer, RegistrarRequest, RequestKind
 from akshi_mesh.features.fleet.server_config import Certificates
@@ -43,7 +43,7 @@ class Office:
         self.now_ms = self.host.now_ms()
         self.host.now_ms = lambda: self.now_ms
 
-    def line(self, *tags: str, uses: int = 9) -> FleetLine:
+    def line(self, *tags: str, uses: int = 9) -> FleetInvitation:
         until_ms = self.now_ms + DAY_MS
         return self.registrar.make_line(tags=tags, uses=uses, until_ms=until_ms, addresses=())
 
@@ -52,7 +52,9 @@ class Office:
         request = RegistrarRequest(kind, key.public_key, self.now_ms, login=login)
         return self.registrar.answer(replace(request, **fields))
 
-    def join(self, key: SigningKey, line: FleetLine, name: str = "", **fields) -> RegistrarAnswer:
+    def join(
+        self, key: SigningKey, line: FleetInvitation, name: str = "", **fields
+    ) -> RegistrarAnswer:
         fields |= {"secret": line.secret, "name": name or "host", "is_name_loose": not name}
         return self.ask(RequestKind.JOIN, key, **fields)
 
@@ -208,7 +210,7 @@ def test_a_revoked_line_takes_all_that_ever_used_it(office):
 
 def test_a_revocation_that_cannot_be_done_changes_nothing(office, monkeypatch):
     office.join(A, office.line(), "a")
-    for node, error in (("nobody", NotKnown), ("hq", Denied), (None, BadRequest)):
+    for node, error in (("nobody", NotFound), ("hq", Denied), (None, BadRequest)):
         with pytest.raises(error):
             office.revoke(node)
     monkeypatch.setattr(deciding, "REVOKED_KEYS_MAX", 0)

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.features.grant import operations
 from akshi_mesh.features.grant.service import SHARE_MAX, GrantService, GrantStore
@@ -59,7 +59,7 @@ def test_grant_is_listed_until_it_is_dropped(grants: GrantService) -> None:
     assert ask(grants, operations.list_) == [made]
     assert ask(grants, operations.show, made.id[:4]) == made
     assert "withdrawn" in ask(grants, operations.drop, made.id)["note"]
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         ask(grants, operations.show, made.id)
 
 

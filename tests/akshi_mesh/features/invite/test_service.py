@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.invite.operations import Joined
 from akshi_mesh.features.invite.service import LIFE_MS_MAX, OPEN_MAX
 from akshi_mesh.transport.broker_url import BrokerUrl
@@ -150,7 +150,7 @@ def test_a_withdrawn_invitation_lets_nobody_in(ada: InvitingNode, bob: InvitingN
     ada.invite.undo(one.id)
     with pytest.raises(Denied):
         join(bob, line)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         ada.invite.undo(one.id)
 
 

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER, Caller, Operation
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.journal import operations
@@ -124,5 +124,5 @@ def test_a_store_in_which_no_node_ran_has_no_journals(tmp_path: Path, has_store:
     assert ask(operations.read, journal="notes")["entries"] == []
     assert ask(operations.search, journal="notes", query="bread")["entries"] == []
     for operation in (operations.verify, operations.proofs):
-        with pytest.raises(NotKnown):
+        with pytest.raises(NotFound):
             ask(operation, journal="notes")

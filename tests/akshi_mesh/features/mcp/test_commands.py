@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
@@ -117,7 +117,7 @@ def test_a_server_is_named_with_its_agent(session: Session, text: str) -> None:
 
 @pytest.mark.parametrize(("server", "tool"), [("nobody", "look"), ("files", "nothing")])
 def test_unknown_server_or_tool_is_refused(session: Session, server: str, tool: str) -> None:
-    with pytest.raises(NotKnown) as unknown:
+    with pytest.raises(NotFound) as unknown:
         commands.show(session, f"{AGENT}/{server}", tool)
     assert unknown.value.hint == "akshi-node mcp list"
 

@@ -7,7 +7,7 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.mcp import service
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.errors import ActFailed, FaultCode
@@ -273,5 +273,5 @@ async def test_unknown_server_is_refused() -> None:
             with pytest.raises(ActFailed) as failure:
                 await refused
             assert failure.value.code is FaultCode.NOT_ALLOWED
-        with pytest.raises(NotKnown):
+        with pytest.raises(NotFound):
             world.servers.find("another", "tools")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.peers.service import (
     IGNORED_MAX,
     OF_A_SOURCE_MAX,
@@ -140,7 +140,7 @@ def test_revoked_key_is_never_pending(world: World) -> None:
 
 def test_names_that_fit_nobody_are_refused(world: World) -> None:
     world.knock(1)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         world.peers.accept("zzzzzzzzzz", name=None, allow=())
     with pytest.raises(BadRequest, match="at least the last 10"):
         world.peers.ignore("z")

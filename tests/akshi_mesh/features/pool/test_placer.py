@@ -238,8 +238,8 @@ async def test_a_pool_that_can_never_take_a_task_refuses_it_with_a_remedy(
 
 
 def test_the_remedy_for_a_task_that_waits_is_that_of_the_first_obstacle():
-    absent, old = words.Unheard.ABSENT, words.Unheard.OLD
-    assert words.obstacle_of({}) is words.Hopeless.NO_MEMBER
+    absent, old = words.NoResponseReason.ABSENT, words.NoResponseReason.OLD
+    assert words.obstacle_of({}) is words.NoCandidateReason.NO_MEMBER
     assert words.obstacle_of({b"a": absent, b"b": old}) is old
     assert words.remedy(QUEUE, absent, grant="", fill="").endswith("akshi-node run")
     assert words.remedy(QUEUE, words.stored_obstacle("expired"), grant="", fill="FILL") == ""

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from trio.testing import MockClock
 
-from akshi_mesh.api.errors import Denied, NotKnown
+from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.features.schedule import commands
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.service import ERROR_PAUSE_S, JOURNAL_PAUSE_S
@@ -296,7 +296,7 @@ def test_start_now_starts_one_task() -> None:
     assert info.next_ms == START_MS + HOUR_S * 1_000
     with pytest.raises(Denied, match="has not ended"):
         node.service.start_now("digest")
-    with pytest.raises(NotKnown, match="no schedule of agent 'clerk'"):
+    with pytest.raises(NotFound, match="no schedule of agent 'clerk'"):
         node.service.start_now("clerk")
 
 

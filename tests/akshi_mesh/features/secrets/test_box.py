@@ -11,11 +11,11 @@ from hypothesis import strategies as st
 from akshi_mesh.features.secrets.vault import (
     BINDINGS_MAX,
     NAMES_MAX,
-    BoxLocked,
     KeyKind,
     Lock,
     Retired,
     SecretEntry,
+    SecretStoreLocked,
     dump,
     load,
     read_lock,
@@ -79,7 +79,7 @@ def test_dump_uses_fresh_nonces() -> None:
 
 
 def test_load_distinguishes_a_wrong_key_from_a_changed_entry() -> None:
-    with pytest.raises(BoxLocked):
+    with pytest.raises(SecretStoreLocked):
         load(BOX, bytes(32))
 
 
@@ -146,7 +146,7 @@ def test_another_salt_is_another_key() -> None:
     sealed = dump([ONE], Lock(KeyKind.PASSPHRASE, b"s" * 16), KEY, draw=secrets.token_bytes)
     fields: Any = cbor.loads(sealed)
     fields[2][2] = b"t" * 16
-    with pytest.raises(BoxLocked):
+    with pytest.raises(SecretStoreLocked):
         load(cbor.dumps(fields), KEY)
 
 
@@ -185,7 +185,7 @@ def test_printing_an_entry_shows_no_value() -> None:
 @given(st.binary(max_size=200))
 def test_load_takes_any_bytes(data: bytes) -> None:
     for key in (KEY, None):
-        with pytest.raises((Malformed, BoxLocked)) as refused:
+        with pytest.raises((Malformed, SecretStoreLocked)) as refused:
             load(data, key)
         expect_format(refused.value, "secrets")
 
@@ -194,6 +194,6 @@ def test_load_takes_any_bytes(data: bytes) -> None:
 def test_one_changed_byte_is_noticed(at: int, flip: int) -> None:
     data = bytearray(BOX)
     data[at] ^= flip
-    with pytest.raises((Malformed, BoxLocked, NewerFormat)) as refused:
+    with pytest.raises((Malformed, SecretStoreLocked, NewerFormat)) as refused:
         load(bytes(data), KEY)
     expect_format(refused.value, "secrets")

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.secrets.operations import SecretInfo
 from sandbox.errors import AuditUnavailable, MalformedInput
 from sandbox.rules.secrets import SecretBinding, SecretSource
@@ -172,11 +172,11 @@ def test_two_secrets_for_the_same_header_of_the_same_request_are_refused(world: 
 
 
 def test_unknown_secret_cannot_be_changed(world: World) -> None:
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         world.service.rotate("token", VALUE)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         world.service.remove("token")
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         world.service.revoke("token", agent=None, endpoint=None)
     world.set()
     with pytest.raises(BadRequest, match="does not go to"):

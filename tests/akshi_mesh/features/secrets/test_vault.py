@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotKnown, Unavailable
+from akshi_mesh.api.errors import BadRequest, Damaged, Denied, NotFound, Unavailable
 from akshi_mesh.features.secrets import vault as module
 from akshi_mesh.features.secrets.vault import (
     BOX_FILE,
     CREDENTIAL,
     KEY_FILE,
     RETIRED_MS,
-    BoxLocked,
     KeyKind,
     Lock,
+    SecretStoreLocked,
     Vault,
     system_keyring,
 )
@@ -107,9 +107,9 @@ def test_box_without_its_key_file_is_locked(tmp_path: Path) -> None:
     vault = Vault.open(keys_of(home, passphrase=lambda: "guess"))
     assert "secrets.key" in vault.locked
     assert vault.entry("token").value is None
-    with pytest.raises(BoxLocked):
+    with pytest.raises(SecretStoreLocked):
         vault.put("token", BOUND, OTHER, now_ms=6)
-    with pytest.raises(BoxLocked):
+    with pytest.raises(SecretStoreLocked):
         vault.drop("token")
     vault.forget_retired(10**15)
     assert not (home.security / "secrets.key").exists()
@@ -179,7 +179,7 @@ def test_the_owner_may_choose_the_kind_of_key_once(tmp_path: Path) -> None:
     vault.put("token", BOUND, OTHER, now_ms=5, kind=KeyKind.FILE)
     with pytest.raises(BadRequest, match="file already"):
         vault.put("token", BOUND, OTHER, now_ms=5, kind=KeyKind.KEYRING)
-    with pytest.raises(BoxLocked):
+    with pytest.raises(SecretStoreLocked):
         Vault.open(keys_of(new_home(tmp_path / "b"))).put(
             "token", BOUND, VALUE, now_ms=5, kind=KeyKind.SYSTEMD
         )
@@ -243,7 +243,7 @@ def test_refused_change_writes_nothing(tmp_path: Path) -> None:
     before = (home.security / BOX_FILE).read_bytes()
     with pytest.raises(MalformedInput):
         vault.put("token", BOUND, "short", now_ms=1)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         vault.drop("other")
     assert (home.security / BOX_FILE).read_bytes() == before
     vault.drop("token")
@@ -343,9 +343,9 @@ def test_a_keyring_that_is_locked_locks_the_box_and_repeats_nothing(
     installed(monkeypatch, ring("real", 5, get_password=refuse, set_password=refuse))
     locked = system_keyring()
     assert locked is not None
-    with pytest.raises(BoxLocked, match="keyring refused: KeyringError"):
+    with pytest.raises(SecretStoreLocked, match="keyring refused: KeyringError"):
         keys_of(new_home(tmp_path), ring=locked).find(Lock(KeyKind.KEYRING))
-    with pytest.raises(BoxLocked) as refused:
+    with pytest.raises(SecretStoreLocked) as refused:
         locked.set_password("a", "b", "planted")
     assert "planted" not in str(refused.value)
     assert refused.value.__suppress_context__
@@ -378,7 +378,7 @@ def test_invalid_key_locks_the_box(tmp_path: Path, content: bytes) -> None:
     path = home.security / KEY_FILE
     path.write_bytes(content)
     path.chmod(0o600)
-    with pytest.raises((BoxLocked, ValueError)):
+    with pytest.raises((SecretStoreLocked, ValueError)):
         keys_of(home).find(FILE)
 
 
@@ -391,7 +391,7 @@ def test_a_credential_of_another_user_is_refused(tmp_path: Path) -> None:
     path.write_bytes(bytes(32))
     path.chmod(0o400)
     os.chown(path, 65_534, 65_534)
-    with pytest.raises(BoxLocked, match="others"):
+    with pytest.raises(SecretStoreLocked, match="others"):
         keys_of(home, environ={"CREDENTIALS_DIRECTORY": str(directory)}).make(None)
-    with pytest.raises(BoxLocked, match="no credential"):
+    with pytest.raises(SecretStoreLocked, match="no credential"):
         keys_of(home, environ={"CREDENTIALS_DIRECTORY": "relative"}).find(Lock(KeyKind.SYSTEMD))

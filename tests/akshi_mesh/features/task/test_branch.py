@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from akshi_mesh.cli import output
-from akshi_mesh.errors import BadNews, Refused, Unreachable, UsageError
+from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import branch
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
@@ -230,7 +230,7 @@ def test_a_branch_that_goes_back_or_cannot_be_made_is_explained(fetched):
     fetched.agent("git reset -q --hard HEAD~")
     assert f"taken work back; coder/fix was at {old}" in fetched.checkout()
     fetched.owner("git branch -m coder/fix coder")
-    with pytest.raises(BadNews) as failed:
+    with pytest.raises(CommandFailed) as failed:
         fetched.checkout()
     assert failed.value.hint.endswith("--branch NAME")
 
@@ -347,7 +347,7 @@ def test_a_bad_bundle_is_refused_and_the_repository_is_unchanged(ends, monkeypat
     before = state_of(ends.mine)
     for why, *answer in forged:
         monkeypatch.setattr(ends, "ask", lambda *_, answer=answer: answer)
-        with pytest.raises(BadNews, match=why):
+        with pytest.raises(CommandFailed, match=why):
             ends.checkout()
     assert state_of(ends.mine) == before
     monkeypatch.setattr(ends, "ask", lambda *_: bundle_of(b"100644 fine\0"))

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import answers
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode
@@ -133,7 +133,7 @@ def test_watch_distinguishes_a_stopped_node_from_a_missing_one(
 def test_one_file_of_an_answer_does_not_spoil_the_others(tmp_path: Path) -> None:
     def download(_task: str, part: dict[str, str]) -> bytes:
         if part["raw"] == "gone":
-            raise NotKnown("no large part")
+            raise NotFound("no large part")
         return part["raw"].encode()
 
     named = (("a", "gone"), ("b", "one"), ("b", "two"), ("mine", "three"), ("c", "four"))
@@ -141,7 +141,7 @@ def test_one_file_of_an_answer_does_not_spoil_the_others(tmp_path: Path) -> None
     task: Any = {**info(), "result": {"artifacts": [{"parts": parts}]}}
     session: Any = SimpleNamespace(node=lambda: SimpleNamespace(download=download))
     (tmp_path / "mine").write_text("mine")
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         answers.save_files(session, task, tmp_path)
     saved = {path.name: path.read_text() for path in tmp_path.iterdir()}
     assert saved == {"b": "one", "part-3": "two", "mine": "mine", "mine-2": "three", "c": "four"}

@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.features.task.operations import (
     AgentDay,
@@ -135,7 +135,7 @@ class FixedTasks:
 
     def task_id(self, text: str) -> bytes:
         if not TASK_ID.startswith(text):
-            raise NotKnown(f"no task {text}", hint="akshi-node task list")
+            raise NotFound(f"no task {text}", hint="akshi-node task list")
         return bytes.fromhex(TASK_ID)
 
     async def watch(self, _task_id: bytes, *, after: str, **_: object) -> AsyncIterator[TaskStep]:

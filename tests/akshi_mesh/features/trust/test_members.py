@@ -6,7 +6,7 @@ from unittest.mock import Mock, call
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.features.trust import members
 from akshi_mesh.features.trust.effects import TrustEffects
 from akshi_mesh.features.trust.fleet_links import FleetEvent, ListRank
@@ -170,7 +170,7 @@ def test_a_member_poses_neither_as_a_petname_nor_as_a_fleet(node):
     poser = node.member(name="bob")
     assert (node.trust.name_of(poser), node.trust.name_of(bob.public_key)) == ("bob@acme", "bob")
     assert (node.trust.find("bob"), node.trust.find("bob@acme")) == (bob.public_key, poser)
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         node.trust.find("eve@acme")
     other = Signers(NOW_MS, name="bob")
     node.book.join(other.chain(ME.public_key))
@@ -199,8 +199,8 @@ def test_bad_input_changes_nothing(node):
         (BadRequest, lambda: node.trust.add("acme", tags=["ci"], until_ms=NOW_MS + 1)),
         (Malformed, lambda: node.trust.add("acme", tags=["gpu", "GPU"])),
         (Malformed, lambda: node.trust.add(member, tags=["*"])),
-        (NotKnown, lambda: node.trust.take_tag("acme", "gpu")),
-        (NotKnown, lambda: node.trust.take_tag("acme", "ci", "a2a:other")),
+        (NotFound, lambda: node.trust.take_tag("acme", "gpu")),
+        (NotFound, lambda: node.trust.take_tag("acme", "ci", "a2a:other")),
         (BadRequest, lambda: node.trust.take_right("acme", "a2a:clerk")),
         (BadRequest, lambda: node.trust.remove(member)),
     ):

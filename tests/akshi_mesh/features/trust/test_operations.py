@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 import trio
 
-from akshi_mesh.api.errors import BadRequest, NotKnown
+from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.config.model import Config
 from akshi_mesh.features.audit.reader import AuditReader
@@ -135,7 +135,7 @@ def test_revocation_is_sent_at_the_next_start(home: Home) -> None:
 
 def test_accept_fork_wants_a_fork(home: Home) -> None:
     at_rest(home, operations.add, DID)
-    with pytest.raises(NotKnown, match="has forked no journal"):
+    with pytest.raises(NotFound, match="has forked no journal"):
         at_rest(home, operations.accept_fork, DID)
 
 

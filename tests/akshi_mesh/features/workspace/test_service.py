@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from akshi_mesh.api.errors import BadRequest, Denied, NotKnown
+from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.features.workspace import service as module
 from akshi_mesh.features.workspace.service import WorkspaceService
 from akshi_mesh.features.workspace.store import WorkspaceStore
@@ -123,9 +123,9 @@ async def test_remove_takes_only_what_is_named_and_idle(server):
     for which, agent, error in (
         (None, None, BadRequest),
         ("fix", None, BadRequest),
-        ("", None, NotKnown),
-        ("../..", None, NotKnown),
-        (None, "..", NotKnown),
+        ("", None, NotFound),
+        ("../..", None, NotFound),
+        (None, "..", NotFound),
     ):
         with pytest.raises(error):
             await remove(which, agent)

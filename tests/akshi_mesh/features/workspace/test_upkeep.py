@@ -10,7 +10,7 @@ import trio
 import trio.testing
 from structlog.testing import capture_logs
 
-from akshi_mesh.api.errors import NotKnown
+from akshi_mesh.api.errors import NotFound
 from akshi_mesh.features.workspace import service as module
 from akshi_mesh.features.workspace.store import Workspace
 from sandbox.agent_spec import AgentSpec
@@ -105,7 +105,7 @@ async def test_the_workspaces_of_a_removed_agent_can_be_removed_at_once(host):
         host.agents.clear()
         await host.service.remove(None, "coder")
         assert not workspace.directory.exists()
-    with pytest.raises(NotKnown):
+    with pytest.raises(NotFound):
         await host.service.listed("coder", 0)
 
 
