@@ -1,5 +1,5 @@
 """A node of the mesh, and its client. Begin with `node.py` or `client.py`."""
 
-from akshi_mesh.shadowing import avoid_shadows
+from akshi_mesh.compat.shadowing import avoid_shadows
 
 avoid_shadows()

@@ -35,7 +35,6 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Self, TypeVar, cast
 
-from akshi_mesh.aliases import BARE_EVENTS
 from akshi_mesh.api.connection import (
     CONNECT_S,
     Blocking,
@@ -50,6 +49,7 @@ from akshi_mesh.api.connection import (
 from akshi_mesh.api.encoding import decode, plain
 from akshi_mesh.api.errors import BY_STATUS, OLDER_NODE, RESTART, BadRequest, BadToken, ControlError
 from akshi_mesh.api.operation import BRIEF_WAIT_S, Event, Operation
+from akshi_mesh.compat.aliases import BARE_EVENTS
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.http.messages import write_head

@@ -14,9 +14,9 @@ from typing import NoReturn
 import structlog
 import trio
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.journal.search import JournalSearch
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import CLOCK, now_with_sleep, wall_ms
 from identity.attestation import attest
 from sandbox.agent_spec import AgentSpec

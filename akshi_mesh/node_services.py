@@ -12,7 +12,9 @@ from random import Random
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.api.shapes import NodeStatus
+from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext, P, ResultT, Run
 from akshi_mesh.feature import CORE, FEATURES, each, has, load
 from akshi_mesh.features.agents.labels import port as labels
 from akshi_mesh.features.agents.running import on_cancel
@@ -32,9 +34,7 @@ from akshi_mesh.features.trust import service as trust
 from akshi_mesh.features.trust.effects import TrustEffects, build_effects
 from akshi_mesh.features.trust.permissions import PeerPolicy, WorkPermissions
 from akshi_mesh.http.fetcher import Fetcher
-from akshi_mesh.kept_defaults import KeptDefaults
 from akshi_mesh.maintenance import Maintenance, watch_clock
-from akshi_mesh.node_context import NodeContext, P, ResultT, Run
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import now, now_with_sleep, settled_ms, slept_s, wall_ms
 from akshi_mesh.transport.address import Address

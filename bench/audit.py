@@ -9,10 +9,10 @@ import tempfile
 import time
 from pathlib import Path
 
-from akshi_mesh.audit_log import SCHEMA, AuditLog
 from akshi_mesh.features.audit.export import export_directory
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.audit.service import CheckpointSigner
+from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from bench.figure import NO_GOAL, Promise, Sample
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord

@@ -20,7 +20,7 @@ import trio
 from akshi_mesh.config.load import load_config
 from akshi_mesh.features.secrets.known import open_secrets
 from akshi_mesh.node_services import NodeServices
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from identity.files import load_node_key
 from identity.keys import Did
 from sandbox.kernel import libc

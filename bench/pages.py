@@ -24,12 +24,12 @@ from urllib.parse import urlsplit
 
 import trio
 
-from akshi_mesh.audit_log import SCHEMA as AUDIT
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.approvals.local import ApprovalStore
 from akshi_mesh.features.approvals.service import TABLES as APPROVALS
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.storage.audit_log import SCHEMA as AUDIT
+from akshi_mesh.storage.audit_log import AuditLog
 from bench.audit import some_record
 from bench.catch_up import write_entries
 from bench.local_node import local_node, temporary_directory

@@ -12,7 +12,7 @@ import trio
 
 from akshi_mesh.features.journal.embeddings import embedder_of
 from akshi_mesh.features.journal.search import JournalSearch
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from bench.catch_up import JOURNAL, write_entries
 from bench.figure import Promise, Sample
 from bench.local_node import temporary_directory

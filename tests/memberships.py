@@ -5,9 +5,9 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 
 from akshi_mesh.config.load import load_config
-from akshi_mesh.hooks import home_hooks
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import StoppedNode
 from identity import cbor
 from identity.envelope import Kind, seal
 from identity.keys import SigningKey

@@ -43,7 +43,7 @@ SIGNS = (
 WAYS = {
     "web requests of agents": (
         "akshi_mesh/http/client.py akshi_mesh/http/dial.py akshi_mesh/http/fetcher.py"
-        " akshi_mesh/node_context.py akshi_mesh/node_services.py ~agents/running/host.py"
+        " akshi_mesh/context/node_context.py akshi_mesh/node_services.py ~agents/running/host.py"
     ),
     "the network of a native agent": (
         "sandbox/jail/listeners.py sandbox/microvm/guest.py sandbox/microvm/relay.py"

@@ -8,8 +8,8 @@ from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.cli.wasm_only import confirm_choice, offer_choice, write_choice
-from akshi_mesh.config_change import changing, config_file
 from akshi_mesh.errors import UsageError
+from akshi_mesh.process.config_change import changing, config_file
 from akshi_mesh.process.home import Home, did_of
 
 if TYPE_CHECKING:

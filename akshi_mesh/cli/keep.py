@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final, Self
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
+from akshi_mesh.process.config_change import changing
 
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config

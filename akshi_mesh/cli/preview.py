@@ -2,7 +2,7 @@
 
 from typing import TextIO
 
-from akshi_mesh.escape import MARK, columns, cut, escape_text, readable
+from akshi_mesh.presentation.escape import MARK, columns, cut, escape_text, readable
 
 
 class PreviewPrinter:

@@ -14,8 +14,8 @@ import click
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
-from akshi_mesh.config_change import changing
 from akshi_mesh.errors import OperatorError, UsageError
+from akshi_mesh.process.config_change import changing
 from akshi_mesh.process.home import Home
 
 _MACOS: Final[bool] = sys.platform == "darwin"

@@ -25,7 +25,7 @@ from akshi_mesh.features.task.operations import TaskInfo, TaskState, rest_of
 from akshi_mesh.gateways.a2a.large import stored
 from akshi_mesh.gateways.continuation import continued, message_id_of
 from akshi_mesh.gateways.transcript import Transcript
-from akshi_mesh.image_guard import ImageGuard, without_images
+from akshi_mesh.presentation.image_guard import ImageGuard, without_images
 from identity.blobs import NAMED_MAX, PIECE_BYTES, blob_at, fits_inline
 from sandbox.errors import FaultCode, MalformedInput
 from sandbox.models.protocol import Json

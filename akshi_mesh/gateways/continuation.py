@@ -21,7 +21,7 @@ from akshi_mesh.api.server import Api
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, Turn
 from akshi_mesh.gateways.transcript import ChatMessage, Transcript, digest_of
-from akshi_mesh.image_guard import unguarded
+from akshi_mesh.presentation.image_guard import unguarded
 from sandbox.pacing.rate import settle
 
 CONVERSATIONS_MAX: Final = 100  # the latest ones of a program with an agent can be continued

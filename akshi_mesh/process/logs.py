@@ -13,7 +13,7 @@ from typing import Any, Final
 import structlog
 
 from akshi_mesh.config.model import LogLevel, TelemetryConfig
-from akshi_mesh.escape import MARK, escape_text, lines_for
+from akshi_mesh.presentation.escape import MARK, escape_text, lines_for
 from akshi_mesh.process.queued_stream import QueuedStream
 from sandbox.formats.plain_text import truncate
 from sandbox.pacing.rate import LineLimit

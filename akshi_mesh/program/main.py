@@ -69,7 +69,7 @@ def _run_command(typed: list[str]) -> int:
 def _call_offline(*arguments: Any) -> Any:
     """Call an operation on the database of a stopped node."""
     # This import is slow, and most commands do not need it.
-    from akshi_mesh.stopped_node import call_offline
+    from akshi_mesh.context.stopped_node import call_offline
 
     return call_offline(*arguments)
 

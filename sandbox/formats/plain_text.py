@@ -1,6 +1,6 @@
 """Shorten and clean text that others wrote, for a message or a record.
 
-`akshi_mesh/escape.py` prepares text for a terminal. Code that runs in a guest has its own copies.
+`presentation/escape.py` prepares text for a terminal. Code that runs in a guest has its own copies.
 """
 
 

@@ -94,7 +94,7 @@ def _progress_count(database: "Database") -> None:
 def _questions(database: "Database") -> None:
     """Format 7: the outbox may hold questions and replies, which an older release cannot read.
 
-    Only a home of release 0.1 takes this step, so it is marked here: akshi_mesh/kept_defaults.py.
+    Only a home of release 0.1 takes this step, so it is marked here: compat/kept_defaults.py.
     """
     database.execute(KEPT_DEFAULTS)
     database.execute("INSERT OR IGNORE INTO kept_defaults VALUES ('home 0.1', '')")
@@ -129,7 +129,7 @@ def _labels(database: "Database") -> None:
     """Format 10: labels, denials and other tables that release 0.2 would ignore.
 
     Releases 0.2 and 0.3 both wrote format 9, but only 0.3 created `kept_defaults`. A start creates
-    that table, so each home is marked here, with its agents: akshi_mesh/kept_defaults.py.
+    that table, so each home is marked here, with its agents: akshi_mesh/compat/kept_defaults.py.
     """
     is_unstarted = not _columns(database, "peer_support")  # then only a command has written it
     has_records = is_unstarted and _columns(database, "agent_records")

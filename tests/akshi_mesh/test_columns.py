@@ -7,8 +7,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from akshi_mesh import escape
-from akshi_mesh.escape import MARK, cut, readable, wrapped
+from akshi_mesh.presentation import escape
+from akshi_mesh.presentation.escape import MARK, cut, readable, wrapped
 from tests.akshi_mesh.features.approvals.test_commands import BLANKS, FALSE, HOSTILE, WORDS
 
 WIDTHS = st.integers(len(MARK) + 3, 200)

@@ -13,7 +13,7 @@ import pytest
 import trio
 import trio.testing
 
-from akshi_mesh.escape import escape_text
+from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt

@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.mcp.pins import TABLES, Definition, Listing, read_listing
+from akshi_mesh.presentation.escape import escape_text
 from sandbox.capabilities.mcp import read_call_tool
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.runtimes.native.program import probe

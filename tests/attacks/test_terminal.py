@@ -15,7 +15,6 @@ import structlog
 import trio
 import trio.testing
 
-from akshi_mesh import escape
 from akshi_mesh.api.operation import OWNER
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
@@ -39,6 +38,7 @@ from akshi_mesh.features.node import operations as node_api
 from akshi_mesh.features.peers import commands as peer_commands
 from akshi_mesh.features.task import commands as task
 from akshi_mesh.features.task import operations as tasks
+from akshi_mesh.presentation import escape
 from akshi_mesh.process.logs import VALUE_CHARS_MAX, configure_logs
 from akshi_mesh.program.main import explain
 from sandbox.agents.attempt import Attempt

@@ -8,7 +8,7 @@ from typing import Any, Self
 import pytest
 
 from akshi_mesh.features.node.fsck import check_store
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from identity.envelope import Author
 from identity.keys import SigningKey
 from sync.clock import Moment

@@ -6,10 +6,10 @@ from functools import partial
 import pytest
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import OperatorError
 from akshi_mesh.feature import each
 from akshi_mesh.features.spend import operations as spend
-from akshi_mesh.stopped_node import call_offline
 from identity.errors import AkshiError
 from sync.storage.database import Database
 from tests.promises import world

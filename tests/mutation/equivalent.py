@@ -12,15 +12,15 @@ EQUIVALENT: dict[tuple[str, str, str], tuple[int, str]] = {
         1,
         "at the bound, both branches are 0",
     ),
-    ("akshi_mesh/kept_defaults.py", "KeptDefaults.apply", "always true"): (
+    ("akshi_mesh/compat/kept_defaults.py", "KeptDefaults.apply", "always true"): (
         1,
         "without rows, the result is an equal copy",
     ),
-    ("akshi_mesh/kept_defaults.py", "KeptDefaults._store", "never true"): (
+    ("akshi_mesh/compat/kept_defaults.py", "KeptDefaults._store", "never true"): (
         1,
         "the transaction would write nothing",
     ),
-    ("akshi_mesh/kept_defaults.py", "_agent", "never true"): (
+    ("akshi_mesh/compat/kept_defaults.py", "_agent", "never true"): (
         1,
         "the result is an equal copy",
     ),

@@ -68,8 +68,9 @@ def routes():
         operations = [one for module in each("operations") for one in module.operations]
         document = server.document(operations, version="")
     paths, shapes = document["paths"], document["components"]["schemas"]
-    with suppress(ImportError):
-        yield from _aliases(list(_routes(paths, shapes)), import_module("akshi_mesh.aliases"))
+    for package in ("akshi_mesh", "akshi_mesh.compat"):  # The module moved in 0.5.
+        with suppress(ImportError):
+            yield from _aliases(list(_routes(paths, shapes)), import_module(f"{package}.aliases"))
     yield from _routes(paths, shapes)
 
 

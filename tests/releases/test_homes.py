@@ -15,10 +15,10 @@ from contextlib import closing
 
 import pytest
 
-from akshi_mesh.aliases import ROUTES
+from akshi_mesh.compat.aliases import ROUTES
 from akshi_mesh.features.audit import verify_audit
 from akshi_mesh.features.node.fsck import find_in_store
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from identity.file_format import HOME_FORMAT
 from sync.storage.database import Database
 from sync.storage.migrations import FORMAT

@@ -12,11 +12,11 @@ import pytest
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.client import connect
-from akshi_mesh.config_change import changing
 from akshi_mesh.features.agents.packages.format import WantedLimits, WantedSchedule
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.dashboard import operations as dashboard
 from akshi_mesh.features.deploy import operations
+from akshi_mesh.process.config_change import changing
 from tests.akshi_mesh.features.deploy.packing import BROKEN, package, states
 from tests.promises import world
 

@@ -14,11 +14,11 @@ from unittest.mock import patch
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from akshi_mesh import audit_log
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.features.agents.running.attempts import Attempts, CallLog, ParkingAdapter
 from akshi_mesh.features.approvals import local
 from akshi_mesh.features.spend import service as spend
+from akshi_mesh.storage import audit_log
 from identity.envelope import Kind
 from identity.trust import Capability
 from sandbox import gate

@@ -6,8 +6,8 @@ from typing import Final
 
 import trio
 
+from akshi_mesh.cli.command_proxy import proxy_of_node
 from akshi_mesh.cli.session import Session
-from akshi_mesh.command_proxy import proxy_of_node
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.http.client import post
 from sandbox.advisories.osv import BYTES_MAX, PACKAGE, Advisory, read_advisories, read_json

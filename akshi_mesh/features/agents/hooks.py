@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.hooks import AgentProblem, HomeHooks
+    from akshi_mesh.context.hooks import AgentProblem, HomeHooks
     from sandbox.agent_spec import AgentSpec
     from sync.storage.database import Database
 
@@ -18,9 +19,12 @@ def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
     hooks.agent_problems.fill(_problems)
     hooks.check_agent_records.fill(_check_records)
+    hooks.on_backup.append(_copy_labels)
+
+
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.print_agent_log.fill(_print_log)
     hooks.note_changed_agents.fill(_note_changed)
-    hooks.on_backup.append(_copy_labels)
 
 
 def _problems(database: Path, agents: Sequence[AgentSpec]) -> Mapping[str, AgentProblem]:

@@ -10,11 +10,11 @@ from akshi_mesh.api.operation import Operation
 from akshi_mesh.config.agents import why_replaceable, why_reserved
 from akshi_mesh.config.load import DiskFiles, load_config
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec

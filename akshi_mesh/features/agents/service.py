@@ -17,8 +17,6 @@ from typing import TYPE_CHECKING, Final
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.readiness import Lack
 from akshi_mesh.api.shapes import AgentInfo, Done
-from akshi_mesh.audit_log import AuditLog
-from akshi_mesh.config_change import config_file
 from akshi_mesh.features.agents.cid import file_cid
 from akshi_mesh.features.agents.labels.store import LABELS_SCHEMA, LabelStore
 from akshi_mesh.features.agents.operations import HELD, AgentBuild, AgentCaps, LogLine, PackedAgent
@@ -27,8 +25,10 @@ from akshi_mesh.features.agents.packages.records import TABLE as RECORDS
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.rights import read_allowed, spec_of
 from akshi_mesh.features.agents.tables import CODE_TABLES, REQUESTS
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
@@ -46,9 +46,9 @@ from sync.errors import DatabaseDamaged, StorageUnavailable, StoreError
 from sync.storage.database import Database
 
 if TYPE_CHECKING:  # commands that only read files need no supervisor
+    from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.agents.changes.local import EditedNode
     from akshi_mesh.features.agents.running.agent_log import AgentLog
-    from akshi_mesh.stopped_node import StoppedNode
     from sandbox.agents.agent import AgentStatus
     from sandbox.agents.supervisor import Supervisor
 
@@ -572,8 +572,8 @@ class AgentService(StoppedAgents):
 
 def build_offline(node: "StoppedNode") -> StoppedAgents:
     """Construct the service of a stopped node; `host.py` constructs that of a running one."""
+    from akshi_mesh.compat.kept_defaults import KeptDefaults
     from akshi_mesh.features.agents.changes.local import EditedNode
-    from akshi_mesh.kept_defaults import KeptDefaults
 
     async def trial(spec: AgentSpec) -> str:
         from akshi_mesh.features.agents.packages.trial import try_alone

@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final, Literal, NamedTuple
 
-from akshi_mesh.escape import readable
+from akshi_mesh.presentation.escape import readable
 from sandbox.errors import MalformedInput
 from sandbox.rules import destinations, tool_lines
 from sandbox.rules.destinations import ANY, DEFAULT, ArgumentLeaf, KeyPath, LeafKind

@@ -11,7 +11,6 @@ from akshi_mesh.cli.derived import operation_command
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.escape import columns
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.lines import (
     brief,
@@ -23,6 +22,7 @@ from akshi_mesh.features.approvals.lines import (
 )
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, Decision
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.presentation.escape import columns
 
 HINT_CHARS_MAX: Final = 400  # a sender chooses the rights in it, and a hint is never cut
 

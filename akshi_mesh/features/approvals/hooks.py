@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
+    from akshi_mesh.context.hooks import HomeHooks
     from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
-    from akshi_mesh.hooks import HomeHooks
     from sync.storage.database import Database
 
 EDITOR_COLUMNS = 72  # its panel is narrow, and must not hide the end of a line
@@ -19,6 +20,9 @@ EDITOR_COLUMNS = 72  # its panel is narrow, and must not hide the end of a line
 def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
     hooks.check_approvals.fill(_check)
+
+
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.print_approvals.fill(_print)
     hooks.print_approval.fill(_print_one)
     hooks.approval_in_words.fill(_in_words)
@@ -38,8 +42,8 @@ def _print(session: Session) -> None:
 
 
 def _print_one(info: ApprovalInfo) -> None:
-    from akshi_mesh.escape import columns
     from akshi_mesh.features.approvals.lines import request_lines
+    from akshi_mesh.presentation.escape import columns
 
     print(*request_lines(info, columns()), sep="\n", file=sys.stderr, flush=True)
 
@@ -47,8 +51,8 @@ def _print_one(info: ApprovalInfo) -> None:
 def _choose_rule(
     rules: Sequence[AlwaysRule], ask: Callable[[str], str | None]
 ) -> AlwaysRule | None:
-    from akshi_mesh.escape import columns
     from akshi_mesh.features.approvals.lines import choice_prompt, chosen, rule_lines
+    from akshi_mesh.presentation.escape import columns
 
     print(*rule_lines(rules, columns()), sep="\n", file=sys.stderr, flush=True)
     return chosen(rules, ask(choice_prompt(rules)) or "")

@@ -19,10 +19,10 @@ import time
 from collections.abc import Iterator, Sequence
 
 from akshi_mesh.cli import output
-from akshi_mesh.escape import cut, escape_text, readable
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
 from akshi_mesh.features.approvals.wording import in_short, in_words
+from akshi_mesh.presentation.escape import cut, escape_text, readable
 
 
 def brief(info: ApprovalInfo, width: int) -> Iterator[str]:

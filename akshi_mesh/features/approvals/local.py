@@ -19,9 +19,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.approvals import queue
 from akshi_mesh.features.approvals.reasons import why_of
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import (

@@ -260,7 +260,7 @@ def is_about(
         return info["task_id"] in task_ids
     if wait_reason is not None:
         return wait_reason == WaitReason.SUBTASK.name.lower()
-    from akshi_mesh.reason_texts import is_subtask_wait  # only for a node of release 0.3
+    from akshi_mesh.compat.reason_texts import is_subtask_wait  # only for a node of release 0.3
 
     return is_subtask_wait(why)
 
@@ -271,7 +271,7 @@ def is_always(info: ApprovalInfo) -> bool:
         return False
     if "always" in info:
         return bool(info["always"])
-    from akshi_mesh.reason_texts import always_in  # only for a node of release 0.3
+    from akshi_mesh.compat.reason_texts import always_in  # only for a node of release 0.3
 
     return bool(always_in(info["why"]))
 

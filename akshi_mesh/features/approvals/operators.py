@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from akshi_mesh.config.model import ApprovalConfig
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import TrustStore
 

@@ -16,10 +16,10 @@ from typing import Any, Final
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.approvals.choices import Lines, choices_for, meaning_of
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
+from akshi_mesh.process.config_change import changing
 from sandbox.capabilities import FUNCTIONS
 from sandbox.capabilities.a2a import SendTask
 from sandbox.capabilities.base import Parameter

@@ -15,8 +15,10 @@ from typing import NoReturn
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.compat.reason_texts import with_reason_fields
 from akshi_mesh.config.model import ApprovalConfig
-from akshi_mesh.config_change import config_file
+from akshi_mesh.context.hooks import Waiting
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.approvals.attention import Attention
 from akshi_mesh.features.approvals.devices import DeviceRules
 from akshi_mesh.features.approvals.local import (
@@ -47,10 +49,9 @@ from akshi_mesh.features.approvals.remote import (
 from akshi_mesh.features.approvals.rules import LABELS, RuleFile, choices_of, explained, rule_of
 from akshi_mesh.features.approvals.wording import in_outline, in_short
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.node_context import NodeContext, Waiting
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import now, settled_ms
-from akshi_mesh.reason_texts import with_reason_fields
 from identity.envelope import APPROVAL_LIFE_MS_MAX, Envelope, Kind, seal
 from identity.errors import Malformed
 from identity.keys import Did, SigningKey

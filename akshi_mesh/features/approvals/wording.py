@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-from akshi_mesh.escape import readable
 from akshi_mesh.features.approvals.choices import joined, name_in_words
 from akshi_mesh.features.approvals.operations import ApprovalInfo, decoded
 from akshi_mesh.features.approvals.reasons import objection_outline, objection_warning
+from akshi_mesh.presentation.escape import readable
 from sandbox.errors import MalformedInput
 from sandbox.formats.plain_text import truncate
 from sandbox.hostcall import FUNCTIONS

@@ -6,5 +6,5 @@ calls.py          tells an own device which calls its tasks have made
 export.py         writes the log as files for standard tools
 verify_audit.py   checks such files without a node
 
-Features write to the log through `akshi_mesh.audit_log`.
+Features write to the log through `akshi_mesh.storage.audit_log`.
 """

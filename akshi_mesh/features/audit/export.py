@@ -24,13 +24,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from akshi_mesh.archive import file_exists, pack
-from akshi_mesh.audit_log import SALT_BYTES, TILE_BITS, TILE_WIDTH
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of, origin_of, range_root
 from akshi_mesh.features.audit.receipts import of_task
 from akshi_mesh.features.audit.verify_audit import companions, place
+from akshi_mesh.storage.archive import file_exists, pack
+from akshi_mesh.storage.audit_log import SALT_BYTES, TILE_BITS, TILE_WIDTH
 from identity.files import replace_file
 from sandbox.audit import AuditRecord
 from sync.merkle import consistency_path, inclusion_path

@@ -24,8 +24,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, Self
 
-from akshi_mesh.audit_log import TILE_BITS, TILE_WIDTH, stored_hashes
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.storage.audit_log import TILE_BITS, TILE_WIDTH, stored_hashes
 from identity import cbor
 from identity.errors import BadSignature
 from identity.keys import Did, SignedFormat, SigningKey, verify

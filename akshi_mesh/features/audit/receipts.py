@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Final, NamedTuple
 
-from akshi_mesh.audit_log import AuditLog, as_store_error
+from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from identity.envelope import Envelope
 from identity.keys import Did
 from sandbox.audit import AuditEvent, AuditRecord

@@ -11,10 +11,9 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 import structlog
 import trio
 
-from akshi_mesh import audit_log
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.audit_log import AuditLog, as_store_error
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.audit import receipts
 from akshi_mesh.features.audit.calls import CALLS, READ_MAX, CallsExchange
 from akshi_mesh.features.audit.config import AuditConfig
@@ -37,9 +36,10 @@ from akshi_mesh.features.audit.reader import (
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.reconcile import Reconciler
 from akshi_mesh.features.audit.size_limit import SizeLimit, note_pruned
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import settled_ms, wall_ms
+from akshi_mesh.storage import audit_log
+from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.errors import DialFailed
 from identity.envelope import ID_BYTES, Kind
 from identity.errors import AkshiError
@@ -54,7 +54,7 @@ from sync.storage.database import Database
 from sync.support import Feature
 
 if TYPE_CHECKING:
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 log = structlog.get_logger()
 

@@ -10,10 +10,10 @@ from dataclasses import KW_ONLY, dataclass
 from pathlib import Path
 from typing import Final
 
-from akshi_mesh.audit_log import TILE_WIDTH, AuditLog
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.audit.reader import AuditReader, checkpoint_of
 from akshi_mesh.features.audit.receipts import ReceiptStore
+from akshi_mesh.storage.audit_log import TILE_WIDTH, AuditLog
 from sandbox.audit import AuditEvent, AuditRecord
 from sync.keep import Keep
 

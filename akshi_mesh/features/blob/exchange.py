@@ -18,11 +18,11 @@ from typing import Annotated, ClassVar, Final
 import structlog
 import trio
 
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.blob.store import BlobStore, Upload
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.wire import BLOB, SENT_BODY_BYTES_MAX
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, SCHEME, BlobRef, blobs_in
 from identity.cbor import Between, Length, Record
 from identity.envelope import ID_BYTES, Envelope, Kind

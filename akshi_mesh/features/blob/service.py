@@ -12,11 +12,11 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.blob.exchange import BlobExchange, check_size
 from akshi_mesh.features.blob.store import SCHEMA, BlobStore, Upload
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from akshi_mesh.transport.wire import BLOB, ENVELOPE
 from identity.blobs import blobs_in, uploader
 from identity.keys import Did

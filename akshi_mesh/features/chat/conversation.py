@@ -17,13 +17,13 @@ from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.conversations import node_names, options_for, shown_name
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
-from akshi_mesh.diff import is_patch, read_diff
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
 from akshi_mesh.features.chat.lines import lines_of
 from akshi_mesh.features.chat.turn import ChatTurn
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import ConversationInfo, TaskInfo, TaskState, Turn
-from akshi_mesh.git_turns import is_git_request, shown_turns
+from akshi_mesh.presentation.diff import is_patch, read_diff
+from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from identity.blobs import kind_of
 
 if TYPE_CHECKING:

@@ -22,8 +22,8 @@ from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.chat.editor_wire import EditorWire, Json
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskState
-from akshi_mesh.git_turns import shown_turns
-from akshi_mesh.image_guard import without_images
+from akshi_mesh.presentation.git_turns import shown_turns
+from akshi_mesh.presentation.image_guard import without_images
 from sync.support import RELEASE
 
 PAGE: Final = 50  # conversations in one answer

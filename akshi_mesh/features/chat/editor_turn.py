@@ -6,6 +6,7 @@ from typing import Final
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import answers, output
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import NoNode, connect, parts_of
 from akshi_mesh.errors import OperatorError
@@ -13,7 +14,6 @@ from akshi_mesh.features.chat.asking import Attendance, ShownRequest, requests_o
 from akshi_mesh.features.chat.editor_view import EditorView
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskEvent, TaskInfo, TaskQuestion, TaskState
-from akshi_mesh.hooks import home_hooks
 from identity.blobs import kind_of
 
 POLL_S: Final = 0.7  # without an event, until the next poll for the reason why the task waits
@@ -152,7 +152,7 @@ class EditorTurn:
         self._reason = reason
 
     def _offer(self, request: ShownRequest, cancelled: threading.Event) -> None:
-        sentence, lines = home_hooks().approval_in_words(request.info)
+        sentence, lines = command_hooks().approval_in_words(request.info)
         # An editor has one button for "always", so it gets no rule beyond the destination.
         rules = [] if request.info["is_cut"] else request.rules()
         rule = next((one for one in rules if one.kind in ("", "destination")), None)

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Final, cast
 
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import answers, output
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.client import PATIENCE_S, NoNode
 from akshi_mesh.features.approvals import operations as approvals
 from akshi_mesh.features.chat.asking import Attendance, ShownRequest, requests_of
 from akshi_mesh.features.task import operations as tasks
 from akshi_mesh.features.task.operations import TaskInfo, TaskState, TaskStep
-from akshi_mesh.hooks import home_hooks
-from akshi_mesh.step_printer import StepPrinter
 
 if TYPE_CHECKING:
     from akshi_mesh.features.chat.keyboard import Keyboard
@@ -168,7 +168,7 @@ class ChatTurn:
             return
         self._make_room()
         self._attendance.renew(info["task_id"])  # it may be of a subtask
-        home_hooks().print_approval(info)
+        command_hooks().print_approval(info)
         yes = "" if info["is_cut"] else "[y]es once, " + "[a]lways, " * bool(request.rules())
         choices = f"allow it? {yes}[n]o (and a word to the agent): "
         while request.is_open():
@@ -189,7 +189,7 @@ class ChatTurn:
         word = word.lower().rstrip(",:")
         if typed.lower() in {"a", "always"}:
             rules = self._session.call(approvals.choices, request.id)
-            if (rule := home_hooks().choose_rule(rules, keyboard.ask)) is None:
+            if (rule := command_hooks().choose_rule(rules, keyboard.ask)) is None:
                 return False
             request.allow_always(rule)
             return True

@@ -16,18 +16,18 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, Unavailable
 from akshi_mesh.api.operation import Caller
 from akshi_mesh.api.server import Api
-from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.compat.kept_defaults import TOKEN, KeptDefaults
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.stopped_node import StoppedNode
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.client.config import ClientsConfig
 from akshi_mesh.features.client.operations import ClientInfo, NewClient
 from akshi_mesh.features.client.push import PUSHES, RETIRED, PushStore
-from akshi_mesh.hooks import home_hooks
-from akshi_mesh.kept_defaults import TOKEN, KeptDefaults
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.home import did_of
 from akshi_mesh.process.machine_clock import settled_ms
-from akshi_mesh.stopped_node import StoppedNode
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import SignedFormat
 from identity.trust import CapRight, DailySpend, Right, is_petname
 from sandbox.audit import AuditEvent

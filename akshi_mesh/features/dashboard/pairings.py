@@ -11,8 +11,8 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.dashboard.operations import PairedBrowser
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.errors import AkshiError
 from identity.trust import is_petname
 from sandbox.audit import AuditEvent

@@ -11,13 +11,13 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, Unavailable
 from akshi_mesh.api.server import Api
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import config_file, set_in_node
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.dashboard.config import PUBLIC_URL, DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.operations import DashboardLink
 from akshi_mesh.features.dashboard.pairings import BROWSERS, Pairings
 from akshi_mesh.features.node import operations as node_operations
-from akshi_mesh.node_context import NodeContext
-from akshi_mesh.stopped_node import StoppedNode
+from akshi_mesh.process.config_change import config_file, set_in_node
 from sandbox.pacing.signal import Signal
 
 TABLES = (BROWSERS,)

@@ -10,6 +10,7 @@ import trio
 
 from akshi_mesh.api.errors import PeerSilent
 from akshi_mesh.api.readiness import lacks_of
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.deploy.messages import (
     ERROR_CHARS_MAX,
@@ -20,7 +21,6 @@ from akshi_mesh.features.deploy.messages import (
 )
 from akshi_mesh.features.deploy.transfer import Send
 from akshi_mesh.features.task import operations as tasks
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.background import Background
 from sync.tasks.states import TaskState

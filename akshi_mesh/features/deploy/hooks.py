@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.hooks import HomeHooks
+    from akshi_mesh.context.hooks import HomeHooks
     from akshi_mesh.process.disk_reserve import DiskReserve
     from sync.storage.database import Database
 
@@ -15,6 +16,9 @@ def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
     hooks.on_untrust.append(_end_right)
     hooks.on_loss.append(_end_all_rights)
+
+
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.follow_deployment.fill(_follow)
 
 

@@ -14,6 +14,7 @@ from typing import Any, Final
 import trio
 
 from akshi_mesh.api.readiness import FAILING, UNABLE, readiness
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import OperatorError, Refused, Unreachable
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.agents.operations import DoesNotStart, PackagePreview
@@ -38,7 +39,6 @@ from akshi_mesh.features.deploy.review import (
 from akshi_mesh.features.deploy.rights import DeployRights
 from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.secrets import operations as secrets
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.uploads import Uploads
 from identity.errors import AkshiError
 from identity.keys import Did

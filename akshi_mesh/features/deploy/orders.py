@@ -7,9 +7,9 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Final
 
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.deploy.messages import DeployOrder, OrderState
 from akshi_mesh.features.deploy.store import ORDERS, RecordTable
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.cbor import Record
 from identity.keys import Did
 from sandbox.audit import AuditEvent

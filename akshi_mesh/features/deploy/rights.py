@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.context.trusted_nodes import TrustedNodes, own_membership
 from akshi_mesh.features.deploy.ceiling import (
     DeployCeiling,
     checked_caps,
@@ -14,7 +14,7 @@ from akshi_mesh.features.deploy.ceiling import (
 )
 from akshi_mesh.features.deploy.operations import CeilingWords, DeployRight
 from akshi_mesh.features.deploy.store import RIGHTS, SCHEMA, RecordTable
-from akshi_mesh.trusted_nodes import TrustedNodes, own_membership
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
 from identity.membership import is_tag
 from sandbox.audit import AuditEvent

@@ -11,7 +11,6 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.deploy.messages import DeployReport, OrderState, PackagePiece
 from akshi_mesh.features.deploy.rollout import (
     AgentRelease,
@@ -24,6 +23,7 @@ from akshi_mesh.features.deploy.rollout import (
 from akshi_mesh.features.deploy.store import RELEASES, TAGS, TARGETS, RecordTable
 from akshi_mesh.features.deploy.transfer import PackageServer, Send, digest_of_file, make_folder
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.files import replacing
 from identity.keys import Did
 from sandbox.audit import AuditEvent

@@ -9,6 +9,9 @@ from typing import TYPE_CHECKING, Final, assert_never
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import as_grantee, hint_for_name, hint_for_tag
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.deploy.errors import ErrorExchange, errors_of
 from akshi_mesh.features.deploy.installer import OrderInstaller
@@ -33,16 +36,13 @@ from akshi_mesh.features.deploy.sender import DIALS_MAX, DeploySender
 from akshi_mesh.features.deploy.store import SCHEMA
 from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.deploy.view import DeploymentViews
-from akshi_mesh.hooks import home_hooks
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.uploads import Uploads
 from akshi_mesh.transport.errors import DialFailed
-from akshi_mesh.trusted_nodes import as_grantee, hint_for_name, hint_for_tag
 from sync.errors import PeerTooOld
 from sync.support import Feature
 
 if TYPE_CHECKING:
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 TABLES: Final = SCHEMA
 DIAL_S: Final = 5.0  # before a command counts a node as absent

@@ -9,6 +9,9 @@ import trio
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.api.operation import OWNER, Caller
 from akshi_mesh.api.readiness import readiness
+from akshi_mesh.context.hooks import Member, NodeHooks
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name, hint_for_tag
 from akshi_mesh.features.directory.exchange import NO_LINK, DirectoryExchange
 from akshi_mesh.features.directory.messages import DIRECTORY
 from akshi_mesh.features.directory.operations import (
@@ -21,13 +24,10 @@ from akshi_mesh.features.directory.operations import (
 from akshi_mesh.features.directory.profiles import CARDS, AgentProfiles
 from akshi_mesh.features.directory.sightings import SIGHTINGS, Sightings
 from akshi_mesh.features.directory.survey import MachineSurvey, ask_all, unasked
-from akshi_mesh.hooks import Member, NodeHooks
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.errors import DialFailed
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
-from akshi_mesh.trusted_nodes import TrustedNodes, hint_for_name, hint_for_tag
 from identity.keys import Did
 from sandbox.audit import AuditEvent
 from sandbox.formats.a2a.profile import Profile

@@ -6,8 +6,8 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.hooks import HomeHooks
 
 _QUESTION: Final = (
     "Shall both nodes find each other on the local network if an address changes?"
@@ -15,8 +15,7 @@ _QUESTION: Final = (
 )
 
 
-def fill(hooks: HomeHooks) -> None:
-    """Offer the function below."""
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.offer_lan.fill(_offer_lan)
 
 
@@ -25,9 +24,9 @@ def _offer_lan(session: Session, is_agreed: bool) -> None:
     import click
 
     from akshi_mesh.cli import output
-    from akshi_mesh.config_change import changing, config_file, reloading
     from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
     from akshi_mesh.features.node import operations as node_operations
+    from akshi_mesh.process.config_change import changing, config_file, reloading
 
     config = session.last_config()
     is_on = config.section(DiscoveryConfig).lan

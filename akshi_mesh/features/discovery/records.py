@@ -27,10 +27,10 @@ import structlog
 import trio
 from nacl.bindings import crypto_scalarmult
 
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.wire import ADDRESS, BODY_BYTES_MAX
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity import envelope
 from identity.cbor import Length, Packed, Record
 from identity.envelope import ADDRESS_LIFE_MS_MAX, SKEW_MS, Author, Kind

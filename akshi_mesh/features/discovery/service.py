@@ -20,9 +20,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 import structlog
 import trio
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.discovery.config import DiscoveryConfig, lan_hint
 from akshi_mesh.features.discovery.records import TABLE, AddressRecords, parse_ip
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.address import Address

@@ -18,8 +18,8 @@ from typing import Any, Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.documents.folders import digest_of
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec

@@ -6,17 +6,21 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.hooks import HomeHooks
+    from akshi_mesh.context.hooks import HomeHooks
     from sync.storage.database import Database
 
 
 def fill(hooks: HomeHooks) -> None:
     """Offer the functions below."""
+    hooks.on_restore.append(_end_open_lines)
+
+
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.join_fleet.fill(_join)
     hooks.fleet_findings.fill(_findings)
     hooks.note_unused_tag.fill(_note_unused_tag)
-    hooks.on_restore.append(_end_open_lines)
 
 
 def _join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> bool:

@@ -6,24 +6,24 @@ from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import config_file, write_brokers
+from akshi_mesh.context.trusted_nodes import Members
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.fleet.accounts import BrokerAccounts, credentials, login_key
 from akshi_mesh.features.fleet.line import RegistrarContact
+from akshi_mesh.process.config_change import config_file, write_brokers
 from akshi_mesh.process.home import Home
+from akshi_mesh.storage.audit_log import AuditLog
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
-from akshi_mesh.trusted_nodes import Members
 from identity.cbor import OPTIONAL, Between, Length, Record
 from identity.keys import Did, SigningKey
 from sandbox.audit import AuditEvent
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.context.node_context import NodeContext
 
 TABLE: Final = """
 CREATE TABLE IF NOT EXISTS fleet_enrolment (

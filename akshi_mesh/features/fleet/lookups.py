@@ -9,12 +9,12 @@ from typing import Final, NoReturn
 import trio
 
 from akshi_mesh.api.errors import ControlError, Denied, PeerSilent
+from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.fleet.host import FleetHost
 from akshi_mesh.features.fleet.member import FleetMember
 from akshi_mesh.features.fleet.registrar_client import LOOK_AT_REGISTRAR
 from akshi_mesh.features.fleet.registrar_server import ADDRESS_S, SOURCE
-from akshi_mesh.hooks import Member
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.transport.broker_url import BrokerUrl
 from identity.errors import IdentityError
 from identity.keys import Did

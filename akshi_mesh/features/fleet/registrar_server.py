@@ -7,11 +7,11 @@ from typing import Final, NoReturn
 
 import trio
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.fleet.messages import PAGE_MAX, RequestKind, open_request
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_broker import RegistrarBroker
 from akshi_mesh.features.fleet.registrar_client import subject_of
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_session import BrokerSession

@@ -11,6 +11,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, ControlError, Denied
 from akshi_mesh.api.shapes import Finding
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.fleet import member_list, proposal, sites
 from akshi_mesh.features.fleet.founding import FleetPlan, found_fleet
 from akshi_mesh.features.fleet.host import TABLE, FleetHost
@@ -30,7 +31,6 @@ from akshi_mesh.features.fleet.operations import (
 from akshi_mesh.features.fleet.registrar import Registrar
 from akshi_mesh.features.fleet.registrar_broker import RegistrarBroker
 from akshi_mesh.features.fleet.registrar_server import RegistrarServer
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.http.broker import broker_access
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
@@ -42,8 +42,8 @@ from sandbox.pacing.backoff import Backoff
 from sync.clock import DAY_MS
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
     from sandbox.ports import SecretsPort
 
 log = structlog.get_logger()

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.hooks import HomeHooks
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 
 def fill(hooks: HomeHooks) -> None:

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final, Literal, Protocol
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.grant.operations import GrantInfo
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.machine_clock import wall_ms
-from akshi_mesh.trusted_nodes import TrustedNodes
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.errors import IdentityError, grant_refused
 from identity.grants import LIFE_MS_MAX, Grant, make_grant, open_grant
 from identity.keys import Did, SigningKey, twin
@@ -27,8 +27,8 @@ from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 log = structlog.get_logger()
 

@@ -17,7 +17,6 @@ from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import changing, reloading, undone_on_failure
 from akshi_mesh.errors import CommandFailed, OperatorError
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.operations import AddedRoute, RouteTest
@@ -26,6 +25,7 @@ from akshi_mesh.features.inference.providers import PROVIDERS
 from akshi_mesh.features.inference.trials import Trials, read_route
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
+from akshi_mesh.process.config_change import changing, reloading, undone_on_failure
 from identity.errors import AkshiError
 from sandbox.rules.budget import Money
 

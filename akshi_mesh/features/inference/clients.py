@@ -22,8 +22,8 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.api.operation import Caller
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.inference.operations import ModelPart, ModelReply
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability, Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.attempt import Attempt

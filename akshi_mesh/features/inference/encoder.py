@@ -6,7 +6,7 @@ from typing import Final
 
 import trio
 
-from akshi_mesh.hooks import Encoder
+from akshi_mesh.context.hooks import Encoder
 from sandbox.capabilities.inference import ModelAnswer, Prompt, Route, answer_of_vectors
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import long_json

@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import changing, config_file
+from akshi_mesh.context.hooks import ENCODER_FILES, TOKENIZER_FILE, home_hooks
 from akshi_mesh.errors import CommandFailed, UsageError
 from akshi_mesh.features.inference.config import RouterConfig
-from akshi_mesh.hooks import ENCODER_FILES, TOKENIZER_FILE, home_hooks
+from akshi_mesh.process.config_change import changing, config_file
 from akshi_mesh.process.installer import run_installer
 
 DEFAULT: Final = "Xenova/all-MiniLM-L6-v2"  # 23 MB; the thresholds of the search come from it
@@ -60,7 +61,7 @@ def set_up(session: Session, model: str | None) -> None:
         if route.gives_vectors:
             output.note(f"documents are searched with {route.name} until you remove that model")
     if edit.is_changed and session.home.is_held():
-        home_hooks().restart_node(session)
+        command_hooks().restart_node(session)
     result = {"model_path": str(directory), "file": str(path)}
     session.answer(result, text=f"the node searches by meaning with {directory.name}")
 

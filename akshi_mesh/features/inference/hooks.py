@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
     from akshi_mesh.config.model import Config
-    from akshi_mesh.hooks import HomeHooks
+    from akshi_mesh.context.hooks import HomeHooks
 
 
 def fill(hooks: HomeHooks) -> None:

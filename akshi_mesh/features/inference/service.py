@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import structlog
 
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import config_file
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.inference.clients import ModelClients
 from akshi_mesh.features.inference.config import RouteProfile, RouterConfig
 from akshi_mesh.features.inference.encoder import EncoderRoute
@@ -18,14 +18,14 @@ from akshi_mesh.features.inference.router import Router
 from akshi_mesh.features.inference.routes import RouterSpec
 from akshi_mesh.features.inference.side_process import SideProcess
 from akshi_mesh.features.inference.trials import Trials
-from akshi_mesh.hooks import home_hooks
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.machine_clock import wall_ms
 from sandbox.ports import SecretsPort
 
 if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.inference.adding import RouteEditor
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
 
 TABLES = ()
 

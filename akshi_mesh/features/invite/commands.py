@@ -11,6 +11,7 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import from_now_ms
 from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.needs import Needs, needs_of, rights_of_own_device
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.paste import read_paste
@@ -18,7 +19,6 @@ from akshi_mesh.cli.session import AllowOption, CapOption, Session, command
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.invite import consent, operations
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
@@ -101,7 +101,7 @@ def invite(
         approves=own_device,
     )
     if lan or (own_device and not session.as_json and any(map(_is_on_lan, made.addresses))):
-        home_hooks().offer_lan(session, lan)
+        command_hooks().offer_lan(session, lan)
     session.answer(made, text=made.line)
     if session.as_json:
         return
@@ -176,11 +176,11 @@ def join(
     if typed:
         output.note("other users of this machine could read the line; better: akshi-node join")
     line = (" ".join(typed) if typed else _pasted()).strip()
-    if home_hooks().join_fleet(session, line, name, accept, start):
+    if command_hooks().join_fleet(session, line, name, accept, start):
         if anywhere:
             output.note("--anywhere has no effect, since a fleet uses no iroh relay")
         if lan:
-            home_hooks().offer_lan(session, lan)
+            command_hooks().offer_lan(session, lan)
         return
     if accept or start:
         raise UsageError("--accept and --start are for the line of a fleet; leave them out")
@@ -200,7 +200,7 @@ def join(
     session.answer(joined, text=text)
     is_own = "a2a:*" in joined.may  # the line of an own device has no other mark
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
-        home_hooks().offer_lan(session, lan)
+        command_hooks().offer_lan(session, lan)
     if not session.as_json:
         _print_next_steps(joined)
 

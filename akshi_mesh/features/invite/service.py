@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Any, Final
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound, PeerSilent
-from akshi_mesh.audit_log import AuditLog
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.invite.invitation import ADDRESSES_MAX, RIGHTS_MAX, WAYS_MAX, Invitation
 from akshi_mesh.features.invite.operations import InvitationInfo, Joined, NewInvitation
 from akshi_mesh.features.invite.ways import Ways
 from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.storage.audit_log import AuditLog
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BrokerUrl, nats_only
 from akshi_mesh.transport.errors import DialFailed, NoAddressAnswers, Unanswered
 from akshi_mesh.transport.handshake import INVITATION_SECRET_BYTES, invitation_key
 from akshi_mesh.transport.limits import THROUGH
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.errors import IdentityError
 from identity.keys import Did
 from identity.trust import CapRight, DailySpend, Right, Scope, Trusted
@@ -39,7 +39,7 @@ from sync.errors import StorageUnavailable, StoreFull
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.context.node_context import NodeContext
 
 log = structlog.get_logger()
 

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from akshi_mesh.api.errors import Denied
-from akshi_mesh.config_change import config_file, write_brokers
 from akshi_mesh.errors import UsageError
+from akshi_mesh.process.config_change import config_file, write_brokers
 from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.context.node_context import NodeContext
 
 TRIED_S: Final = 15.0  # the process for iroh starts, and gives a relay 10 s
 

@@ -102,7 +102,7 @@ def proof(
 
     Example: akshi-node journal proof notes --output fork.tar.gz
     """
-    from akshi_mesh.archive import pack
+    from akshi_mesh.storage.archive import pack
 
     proofs = session.call(operations.proofs, journal)
     network = session.last_config().mesh.network.encode()

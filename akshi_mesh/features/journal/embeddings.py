@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from akshi_mesh.context.hooks import ENCODER_FILES, TOKENIZER_FILE
 from akshi_mesh.errors import UsageError
-from akshi_mesh.hooks import ENCODER_FILES, TOKENIZER_FILE
 from sync.search import Embedder, HashingEmbedder, quantised
 
 TOKENS_MAX: Final = 256  # the length on which MiniLM was trained

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from akshi_mesh.hooks import Encoder, HomeHooks
+    from akshi_mesh.context.hooks import Encoder, HomeHooks
 
 
 def fill(hooks: HomeHooks) -> None:

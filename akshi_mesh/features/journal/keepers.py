@@ -20,10 +20,10 @@ from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
 
-from akshi_mesh.hooks import Member
+from akshi_mesh.context.hooks import Member
+from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.transport.demand import IDLE_S
 from akshi_mesh.transport.errors import DialFailed
-from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
 from identity.envelope import SKEW_MS
 from identity.errors import AkshiError, IdentityError
 from identity.keys import Did

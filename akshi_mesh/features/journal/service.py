@@ -11,6 +11,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.shapes import JournalInfo
 from akshi_mesh.config.model import Config, JournalConfig, Scope
+from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee
 from akshi_mesh.features.journal.config import EmbeddingsConfig, QuotaConfig
 from akshi_mesh.features.journal.embeddings import OnnxEmbedder, embedder_of
 from akshi_mesh.features.journal.notes import SHOWN_MAX, shared_notes
@@ -24,7 +25,6 @@ from akshi_mesh.features.journal.operations import (
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.journal.search import AnswerT, JournalSearch, SearchResult
 from akshi_mesh.process.machine_clock import now, settled_ms
-from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee
 from identity.files import load_trust
 from identity.keys import Did
 from identity.trust import Fleet, Right, TrustStore, check_tags
@@ -39,10 +39,10 @@ from sync.storage.database import MEMORY, Database
 from sync.support import Feature
 
 if TYPE_CHECKING:
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.features.journal.keepers import KeeperPolicy, Keepers
     from akshi_mesh.features.journal.retention import JournalTrimmer
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
     from sync.engine import SyncEngine
 
 SAME_MS: Final = 60_000  # the life of a cached result; later, more entries may be due

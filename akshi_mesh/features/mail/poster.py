@@ -14,11 +14,11 @@ from typing import Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.mail.mailbox import Mailbox
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.errors import MailRefused
 from akshi_mesh.transport.letter import Letter, LetterCipher
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from sandbox.pacing.background import Background
 from sandbox.pacing.backoff import Backoff

@@ -13,10 +13,11 @@ import structlog
 import trio
 
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.mail.mailbox import POLL_S, Mailbox, ReadWatch
 from akshi_mesh.features.mail.operations import MailboxInfo, MailStatus
 from akshi_mesh.features.mail.poster import Poster
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now, slept_s
 from akshi_mesh.router import TURN_S
 from akshi_mesh.transport.broker_session import BrokerSession
@@ -25,7 +26,6 @@ from akshi_mesh.transport.circuit import BrokerMessage, key_of_name, subject_nam
 from akshi_mesh.transport.jetstream import LETTERS
 from akshi_mesh.transport.letter import Letter, LetterCipher
 from akshi_mesh.transport.limits import StrangerLogLimit
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.errors import Malformed
 from sandbox.pacing.rate import settle
 from sync.clock import Moment

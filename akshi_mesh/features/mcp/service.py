@@ -23,7 +23,9 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.readiness import Lack
-from akshi_mesh.escape import escape_text
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.mcp import pins
 from akshi_mesh.features.mcp.http import over_http
 from akshi_mesh.features.mcp.local import (
@@ -50,12 +52,10 @@ from akshi_mesh.features.mcp.transports import (
     server_failed,
     shown,
 )
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.http.fetcher import without_secrets
 from akshi_mesh.http.proxy import use_proxy
-from akshi_mesh.node_context import NodeContext
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.machine_clock import wall_ms
-from akshi_mesh.stopped_node import StoppedNode
 from identity.keys import Did
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.capabilities.mcp import ALL_SERVERS, CallTool, ListTools

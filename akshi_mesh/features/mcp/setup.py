@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, ParamSpec, Protocol, TypeVar
 import trio
 
 from akshi_mesh.api.operation import Operation
-from akshi_mesh.config_change import config_file
 from akshi_mesh.features.mcp.operations import ServerTrial
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import Home
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
+    from akshi_mesh.context.node_context import NodeContext
 
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")

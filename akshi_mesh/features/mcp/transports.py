@@ -9,7 +9,7 @@ from typing import Any, Final, Protocol, Self
 import structlog
 import trio
 
-from akshi_mesh.escape import escape_text
+from akshi_mesh.presentation.escape import escape_text
 from identity.errors import AkshiError
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import (

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.hooks import SpentToday
-from akshi_mesh.node_context import NodeContext
+from akshi_mesh.context.hooks import SpentToday
+from akshi_mesh.context.node_context import NodeContext
 from sandbox.rules.budget import MICRO
 from sync.storage.database import Database
 

@@ -31,9 +31,9 @@ from nacl.pwhash import argon2id
 from akshi_mesh.cli import output
 from akshi_mesh.cli.passphrase import ask_backup, ask_new
 from akshi_mesh.cli.session import Session
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.errors import Refused, UsageError
-from akshi_mesh.escape import escape_text
-from akshi_mesh.hooks import home_hooks
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import Home, did_of
 from identity.files import flush_to_disk, make_private_directory, move_away, replacing
 
@@ -343,8 +343,8 @@ def _settle(staged: Home, facts: dict[str, Any]) -> int:
     Raises:
         Refused: the node of the backup runs on this machine.
     """
-    from akshi_mesh.audit_log import SCHEMA, AuditLog
     from akshi_mesh.process.machine_clock import wall_ms
+    from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
     from sandbox.audit import AuditEvent
     from sync.storage.database import Database
     from sync.tasks.running import RunningTasks

@@ -14,6 +14,7 @@ import click
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.cli import output
 from akshi_mesh.cli.derived import operation_command
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.output import progress
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.peer_rows import peer_row
@@ -32,7 +33,6 @@ from akshi_mesh.feature import has
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import LINUX, Home, HomeBusy
 
@@ -86,7 +86,7 @@ def status(
     Example: akshi-node status
     """
     if approvals:
-        home_hooks().print_approvals(session)
+        command_hooks().print_approvals(session)
         return
     now = session.call(operations.status)
     if session.as_json:
@@ -112,7 +112,7 @@ def status(
         output.note(warning)
     if now["agents"]:
         _note_lacks(now["agents"])
-        home_hooks().note_changed_agents(session, False)
+        command_hooks().note_changed_agents(session, False)
 
 
 def _note_lacks(agents: "list[AgentInfo]") -> None:
@@ -264,7 +264,7 @@ def restart(session: Session) -> None:
     from akshi_mesh.client import Client, NodeBug, NoNode
     from akshi_mesh.process.restart import restart_by_hand
 
-    home_hooks().note_changed_agents(session, True)
+    command_hooks().note_changed_agents(session, True)
     node = session.node()
     began_s = time.monotonic()
     holder = session.home.lock_holder()
@@ -356,7 +356,7 @@ def logs(
     Example: akshi-node logs --follow
     """
     if agent is not None:
-        home_hooks().print_agent_log(session, agent, follow)
+        command_hooks().print_agent_log(session, agent, follow)
         return
     session.require_home()
     path = session.home.log_path

@@ -19,7 +19,7 @@ from pathlib import Path
 import trio
 
 from akshi_mesh.api.shapes import CheckReport, Finding
-from akshi_mesh.hooks import home_hooks
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.process.home import Home
 from identity.keys import Did
 from sandbox.agents.databases import Databases, agents_with_database
@@ -102,7 +102,7 @@ def repair_store(path: Path, *, network: str, now_ms: int) -> CheckReport:
 
 
 def _salvage(path: Path, *, network: str, now_ms: int) -> CheckReport:
-    from akshi_mesh.tables import TABLES  # those of all services, also of this feature's
+    from akshi_mesh.storage.tables import TABLES  # those of all services, also of this feature's
 
     fresh_path = path.with_name(f"{path.name}.fresh")
     for stale in _with_logs(fresh_path):

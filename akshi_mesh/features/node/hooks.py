@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from akshi_mesh.cli.hooks import CommandHooks
     from akshi_mesh.cli.session import Session
-    from akshi_mesh.hooks import HomeHooks
 
 
-def fill(hooks: HomeHooks) -> None:
+def fill_commands(hooks: CommandHooks) -> None:
     hooks.restart_node.fill(_restart)
 
 

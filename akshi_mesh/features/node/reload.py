@@ -14,11 +14,11 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import each
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
+from akshi_mesh.storage.audit_log import AuditLog
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
 from sandbox.rules.labels import LabelRules

@@ -25,12 +25,13 @@ from akshi_mesh.api.shapes import (
     TaskCounts,
 )
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.node.disk import DiskUse, check_presence
 from akshi_mesh.features.node.ending import NodeEnding
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.reload import ConfigReload
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import dropped_lines
@@ -42,7 +43,6 @@ from akshi_mesh.transport.base import LinkInfo, LinkState
 from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, HostUnreachable, no_address
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import Trusted
 from sandbox.agent_spec import AgentSpec
@@ -405,7 +405,7 @@ class NodeService:
         """Return the check of the machine; without `again`, the last one if there is one."""
         if self._examined is not None and not again:
             return self._examined
-        from akshi_mesh.features.node.doctor import examined  # loads much of the command line
+        from akshi_mesh.features.node.machine_checks import examined
 
         check = partial(examined, self._home, self.config, at_ms=self._clock().wall_ms)
         self._examined = report = await trio.to_thread.run_sync(check)

@@ -21,7 +21,8 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied
-from akshi_mesh.config_change import config_file, set_in_node
+from akshi_mesh.context.hooks import Waiting
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.notify.config import Event, Format, NotifyConfig
@@ -29,7 +30,7 @@ from akshi_mesh.features.notify.message import Notice, NotifyEvent, notice_of
 from akshi_mesh.features.notify.operations import SentTest
 from akshi_mesh.features.notify.tasks import TaskEventPoller
 from akshi_mesh.http.client import post
-from akshi_mesh.node_context import NodeContext, Waiting
+from akshi_mesh.process.config_change import config_file, set_in_node
 from akshi_mesh.process.containment import contained
 from sandbox.errors import MalformedInput, RequestFailed, SandboxError
 from sandbox.pacing.backoff import Backoff

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from akshi_mesh.features.notify.config import Event
 from akshi_mesh.features.notify.message import NotifyEvent
-from akshi_mesh.git_turns import is_git_message
+from akshi_mesh.presentation.git_turns import is_git_message
 from identity.keys import Did
 from sync.errors import UnknownTask
 from sync.tasks.conversations import MESSAGES_MAX, Conversation, sent_conversation

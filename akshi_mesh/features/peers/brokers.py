@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.http.broker import broker_access
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.iroh_relay import IrohAccess

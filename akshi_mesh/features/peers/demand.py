@@ -4,7 +4,7 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.node_context import NodeContext
+from akshi_mesh.context.node_context import NodeContext
 from sandbox.pacing.ticks import wait_tick
 
 # The receiver of an open task may have lost it with a backup, or may know no way back.

@@ -15,16 +15,16 @@ from typing import Final
 import structlog
 
 from akshi_mesh.api.errors import BadRequest, NotFound
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.features.peers.brokers import iroh_access, use_brokers
 from akshi_mesh.features.peers.demand import link_for_tasks
 from akshi_mesh.features.peers.operations import AcceptedPeer, BrokerInfo, PendingPeer
 from akshi_mesh.features.peers.server_version import is_unsafe
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import wall_ms
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.transport.limits import site_of
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.keys import Did
 from identity.trust import TrustStore
 from sync.errors import StorageUnavailable

@@ -7,6 +7,8 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import NotFound
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, hint_for_tag
 from akshi_mesh.features.pool import words
 from akshi_mesh.features.pool.member import DRAINED, PoolMember
 from akshi_mesh.features.pool.messages import POOL, RoomMessage
@@ -14,11 +16,9 @@ from akshi_mesh.features.pool.offers import Offers
 from akshi_mesh.features.pool.operations import DrainState
 from akshi_mesh.features.pool.placer import Placer
 from akshi_mesh.features.pool.search import MemberSearch
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
-from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee, hint_for_tag
 from identity.keys import Did
 from sync.support import Feature
 from sync.tasks.lists import count_unsettled

@@ -5,8 +5,8 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import Final
 
+from akshi_mesh.compat.reason_texts import PoolEnd, pool_end_in
 from akshi_mesh.features.pool.messages import Standing
-from akshi_mesh.reason_texts import PoolEnd, pool_end_in
 from sync.tasks.pools import OrderQueue
 
 

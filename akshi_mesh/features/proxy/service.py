@@ -4,9 +4,9 @@ from functools import partial
 from typing import Final
 
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.proxy.config import SECRETS_USER, ProxyConfig
 from akshi_mesh.http.proxy import Proxy, use_proxy
-from akshi_mesh.node_context import NodeContext
 from sandbox.ports import SecretsPort
 
 TABLES: Final[tuple[str, ...]] = ()

@@ -22,10 +22,10 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import Denied, NotFound
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.schedule.config import ScheduleConfig
 from akshi_mesh.features.schedule.operations import ScheduleInfo
 from akshi_mesh.features.schedule.times import MACHINE_ZONE, Times, done_until
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now, now_with_sleep
 from sync.clock import Moment, SettledClock, is_correction
 from sync.engine import SyncEngine

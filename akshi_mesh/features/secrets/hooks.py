@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from akshi_mesh.hooks import HomeHooks
+    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.stopped_node import StoppedNode
     from akshi_mesh.process.home import Home
-    from akshi_mesh.stopped_node import StoppedNode
     from sandbox.ports import SecretsPort
 
 

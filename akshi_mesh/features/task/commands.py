@@ -14,15 +14,15 @@ from akshi_mesh.cli.arguments import given_text, span_s
 from akshi_mesh.cli.conversations import Device, require_name, shown_name
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session, command
+from akshi_mesh.cli.step_printer import StepPrinter, print_steps, steps_of
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.follow import FIRST_POLL_S, follow, hint_checkout, print_result
 from akshi_mesh.features.task.operations import TaskInfo, TaskReplayed
-from akshi_mesh.hooks import home_hooks
-from akshi_mesh.step_printer import StepPrinter, print_steps, steps_of
 from identity.blobs import fits_inline
 from sandbox.formats.plain_text import truncate
 from sync.tasks.states import TaskState
@@ -155,7 +155,7 @@ def send(
         wait_s=min(wait_s, FIRST_POLL_S) if wait else 0.0,
     )
     if task["peer"].startswith("@") and not task["final"]:  # it has no member yet
-        home_hooks().note_unused_tag(session, task["peer"][1:], "")
+        command_hooks().note_unused_tag(session, task["peer"][1:], "")
     if wait:
         follow(session, task, timeout, save, stream=stream)
     else:

@@ -15,12 +15,12 @@ from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.conversations import node_names, options_for
 from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
+from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import TaskInfo, TaskStep
-from akshi_mesh.step_printer import StepPrinter
 from sync.tasks.states import TaskState
 
 PROGRESS_S = 6.0  # between two notes while an agent is compiled
@@ -250,7 +250,7 @@ def hint_checkout(session: Session, task: TaskInfo) -> None:
     if session.as_json or not sys.stdout.isatty() or not task.get("step_count"):
         return
     from akshi_mesh.client import parts_of
-    from akshi_mesh.diff import is_patch
+    from akshi_mesh.presentation.diff import is_patch
 
     is_own = task["direction"] != "received" and not task["client"]
     if is_own and task["context_id"] != task["id"] and any(map(is_patch, parts_of(task))):

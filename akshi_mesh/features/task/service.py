@@ -24,6 +24,9 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.api.operation import Caller
+from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.context.node_context import NodeContext
+from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
 from akshi_mesh.features.task.conversations import OwnConversations, info_of
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import FORGET, ForgetService
@@ -44,11 +47,8 @@ from akshi_mesh.features.task.talk import ConversationAdapter
 from akshi_mesh.features.task.waits import WaitReporter
 from akshi_mesh.features.task.watch import TaskWatcher
 from akshi_mesh.features.task.why import ID_DIGITS, Explainer
-from akshi_mesh.hooks import NodeHooks
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.machine_clock import now
 from akshi_mesh.router import SharedCommit
-from akshi_mesh.trusted_nodes import TrustedNodes, hint_for_name
 from identity.blobs import SCHEME, uploader
 from identity.keys import Did
 from sandbox.agents.supervisor import Supervisor

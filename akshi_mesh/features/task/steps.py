@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
 from typing import Any, cast
 
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.task.operations import AgentStep
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.ports import TaskRun
 from sync.clock import Moment

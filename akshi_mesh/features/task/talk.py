@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
-from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from sandbox.errors import AuditUnavailable, FaultCode, PortRefused
 from sandbox.hostcall import STARTED_MAX
 from sandbox.ports import TaskRun

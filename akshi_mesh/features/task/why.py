@@ -11,14 +11,14 @@ from dataclasses import KW_ONLY, dataclass
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
-from akshi_mesh.escape import TRACEBACK, escape_text
+from akshi_mesh.compat.reason_texts import missing_right_in, missing_trust_in
+from akshi_mesh.context.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from akshi_mesh.features.task.operations import (
     Why,
 )
-from akshi_mesh.reason_texts import missing_right_in, missing_trust_in
+from akshi_mesh.presentation.escape import TRACEBACK, escape_text
 from akshi_mesh.transport.base import LinkInfo
 from akshi_mesh.transport.limits import THROUGH
-from akshi_mesh.trusted_nodes import TrustedNodes, as_grantee, own_grantees
 from identity.envelope import Kind
 from identity.keys import Did
 from sandbox.agents.agent import Condition

@@ -19,9 +19,9 @@ from typing import Any, Final, NoReturn
 import structlog
 import trio
 
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.http.client import post
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.signal import Signal

@@ -13,6 +13,7 @@ from akshi_mesh.api.shapes import Done
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.parameters import Argument
 from akshi_mesh.cli.session import Session, command
 from akshi_mesh.errors import UsageError
@@ -20,7 +21,6 @@ from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.trust import operations
 from akshi_mesh.features.trust.operations import TrustedInfo
-from akshi_mesh.hooks import home_hooks
 
 REVOCATION_BYTES_MAX = 64 * 1024
 
@@ -42,7 +42,7 @@ def _show_added(session: Session, trusted: operations.TrustedInfo, given: Given)
         output.note("this entry is the node's own: it stays even if its fleet revokes it")
     if trusted.kind == "fleet":
         for tag in given["tags"] or ():
-            home_hooks().note_unused_tag(session, tag, trusted.did)
+            command_hooks().note_unused_tag(session, tag, trusted.did)
     agents = _agents_here(session) if rights else []
     for missing in _unknown_agents(rights, agents):
         output.note(f"no agent named {missing!r} on this node; there are: {', '.join(agents)}")

@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from akshi_mesh.hooks import HomeHooks
-    from akshi_mesh.stopped_node import StoppedNode
-    from akshi_mesh.trusted_nodes import TrustedNodes
+    from akshi_mesh.context.hooks import HomeHooks
+    from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.context.trusted_nodes import TrustedNodes
 
 
 def fill(hooks: HomeHooks) -> None:

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
-from akshi_mesh.trusted_nodes import KnownMember
+from akshi_mesh.context.trusted_nodes import KnownMember
 from identity.errors import Expired, IdentityError, TrustRefused
 from identity.keys import Did, twin
 from identity.membership import (

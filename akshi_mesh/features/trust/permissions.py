@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from akshi_mesh.api.errors import NotFound
+from akshi_mesh.context.trusted_nodes import KnownMember
 from akshi_mesh.process.disk_reserve import DiskReserve
-from akshi_mesh.trusted_nodes import KnownMember
 from identity.errors import KeyFileError
 from identity.files import load_trust, save_trust
 from identity.grants import Grant, GrantHop

@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from akshi_mesh.api.errors import BadRequest, NotFound
-from akshi_mesh.audit_log import AuditLog, as_store_error
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.trust import members
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.permissions import Grants, TrustManager
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.audit_log import AuditLog, as_store_error
 from akshi_mesh.transport.address import Address
 from identity.attestation import open_revocation
 from identity.keys import Did
@@ -22,8 +22,8 @@ from sandbox.rules.permissions import read_scope
 from sync.storage.database import Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 _REVOCATIONS = """
 CREATE TABLE IF NOT EXISTS revocations (

@@ -11,7 +11,6 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.features.workspace.clone import clone
 from akshi_mesh.features.workspace.operations import WorkspaceInfo
 from akshi_mesh.features.workspace.sizes import WorkspaceSizes
@@ -23,6 +22,7 @@ from akshi_mesh.features.workspace.store import (
 )
 from akshi_mesh.process.containment import contained
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from sandbox.agent_spec import KEEP_DAYS, AgentSpec
 from sandbox.errors import FaultCode, PortRefused
@@ -32,8 +32,8 @@ from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sync.clock import DAY_MS
 
 if TYPE_CHECKING:
-    from akshi_mesh.node_context import NodeContext
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.node_context import NodeContext
+    from akshi_mesh.context.stopped_node import StoppedNode
     from sandbox.ports import TaskRun
     from sync.tasks.rows import ReceivedTask
     from sync.tasks.store import ReceivedTable

@@ -11,10 +11,10 @@ from urllib.parse import quote
 from starlette.responses import Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
-from akshi_mesh.diff import BYTES_MAX, Diff, is_patch, read_diff
 from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.view import View
 from akshi_mesh.http.server import Stream
+from akshi_mesh.presentation.diff import BYTES_MAX, Diff, is_patch, read_diff
 from identity.blobs import PIECE_BYTES, blob_at, kind_of
 
 if has("blob", "operations"):

@@ -35,11 +35,11 @@ from akshi_mesh.api.operation import Caller, Operation
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.server import Api
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.escape import escape_text, unhidden
 from akshi_mesh.feature import has
 from akshi_mesh.gateways.dashboard.markdown import to_html
 from akshi_mesh.gateways.dashboard.session import BrowserSession
 from akshi_mesh.gateways.dashboard.wording import capability, right, writer
+from akshi_mesh.presentation.escape import escape_text, unhidden
 
 if has("peers", "operations"):
     from akshi_mesh.features.peers.operations import PendingPeer

@@ -6,13 +6,13 @@ from itertools import groupby
 from typing import Final
 from urllib.parse import urlsplit
 
-from akshi_mesh.escape import TRACEBACK
+from akshi_mesh.compat.reason_texts import is_missing_model
 from akshi_mesh.features.approvals.choices import name_in_words
 from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit.operations import AuditLine
 from akshi_mesh.gateways.dashboard.host_calls import CAPABILITY_NAMES, act
 from akshi_mesh.gateways.dashboard.sentences import SENTENCES, name_of, sentence, server_of
-from akshi_mesh.reason_texts import is_missing_model
+from akshi_mesh.presentation.escape import TRACEBACK
 
 # The steps of a deployment that are news; the audit page has all.
 _DEPLOYED: Final = {

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.audit_log import SCHEMA, AuditLog
 from akshi_mesh.process.disk_reserve import RESERVED_BYTES, DiskReserve
+from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from sandbox.audit import AuditEvent
 from sandbox.errors import AuditUnavailable
 from sync.errors import StoreFull

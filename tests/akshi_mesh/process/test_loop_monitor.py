@@ -12,7 +12,7 @@ import pytest
 import structlog
 import trio
 
-from akshi_mesh.escape import escape_text
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process import loop_monitor
 from akshi_mesh.process.loop_monitor import (
     LINES_AT_ONCE,
@@ -121,7 +121,7 @@ def test_short_turns_are_counted_and_not_told() -> None:
 
 def test_the_place_is_the_innermost_frame_of_our_own_code() -> None:
     (turn,) = turns_of(lambda: compute(200, lambda: escape_text("\x01" * 100_000)))
-    assert turn.place.startswith("akshi_mesh/escape.py:")
+    assert turn.place.startswith("akshi_mesh/presentation/escape.py:")
 
 
 @pytest.mark.job("long")

@@ -12,7 +12,7 @@ import trio
 
 from akshi_mesh.config.load import load_config
 from akshi_mesh.errors import OperatorError, UsageError
-from akshi_mesh.features.node.doctor import isolation_at_start
+from akshi_mesh.features.node.machine_checks import isolation_at_start
 from akshi_mesh.program.main import main
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import JailMissing

@@ -17,7 +17,6 @@ from akshi_mesh.cli.init import init
 from akshi_mesh.cli.parameters import Argument, Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import Client, NodeBug
-from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import Unreachable, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
@@ -31,6 +30,7 @@ from akshi_mesh.features.agents.rights import (
     spec_of,
 )
 from akshi_mesh.features.task import operations as task_operations
+from akshi_mesh.process.config_change import config_file
 from sandbox.errors import InvalidAgent
 from sync.tasks.states import TaskState
 

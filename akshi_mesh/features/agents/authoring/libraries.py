@@ -34,7 +34,6 @@ from packaging.utils import canonicalize_name
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.authoring.confined_pip import RUNTIME, pip, run_python
 from akshi_mesh.features.agents.authoring.requirements import (
     BY_HAND,
@@ -44,6 +43,7 @@ from akshi_mesh.features.agents.authoring.requirements import (
     read_requirements,
     read_text,
 )
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.folders import replacing_folder
 from sandbox.agent_spec import PYTHON_MEMORY_MB
 from sandbox.errors import InvalidAgent

@@ -22,8 +22,8 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.rights import spec_of
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import Fault, FaultCode

@@ -22,9 +22,9 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.authoring.testing import show_progress
 from akshi_mesh.features.agents.packages.trial import NO_MODULE, try_alone
+from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import Fault, FaultCode, JailMissing, ProgramNotStarted

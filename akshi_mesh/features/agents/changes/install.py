@@ -11,7 +11,6 @@ import trio
 
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import commit, undo
 from akshi_mesh.errors import OperatorError, Refused, UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.changes.local import EditedNode
@@ -52,6 +51,7 @@ from akshi_mesh.features.agents.rights import (
     spec_of,
 )
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import commit, undo
 from identity.errors import AkshiError
 from sandbox.agent_spec import FUEL_DEFAULT, MEMORY_MB_MAX, AgentSpec
 from sandbox.errors import InvalidAgent, JailMissing

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.shapes import Done
 from akshi_mesh.config.labels import folders_of, why_no_effect
-from akshi_mesh.config_change import changing
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.changes.rights import add_labels
 from akshi_mesh.features.agents.labels.store import LabelStore
@@ -17,6 +16,7 @@ from akshi_mesh.features.agents.operations import (
     ShownLabel,
     WayStep,
 )
+from akshi_mesh.process.config_change import changing
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent
 from sandbox.capabilities.labels import DATABASE, JOURNAL

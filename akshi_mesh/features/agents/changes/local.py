@@ -12,9 +12,9 @@ from akshi_mesh.api.errors import BadRequest
 from akshi_mesh.api.operation import Operation, OwnerCall
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import reloading
 from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import reloading
 from akshi_mesh.process.home import Home
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import UnknownAgent

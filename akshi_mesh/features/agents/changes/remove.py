@@ -7,7 +7,6 @@ from contextlib import suppress
 
 from akshi_mesh.api.errors import NotFound
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import commit
 from akshi_mesh.errors import UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents import operations, recipes
@@ -18,6 +17,7 @@ from akshi_mesh.features.grant import operations as grant_operations
 from akshi_mesh.features.journal import operations as journal_operations
 from akshi_mesh.features.secrets import operations as secrets_operations
 from akshi_mesh.features.trust import operations as trust_operations
+from akshi_mesh.process.config_change import commit
 from sandbox.rules.names import NAME_PATTERN
 
 

@@ -10,7 +10,6 @@ from akshi_mesh.config.agents import EndpointTable
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import DiskFiles
 from akshi_mesh.config.toml_text import KeyPath
-from akshi_mesh.config_change import changing
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.operations import RightsGiven, RightsTaken
@@ -22,6 +21,7 @@ from akshi_mesh.features.agents.rights import (
     read_budget,
     refuse_journal_of_others,
 )
+from akshi_mesh.process.config_change import changing
 from identity.trust import Capability
 from sandbox.capabilities import DECLARATIONS
 from sandbox.rules.endpoint import EndpointRule

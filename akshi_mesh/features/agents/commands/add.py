@@ -19,7 +19,6 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.cli.wasm_only import trial_minimum
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.authoring.inspect import inspect
@@ -45,6 +44,7 @@ from akshi_mesh.features.agents.rights import (
     refuse_program_folder,
     with_agent,
 )
+from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.capabilities import DECLARATIONS

@@ -12,7 +12,6 @@ import click
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import config_file
 from akshi_mesh.errors import UsageError
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.rights import (
@@ -20,6 +19,7 @@ from akshi_mesh.features.agents.rights import (
     read_allowed,
     read_budget,
 )
+from akshi_mesh.process.config_change import config_file
 from identity.trust import Capability
 from sandbox.rules.budget import Money
 

@@ -11,7 +11,6 @@ from akshi_mesh.cli.arguments import given_text
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.compiling import noting_compilation
 from akshi_mesh.features.agents.authoring.project import needs_process
@@ -23,6 +22,7 @@ from akshi_mesh.features.agents.commands.allow import (
 )
 from akshi_mesh.features.agents.operations import InstalledAgent
 from akshi_mesh.features.agents.rights import from_here, read_allowed
+from akshi_mesh.presentation.escape import escape_text
 from identity.trust import Capability
 from sandbox.builtin import ASSISTANT, BUILTINS, PYTHON, PYTHON_ADDRESS
 from sandbox.rules.defaults import defaults_of

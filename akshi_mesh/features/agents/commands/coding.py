@@ -16,7 +16,6 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.load import placed
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents import operations, recipes
 from akshi_mesh.features.agents.authoring.coding_trial import refuse_without_jail, try_coding_agent
 from akshi_mesh.features.agents.commands.add import Choices, warn_of_outside_files, write_allowed
@@ -24,6 +23,7 @@ from akshi_mesh.features.agents.commands.allow import asked_budget, config_path
 from akshi_mesh.features.agents.operations import InstalledAgent, NativeStart
 from akshi_mesh.features.agents.recipes import CodingRecipe
 from akshi_mesh.features.agents.rights import read_allowed, refuse_program_folder, with_agent
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.indexes import WAY_OUT, Indexes, find_indexes
 from akshi_mesh.process.installer import run_installer
 from identity.trust import Capability

@@ -4,12 +4,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 
 from akshi_mesh.cli import output
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.feature import has
 from akshi_mesh.features.agents.commands.packages import uploaded
 from akshi_mesh.features.agents.commands.remove import confirm_removal
-from akshi_mesh.hooks import home_hooks
 
 
 def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> None:
@@ -18,7 +18,7 @@ def deploy(session: Session, file: str, to: Sequence[str], *, wait_s: float) -> 
 
     with uploaded(session, file) as upload:
         agent = session.call(operations.start, upload, to=to).agent
-    home_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().follow_deployment(session, agent, wait_s)
 
 
 def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) -> None:
@@ -26,7 +26,7 @@ def rollback(session: Session, agent: str, to: Sequence[str], *, wait_s: float) 
     from akshi_mesh.features.deploy import operations
 
     session.call(operations.rollback, agent, to=to)
-    home_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().follow_deployment(session, agent, wait_s)
 
 
 def remove(
@@ -40,7 +40,7 @@ def remove(
     if is_asked:
         confirm_removal(f"{agent} from {', '.join(to) or 'all nodes that it was deployed to'}")
     session.call(operations.remove, agent, to=to)
-    home_hooks().follow_deployment(session, agent, wait_s)
+    command_hooks().follow_deployment(session, agent, wait_s)
 
 
 def print_errors(session: Session, address: str, *, follow: bool, task: str) -> None:

@@ -109,7 +109,7 @@ def uploaded(session: Session, file: str) -> Iterator[str]:
     if _URL.match(file):
         import trio
 
-        from akshi_mesh.command_proxy import proxy_of_node
+        from akshi_mesh.cli.command_proxy import proxy_of_node
         from akshi_mesh.features.agents.packages.download import fetch
 
         with proxy_of_node(session, without="download the file with another program"):

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
 
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.node_context import NodeContext
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did
 from sandbox.capabilities.labels import JOURNAL, TaskLabel, TrackedTask
 from sandbox.ports import TaskRun

@@ -15,7 +15,7 @@ from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
 
 if TYPE_CHECKING:
-    from akshi_mesh.stopped_node import StoppedNode
+    from akshi_mesh.context.stopped_node import StoppedNode
 
 PIECE_BYTES = 64 << 10  # searched for secrets in one turn of the loop
 OVERLAP_BYTES = 16 << 10  # more than a secret has
@@ -108,7 +108,7 @@ def files_offline(node: "StoppedNode") -> AgentFiles:
             raise BadRequest(why, hint="akshi-node run --detach") from sealed
 
     def cleaner() -> Callable[[str], str]:
-        from akshi_mesh.hooks import home_hooks
+        from akshi_mesh.context.hooks import home_hooks
 
         home_hooks().secrets(node)
         return node.cleaned

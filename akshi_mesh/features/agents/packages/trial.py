@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import trio
 
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.agents.rights import COMPILED, spec_of
+from akshi_mesh.presentation.escape import escape_text
 from akshi_mesh.process.home import shared_cache
 from sandbox.agents.attempt import limits_of
 from sandbox.errors import Fault, FaultCode, InvalidAgent, JailMissing, SandboxError

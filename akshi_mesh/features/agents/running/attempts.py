@@ -35,8 +35,8 @@ from typing import Protocol, TypeVar, assert_never
 import structlog
 import trio
 
-from akshi_mesh.audit_log import refuse_without_storage
 from akshi_mesh.router import SharedCommit
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.keys import Did, SigningKey
 from identity.trust import Scope
 from sandbox import ports

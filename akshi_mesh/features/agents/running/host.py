@@ -14,9 +14,9 @@ from typing import Protocol
 
 import trio
 
-from akshi_mesh.audit_log import as_store_error
+from akshi_mesh.compat.kept_defaults import KeptDefaults
 from akshi_mesh.config.model import Config
-from akshi_mesh.config_change import config_file
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.changes.local import EditedNode
 from akshi_mesh.features.agents.packages.files import AgentFiles
 from akshi_mesh.features.agents.packages.records import AgentRecords
@@ -35,11 +35,11 @@ from akshi_mesh.features.agents.running.attempts import (
 from akshi_mesh.features.agents.running.needs import AgentNeeds
 from akshi_mesh.features.agents.running.task_codes import TaskCodes
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
-from akshi_mesh.kept_defaults import KeptDefaults
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.advisories import note_features
+from akshi_mesh.process.config_change import config_file
 from akshi_mesh.process.home import shared_cache
 from akshi_mesh.process.machine_clock import now, settled_ms, wall_ms
+from akshi_mesh.storage.audit_log import as_store_error
 from identity.trust import Scope
 from sandbox.agent_spec import AgentSpec
 from sandbox.agents.databases import Databases

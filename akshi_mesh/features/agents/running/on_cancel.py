@@ -12,10 +12,10 @@ from typing import Final, NoReturn
 
 import trio
 
-from akshi_mesh.audit_log import refuse_without_storage
+from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.features.agents.tables import REQUESTS
-from akshi_mesh.node_context import NodeContext
 from akshi_mesh.process.containment import contained
+from akshi_mesh.storage.audit_log import refuse_without_storage
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec
 from sandbox.audit import AuditEvent

@@ -14,9 +14,9 @@ from typing import get_args
 import click
 
 from akshi_mesh.errors import UsageError
-from akshi_mesh.escape import escape_text
 from akshi_mesh.features.mcp.adding.recipe import is_placeholder
 from akshi_mesh.features.mcp.setup import Dialog
+from akshi_mesh.presentation.escape import escape_text
 from sandbox.agent_spec import World
 from sandbox.rules.secrets import CREDENTIAL_NAME
 

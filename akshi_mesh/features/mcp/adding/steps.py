@@ -23,7 +23,6 @@ import click
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.config.model import Config
 from akshi_mesh.config.toml_text import KeyPath
-from akshi_mesh.config_change import changing, undone_on_failure
 from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.features.mcp import operations
 from akshi_mesh.features.mcp.adding import packages, permissions
@@ -33,6 +32,7 @@ from akshi_mesh.features.mcp.adding.trial import NotStarted, try_program
 from akshi_mesh.features.mcp.operations import AddedServer, TrialHeader
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.secrets import operations as secret_operations
+from akshi_mesh.process.config_change import changing, undone_on_failure
 from akshi_mesh.process.installer import data_folder, find_program
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec, Ask, McpServerSpec, World, why_no_variable

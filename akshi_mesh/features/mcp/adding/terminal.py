@@ -16,7 +16,6 @@ import trio
 from akshi_mesh.cli import output
 from akshi_mesh.cli.session import Session
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import reloading
 from akshi_mesh.errors import Refused, UsageError
 from akshi_mesh.features.agents import operations as agents_operations
 from akshi_mesh.features.mcp import operations
@@ -25,6 +24,7 @@ from akshi_mesh.features.mcp.adding.recipe import JSON_STARTS, Recipe, from_argv
 from akshi_mesh.features.mcp.operations import McpToolInfo, ServerTrial, hints_reading
 from akshi_mesh.features.mcp.setup import Dialog, ServerSetup
 from akshi_mesh.features.node import operations as node_operations
+from akshi_mesh.process.config_change import reloading
 from sandbox.builtin import ASSISTANT
 from sandbox.formats.plain_text import truncate
 

@@ -8,7 +8,6 @@ from functools import partial
 
 import trio
 
-from akshi_mesh.audit_log import SCHEMA, AuditLog
 from akshi_mesh.config.model import Config
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.mcp.local import hidden_paths, trusted_paths
@@ -17,6 +16,7 @@ from akshi_mesh.features.mcp.pins import Pins
 from akshi_mesh.features.mcp.service import McpService
 from akshi_mesh.features.mcp.setup import ServerSetup
 from akshi_mesh.process.machine_clock import wall_ms
+from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from sandbox.agent_spec import AgentSpec, McpServerSpec
 from sandbox.errors import ActFailed
 from sandbox.rules.endpoint import Url

@@ -24,9 +24,9 @@ import structlog
 import trio
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.context.hooks import KeepSecret
 from akshi_mesh.features.mcp.login.issuer import REQUEST_S, ask_issuer
 from akshi_mesh.features.mcp.operations import LoginTarget, OAuthClient, OAuthTokens
-from akshi_mesh.hooks import KeepSecret
 from identity.errors import AkshiError
 from sandbox.agent_spec import McpServerSpec
 from sandbox.errors import FaultCode, MalformedInput, PortRefused, RequestFailed

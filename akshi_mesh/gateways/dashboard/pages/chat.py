@@ -18,7 +18,6 @@ import trio
 from starlette.responses import JSONResponse, Response
 
 from akshi_mesh.api.errors import BadRequest, ControlError, NotFound
-from akshi_mesh.diff import Diff, is_patch
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals import operations as approvals_operations
 from akshi_mesh.features.approvals.operations import ApprovalInfo
@@ -31,8 +30,9 @@ from akshi_mesh.gateways.dashboard.refusals import Offer, offers_of_task
 from akshi_mesh.gateways.dashboard.tool_calls import tools_of
 from akshi_mesh.gateways.dashboard.view import Get, Post, View
 from akshi_mesh.gateways.dashboard.wording import reason
-from akshi_mesh.git_turns import is_git_request, shown_turns
 from akshi_mesh.http.server import Stream
+from akshi_mesh.presentation.diff import Diff, is_patch
+from akshi_mesh.presentation.git_turns import is_git_request, shown_turns
 from identity.blobs import BLOB_BYTES_MAX, PIECE_BYTES, blob_at, fits_inline, kind_of
 
 if has("blob", "operations"):

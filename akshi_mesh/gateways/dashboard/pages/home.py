@@ -10,6 +10,7 @@ from starlette.responses import Response
 
 from akshi_mesh.api.readiness import lacks_of
 from akshi_mesh.api.shapes import PeerInfo
+from akshi_mesh.compat.reason_texts import NO_MODEL_NOTE
 from akshi_mesh.feature import has
 from akshi_mesh.features.approvals.wording import money
 from akshi_mesh.features.audit import operations as audit_operations
@@ -21,7 +22,6 @@ from akshi_mesh.gateways.dashboard.pages.spending import spent_today
 from akshi_mesh.gateways.dashboard.pages.tasks import latest
 from akshi_mesh.gateways.dashboard.view import Get, View
 from akshi_mesh.gateways.dashboard.wording import happenings
-from akshi_mesh.reason_texts import NO_MODEL_NOTE
 
 if has("spend", "operations"):
     from akshi_mesh.features.spend.operations import SpendInfo

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.authoring.plain import caller_of
 from akshi_mesh.features.agents.authoring.watch import FileWatch
 from akshi_mesh.features.journal import operations as journal
-from akshi_mesh.stopped_node import call_offline
 from tests.promises import world
 from tests.promises.world import Node
 

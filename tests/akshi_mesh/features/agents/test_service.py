@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.agents import service
 from akshi_mesh.features.agents.operations import (
     ApprovedAgent,
@@ -21,7 +22,6 @@ from akshi_mesh.features.agents.service import (
     problems_offline,
 )
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_offline
 from sandbox.agent_spec import AgentSpec
 from sandbox.errors import ModuleRefused, UnknownAgent
 from sandbox.runtimes.python import source

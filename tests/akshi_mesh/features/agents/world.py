@@ -3,10 +3,10 @@
 from collections import Counter
 from dataclasses import replace
 
-from akshi_mesh.audit_log import SCHEMA as AUDIT_SCHEMA
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.agents.running.agent_log import AgentLog
 from akshi_mesh.features.agents.service import AgentService, ApprovedComponents
+from akshi_mesh.storage.audit_log import SCHEMA as AUDIT_SCHEMA
+from akshi_mesh.storage.audit_log import AuditLog
 from identity.keys import Did
 from identity.trust import Capability
 from sandbox.agent_spec import AgentSpec

@@ -16,7 +16,6 @@ from hypothesis import strategies as st
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import Refused
-from akshi_mesh.escape import readable
 from akshi_mesh.features.approvals import operations
 from akshi_mesh.features.approvals.commands import (
     _answer,
@@ -30,6 +29,7 @@ from akshi_mesh.features.approvals.commands import (
 )
 from akshi_mesh.features.approvals.lines import request_lines
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalChange
+from akshi_mesh.presentation.escape import readable
 from akshi_mesh.process.home import Home
 from sandbox.errors import ApprovalRefused
 from tests.akshi_mesh.features.approvals.infos import question

@@ -3,12 +3,12 @@
 import hashlib
 import itertools
 
-from akshi_mesh.audit_log import SCHEMA, AuditLog
 from akshi_mesh.features.audit.export import log_files
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.audit.receipts import SCHEMA as RECEIPTS_SCHEMA
 from akshi_mesh.features.audit.receipts import ReceiptStore
 from akshi_mesh.features.audit.service import CheckpointSigner, Retention
+from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sync.storage.database import Database

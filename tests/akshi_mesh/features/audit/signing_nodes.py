@@ -2,10 +2,10 @@
 
 import itertools
 
-from akshi_mesh.audit_log import SCHEMA as LOG_SCHEMA
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.audit.receipts import SCHEMA, ReceiptStore
+from akshi_mesh.storage.audit_log import SCHEMA as LOG_SCHEMA
+from akshi_mesh.storage.audit_log import AuditLog
 from sandbox.audit import AuditRecord
 from tests.sync.task_nodes import Clock, Node, deliver, linked, ready
 

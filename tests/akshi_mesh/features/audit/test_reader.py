@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from akshi_mesh.audit_log import TILE_WIDTH
 from akshi_mesh.features.audit.reader import AuditFilter, range_root, tree_root
+from akshi_mesh.storage.audit_log import TILE_WIDTH
 from sandbox.audit import AuditEvent, AuditRecord
 from sync import merkle
 from tests.akshi_mesh.features.audit.logs import SmallLog, record

@@ -7,7 +7,6 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER
-from akshi_mesh.audit_log import SALT_BYTES
 from akshi_mesh.errors import CommandFailed
 from akshi_mesh.features.audit import operations, service
 from akshi_mesh.features.audit.reader import AuditCheckpoint, AuditReader, LogChanged
@@ -17,6 +16,7 @@ from akshi_mesh.features.audit.service import (
     AuditMaintenance,
 )
 from akshi_mesh.process.disk_reserve import DiskReserve
+from akshi_mesh.storage.audit_log import SALT_BYTES
 from identity.keys import SigningKey
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable

@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.errors import Refused
 from akshi_mesh.features.agents import operations
 from akshi_mesh.features.agents.cid import file_cid
@@ -16,7 +17,6 @@ from akshi_mesh.features.agents.packages.records import AgentRecords
 from akshi_mesh.features.agents.service import ApprovedComponents
 from akshi_mesh.features.deploy.ceiling import LIMITS_FREE
 from akshi_mesh.features.deploy.review import ReviewContext, request_text, review
-from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
 from tests.akshi_mesh.features.deploy.packing import AUTHOR, package
 from tests.promises import world

@@ -2,6 +2,7 @@
 
 import trio
 
+from akshi_mesh.context.hooks import Member
 from akshi_mesh.features.directory.operations import AgentHealth, ListedAgent, Machine
 from akshi_mesh.features.directory.survey import (
     AT_ONCE,
@@ -10,7 +11,6 @@ from akshi_mesh.features.directory.survey import (
     MachineSurvey,
     ask_all,
 )
-from akshi_mesh.hooks import Member
 
 MEMBER_LIST = [
     Member(number.to_bytes(32), f"m{number:04}", frozenset({"gpu" if number % 100 else "ci"}))

@@ -5,9 +5,9 @@ import sys
 import click
 import pytest
 
+from akshi_mesh.cli.hooks import command_hooks
 from akshi_mesh.cli.session import Session
 from akshi_mesh.features.discovery.config import DiscoveryConfig
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import Home
 from akshi_mesh.program.main import main
 
@@ -23,5 +23,5 @@ def test_only_a_yes_turns_it_on(tmp_path, monkeypatch, has_flag, typed, is_on):
     for stream in (sys.stdin, sys.stdout):
         monkeypatch.setattr(stream, "isatty", lambda: typed is not None)
     monkeypatch.setattr(click.termui, "visible_prompt_func", lambda _: typed)
-    home_hooks().offer_lan(session, has_flag)
+    command_hooks().offer_lan(session, has_flag)
     assert session.config().section(DiscoveryConfig).lan == is_on

@@ -7,11 +7,11 @@ from dataclasses import replace
 import pytest
 
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.fleet import commands
 from akshi_mesh.features.fleet.line import FleetInvitation, Proposal
 from akshi_mesh.features.fleet.registrar_client import RegistrarClient
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import StoppedNode
 from sync.storage.database import Database
 from tests.akshi_mesh.features.fleet.test_commands import BROKER, typed  # noqa: F401 - a fixture
 

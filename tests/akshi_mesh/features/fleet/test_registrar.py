@@ -9,6 +9,7 @@ import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.features.fleet import registrar as deciding
 from akshi_mesh.features.fleet.accounts import login_key
 from akshi_mesh.features.fleet.founding import FleetPlan
@@ -17,7 +18,6 @@ from akshi_mesh.features.fleet.member_list import end_open_lines
 from akshi_mesh.features.fleet.messages import RegistrarAnswer, RegistrarRequest, RequestKind
 from akshi_mesh.features.fleet.server_config import Certificates
 from akshi_mesh.features.fleet.service import build_offline
-from akshi_mesh.stopped_node import StoppedNode
 from akshi_mesh.transport.address import Address
 from identity.keys import SigningKey
 from identity.membership import open_membership

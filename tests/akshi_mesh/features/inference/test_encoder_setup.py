@@ -46,6 +46,7 @@ def rig(monkeypatch, capsys):
         monkeypatch.setattr(encoder_setup, "find_spec", lambda name: name != "numpy" or None)
         monkeypatch.setattr(encoder_setup, "run_installer", install)
         monkeypatch.setattr(encoder_setup, "home_hooks", lambda: hooks)
+        monkeypatch.setattr(encoder_setup, "command_hooks", lambda: hooks)
         yield rig
 
 

@@ -8,11 +8,11 @@ from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
 from akshi_mesh.api.errors import BadRequest
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.inference.operations import with_prices
 from akshi_mesh.features.inference.prices import listed_prices
 from akshi_mesh.features.inference.proposals import price_notes
 from akshi_mesh.features.inference.trials import read_route
-from akshi_mesh.hooks import home_hooks
 from sandbox.capabilities.inference import Price
 from sandbox.rules.budget import MICRO, Money
 from tests.akshi_mesh.features.inference.test_config import read

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from akshi_mesh.context.hooks import Member
 from akshi_mesh.features.journal.keepers import PAUSE_MAX_S, READ_S, ROUND_S, Keepers
 from akshi_mesh.features.journal.service import TABLES
-from akshi_mesh.hooks import Member
 from akshi_mesh.transport.demand import IDLE_S
 from akshi_mesh.transport.errors import NoAddressAnswers
 from tests.akshi_mesh.features.journal.test_members import Fleet

@@ -10,10 +10,10 @@ import trio.testing
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER, Caller, Operation
 from akshi_mesh.config.load import load_config
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.journal import operations
 from akshi_mesh.features.journal.service import JournalService
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_offline
 from sync.storage.database import Database
 from tests.akshi_mesh.features.journal.world import journal_service, journal_with
 

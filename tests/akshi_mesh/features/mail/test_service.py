@@ -12,10 +12,10 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.features.mail import mailbox
 from akshi_mesh.features.mail.mailbox import TIMEOUT_S, ReadWatch
 from akshi_mesh.features.mail.service import MailService
-from akshi_mesh.hooks import NodeHooks
 from akshi_mesh.transport import jetstream
 from akshi_mesh.transport.broker_session import BrokerSession
 from akshi_mesh.transport.broker_url import BrokerUrl

@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh import audit_log
 from akshi_mesh.features.journal.reader import JournalReader
 from akshi_mesh.features.node.fsck import check_store, repair_store
+from akshi_mesh.storage import audit_log
 from identity.keys import Did
 from sync.clock import Moment
 from sync.errors import DatabaseDamaged

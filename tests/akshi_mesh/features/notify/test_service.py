@@ -14,11 +14,11 @@ from typing import Any, cast
 import pytest
 import trio
 
+from akshi_mesh.context.hooks import Waiting
 from akshi_mesh.errors import Unreachable
 from akshi_mesh.features.notify.config import NotifyConfig
 from akshi_mesh.features.notify.message import TEXT_CHARS_MAX, Notice, NotifyEvent, notice_of
 from akshi_mesh.features.notify.service import ANSWER_S, NotifyService
-from akshi_mesh.node_context import Waiting
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.rules.endpoint import Url
 from tests.promises import world

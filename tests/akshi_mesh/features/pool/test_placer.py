@@ -5,11 +5,11 @@ import os
 import pytest
 import trio
 
+from akshi_mesh.context.hooks import HomeHooks
 from akshi_mesh.features.pool import search, words
 from akshi_mesh.features.pool.claims import UNACKNOWLEDGED_MAX
 from akshi_mesh.features.pool.hooks import fill
 from akshi_mesh.features.pool.messages import Room, RoomMessage, Standing
-from akshi_mesh.hooks import HomeHooks
 from identity.trust import CapRight, Scope
 from sync.errors import SubmitRefused
 from sync.messages import Hello

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from akshi_mesh.audit_log import SCHEMA as AUDIT_SCHEMA
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.features.spend.service import TABLES as SPEND_SCHEMA
 from akshi_mesh.features.spend.service import Payable, Rail, SpendService
+from akshi_mesh.storage.audit_log import SCHEMA as AUDIT_SCHEMA
+from akshi_mesh.storage.audit_log import AuditLog
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.capabilities.spend import Charge
 from sandbox.errors import FaultCode, PortRefused

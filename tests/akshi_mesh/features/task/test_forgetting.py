@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
-from akshi_mesh.hooks import NodeHooks
 from identity.errors import Malformed
 from sync import support
 from sync.messages import Hello

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from akshi_mesh.cli.step_printer import StepPrinter
 from akshi_mesh.features.task.operations import AgentStep
 from akshi_mesh.features.task.steps import StepAdapter, as_shown
 from akshi_mesh.gateways.dashboard.host_calls import ShownCall
 from akshi_mesh.gateways.dashboard.tool_calls import fold_downloads
-from akshi_mesh.step_printer import StepPrinter
 from sandbox.errors import PortRefused
 from sync.tasks.steps import WorkStep
 from tests.sync.tasks.test_steps import working

@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 
-from akshi_mesh.escape import TRACEBACK
 from akshi_mesh.features.task import commands
 from akshi_mesh.features.task.why import (
     WORDS_CHARACTERS_MAX,
@@ -17,6 +16,7 @@ from akshi_mesh.features.task.why import (
     remedy_there,
 )
 from akshi_mesh.gateways.dashboard.wording import reason
+from akshi_mesh.presentation.escape import TRACEBACK
 from identity.keys import SigningKey
 from sync.tasks.states import FINAL_STATES, TaskState
 from sync.tasks.views import Fact, TaskView

@@ -9,6 +9,7 @@ import trio
 from akshi_mesh.api.errors import BadRequest, NotFound
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.config.model import Config
+from akshi_mesh.context.stopped_node import call_offline
 from akshi_mesh.features.audit.reader import AuditReader
 from akshi_mesh.features.grant.service import GrantStore
 from akshi_mesh.features.trust import operations
@@ -16,7 +17,6 @@ from akshi_mesh.features.trust.effects import Revocations
 from akshi_mesh.features.trust.operations import TrustedInfo
 from akshi_mesh.features.trust.service import TrustService
 from akshi_mesh.process.home import Home
-from akshi_mesh.stopped_node import call_offline
 from identity.attestation import seal_revocation
 from identity.files import load_trust
 from identity.grants import make_grant

@@ -14,13 +14,13 @@ import trio.testing
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.config.section import WrongValue
+from akshi_mesh.context.hooks import home_hooks
 from akshi_mesh.features.dashboard.config import DashboardConfig, parse_public_url
 from akshi_mesh.features.dashboard.pairings import Pairings
 from akshi_mesh.gateways.dashboard.proxied import listening_at
 from akshi_mesh.gateways.dashboard.server import ROUTES
 from akshi_mesh.gateways.dashboard.session import LINK_S
 from akshi_mesh.gateways.dashboard.view import Post
-from akshi_mesh.hooks import home_hooks
 from sync.errors import StoreError
 from tests.akshi_mesh.features.audit.logs import SmallLog
 from tests.akshi_mesh.gateways.dashboard.serving import Browser, FakeApi, serving

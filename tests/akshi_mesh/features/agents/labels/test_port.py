@@ -7,7 +7,7 @@ import pytest
 
 from akshi_mesh.features.agents.labels.port import attach
 from akshi_mesh.features.agents.labels.store import LabelStore
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from identity.keys import SigningKey
 from sandbox.capabilities.labels import DATABASE, JOURNAL, TaskLabel
 from sandbox.rules.labels import CLEAN, HISTORY, Label, LabelRules

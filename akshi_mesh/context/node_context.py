@@ -11,24 +11,23 @@ reach each other through `hooks.py`, and the protocols here and in `sandbox.port
 import secrets
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from functools import partial
 from typing import ParamSpec, TypeVar
 
 from akshi_mesh.api.operation import Operation
 from akshi_mesh.api.shapes import NodeStatus
-from akshi_mesh.audit_log import AuditLog
 from akshi_mesh.config.model import Config
-from akshi_mesh.hooks import NodeHooks
+from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.context.trusted_nodes import TrustedNodes
 from akshi_mesh.http.fetcher import Fetcher
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.flusher import Flusher
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import go_on_from, now, now_with_sleep, wall_ms
 from akshi_mesh.router import LinkObserver, MessageRouter
+from akshi_mesh.storage.audit_log import AuditLog
 from akshi_mesh.transport.address import Address, AddressBook
 from akshi_mesh.transport.links import Links
-from akshi_mesh.trusted_nodes import TrustedNodes
 from identity.envelope import Author
 from identity.keys import SigningKey
 from sandbox.agent_spec import AgentSpec
@@ -46,27 +45,6 @@ P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 Run = Callable[..., Awaitable[object]]
 UseConfig = Callable[[Config], None]
-
-
-@dataclass(frozen=True, slots=True)
-class Waiting:
-    """Something that waits for a person, or no longer does if `is_open` is false.
-
-    Only `detailed` and `parts` may have private data, and only if `is_private` is true.
-    """
-
-    id: str  # for commands, such as apr-3f0c9a1e5b7d2468
-    who: str  # who asks
-    place: str  # the name of the node
-    what: str
-    is_open: bool
-    sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
-    reason: str = ""  # such as "this tool may change things"
-    parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
-    node: str = "self"  # or the DID of the node that asks
-    detailed: str = ""  # the sentence with the values that the agent chose
-    is_private: bool = False
-    is_held: bool = False  # a chat shows it, so no notification should yet
 
 
 class NodeContext(ABC):

@@ -9,17 +9,21 @@ The names are in node.db, so they come along in a backup, and runtime.toml is ne
 Release 0.3 gave less for the keys "0.1" and "0.2". Such a key keeps that meaning until it changes.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, cast
+from typing import TYPE_CHECKING, Final, cast
 
-from akshi_mesh.config.model import Config
 from akshi_mesh.feature import each
 from sandbox.agent_spec import AgentSpec
 from sandbox.rules.defaults import NEW_DEFAULTS, Defaults
 from sync.errors import StorageUnavailable
 from sync.storage.database import Database
+
+if TYPE_CHECKING:
+    from akshi_mesh.config.model import Config
 
 # Returns the defaults of a thing, from its kind (such as "route"), its name and its key `defaults`.
 KeptRelease = Callable[[str, str, Defaults | None], Defaults | None]

@@ -5,7 +5,7 @@ import unicodedata
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from akshi_mesh.escape import escape_text
+from akshi_mesh.presentation.escape import escape_text
 
 
 @given(st.text(st.characters(exclude_categories=())))

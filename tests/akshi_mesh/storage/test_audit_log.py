@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from akshi_mesh.audit_log import SALT_BYTES, SCHEMA, AuditLog
 from akshi_mesh.features.audit.reader import AuditFilter, AuditReader
+from akshi_mesh.storage.audit_log import SALT_BYTES, SCHEMA, AuditLog
 from sandbox.audit import AuditEvent, AuditRecord
 from sandbox.errors import AuditUnavailable
 from sync.errors import StoreFull

@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from akshi_mesh.api.operation import OWNER, Operation
 from akshi_mesh.feature import load
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.machine_clock import wall_ms
@@ -20,9 +19,9 @@ from sync.hook import Hook
 from sync.storage.database import MEMORY, Database
 
 if TYPE_CHECKING:
-    from akshi_mesh.audit_log import AuditLog
     from akshi_mesh.config.model import Config
-    from akshi_mesh.trusted_nodes import TrustedNodes
+    from akshi_mesh.context.trusted_nodes import TrustedNodes
+    from akshi_mesh.storage.audit_log import AuditLog
     from identity.trust import TrustStore
 
 P = ParamSpec("P")
@@ -69,7 +68,7 @@ class StoppedNode:
 
     @cached_property
     def audit(self) -> "AuditLog":
-        from akshi_mesh.audit_log import SCHEMA, AuditLog
+        from akshi_mesh.storage.audit_log import SCHEMA, AuditLog
 
         self.database.create(SCHEMA)
         return AuditLog(
@@ -94,7 +93,8 @@ class StoppedNode:
 
     @cached_property
     def _trust(self) -> "TrustedNodes":
-        return home_hooks().trusted_nodes(self)
+        trust: TrustedNodes = self.service("trust")
+        return trust
 
     @cached_property
     def _names(self) -> "tuple[bytes, TrustStore]":

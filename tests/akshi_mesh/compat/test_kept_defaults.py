@@ -7,11 +7,11 @@ from typing import get_args
 import apsw
 import pytest
 
+from akshi_mesh.compat.kept_defaults import TOKEN, KeptDefaults
 from akshi_mesh.config.load import read_config
 from akshi_mesh.features.inference.config import RouterConfig
 from akshi_mesh.features.notify.config import NotifyConfig
-from akshi_mesh.kept_defaults import TOKEN, KeptDefaults
-from akshi_mesh.tables import TABLES
+from akshi_mesh.storage.tables import TABLES
 from sandbox.agent_spec import fingerprint
 from sandbox.rules.defaults import BY_RELEASE, TODAY, Defaults
 from sync.storage.database import Database

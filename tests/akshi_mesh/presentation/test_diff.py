@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from akshi_mesh.diff import BYTES_MAX, read_diff
+from akshi_mesh.presentation.diff import BYTES_MAX, read_diff
 
 HUNK = "diff --git a/x b/x\nindex 1234567..89abcde 100644\n--- a/x\n+++ b/x\n@@ -1,2 +1,2 @@\n"
 BINARY = "GIT binary patch\nliteral 3\nKcmZQzU|;|M00aO5\n\n"

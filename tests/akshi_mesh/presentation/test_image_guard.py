@@ -7,7 +7,7 @@ import markdown
 import pytest
 from markdown_it import MarkdownIt
 
-from akshi_mesh.image_guard import COST_MAX, ImageGuard, unguarded, without_images
+from akshi_mesh.presentation.image_guard import COST_MAX, ImageGuard, unguarded, without_images
 
 COMMON_MARK, WITH_TABLES = MarkdownIt("commonmark"), MarkdownIt("js-default")
 READERS = (COMMON_MARK.render, WITH_TABLES.render, markdown.Markdown().convert)

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
-from akshi_mesh.hooks import home_hooks
+from akshi_mesh.cli.hooks import command_hooks
+from akshi_mesh.context.hooks import home_hooks
 from sync.hook import Hook
 
-FEATURES = Path(__file__).parents[2] / "akshi_mesh" / "features"
+FEATURES = Path(__file__).parents[3] / "akshi_mesh" / "features"
 
 
 def test_a_hook_gives_its_default_until_it_is_filled_and_is_filled_once():
@@ -21,7 +22,7 @@ def test_a_hook_gives_its_default_until_it_is_filled_and_is_filled_once():
 
 
 def test_the_features_fill_each_hook_of_commands():
-    for hook in vars(home_hooks()).values():
+    for hook in (vars(home_hooks()) | vars(command_hooks())).values():
         if isinstance(hook, Hook):
             with pytest.raises(AssertionError, match="filled already"):
                 hook.fill(print)

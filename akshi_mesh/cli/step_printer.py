@@ -9,9 +9,9 @@ from akshi_mesh.api.errors import NotFound
 from akshi_mesh.cli import output
 from akshi_mesh.cli.preview import PreviewPrinter
 from akshi_mesh.cli.session import Session
-from akshi_mesh.escape import lines_for
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.operations import AgentStep, TaskInfo
+from akshi_mesh.presentation.escape import lines_for
 from sandbox.formats.plain_text import truncate
 
 TITLE_CHARS_MAX: Final = 200  # while a task runs; `task get` prints all that is kept

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from akshi_mesh.features.chat.editor import EditorAgent
 from akshi_mesh.gateways.dashboard.pages.chat import _last_asked
-from akshi_mesh.git_turns import shown_turns
+from akshi_mesh.presentation.git_turns import shown_turns
 
 
 def task(name, request=None, facts=None):

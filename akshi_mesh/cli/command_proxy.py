@@ -8,10 +8,10 @@ from typing import Any, cast
 import structlog
 
 from akshi_mesh.cli.session import Session
+from akshi_mesh.context.hooks import home_hooks
+from akshi_mesh.context.stopped_node import StoppedNode
 from akshi_mesh.errors import Refused
-from akshi_mesh.hooks import home_hooks
 from akshi_mesh.process.home import HomeBusy
-from akshi_mesh.stopped_node import StoppedNode
 from sandbox.ports import SecretsPort
 from sync.storage.database import Database
 

@@ -13,6 +13,7 @@ answer of a node without that feature. A list has as many as features add to it.
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import cache
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
@@ -24,16 +25,13 @@ if TYPE_CHECKING:
 
     from akshi_mesh.api.readiness import Lack
     from akshi_mesh.api.shapes import AgentInfo, Finding
-    from akshi_mesh.cli.session import Session
     from akshi_mesh.config.model import Config
-    from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
-    from akshi_mesh.node_context import Waiting
+    from akshi_mesh.context.stopped_node import StoppedNode
+    from akshi_mesh.context.trusted_nodes import TrustedNodes
     from akshi_mesh.process.disk_reserve import DiskReserve
     from akshi_mesh.process.home import Home
-    from akshi_mesh.stopped_node import StoppedNode
     from akshi_mesh.transport.broker_session import BrokerSession
     from akshi_mesh.transport.broker_url import BrokerUrl
-    from akshi_mesh.trusted_nodes import TrustedNodes
     from sandbox.agent_spec import AgentSpec
     from sandbox.formats.a2a.profile import Profile
     from sandbox.models.traits import ModelTraits
@@ -81,6 +79,27 @@ async def _ask_nobody(_peer: bytes) -> None:
 
 async def _has_no_workspace(_key: bytes) -> bool:
     return True
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """Something that waits for a person, or no longer does if `is_open` is false.
+
+    Only `detailed` and `parts` may have private data, and only if `is_private` is true.
+    """
+
+    id: str  # for commands, such as apr-3f0c9a1e5b7d2468
+    who: str  # who asks
+    place: str  # the name of the node
+    what: str
+    is_open: bool
+    sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
+    reason: str = ""  # such as "this tool may change things"
+    parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
+    node: str = "self"  # or the DID of the node that asks
+    detailed: str = ""  # the sentence with the values that the agent chose
+    is_private: bool = False
+    is_held: bool = False  # a chat shows it, so no notification should yet
 
 
 class Member(NamedTuple):
@@ -256,21 +275,6 @@ class HomeHooks:
         self.use_proxy: Hook[[Config, SecretsPort], None] = Hook(lambda _config, _secrets: None)
         # The agents whose files the database at this path does not approve.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
-        # `status --approvals`, and `logs --agent NAME` with its `--follow`.
-        self.print_approvals: Hook[[Session], None] = Hook()
-        # Names the agents that a restart would stop; with True, it may take seconds.
-        self.note_changed_agents: Hook[[Session, bool], None] = Hook()
-        self.print_agent_log: Hook[[Session, str, bool], None] = Hook()
-        # Shows the deployment of an agent, after waiting for it up to so many seconds.
-        self.follow_deployment: Hook[[Session, str, float], None] = Hook()
-        # Prints a whole request before a person answers it.
-        self.print_approval: Hook[[ApprovalInfo], None] = Hook()
-        # Prints the rules of "always", and returns the one that a person types at the prompt.
-        self.choose_rule: Hook[
-            [Sequence[AlwaysRule], Callable[[str], str | None]], AlwaysRule | None
-        ] = Hook()
-        # The sentence of a request, and all of it as lines, for a program that shows them.
-        self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
         # Writes what a backup needs in place of files of `security/` into a folder; returns names.
         self.portable_secrets: Hook[[Home, Path], list[str]] = Hook()
         # The faults in the audit log, and in the stored approvals, for `fsck`.
@@ -278,24 +282,12 @@ class HomeHooks:
         self.check_approvals: Hook[[Database], list[str]] = Hook()
         # The records of agents that cannot be read, each with its remedy.
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
-        # `join` with a line, `--name`, `--accept` and `--start`; False if it is not a fleet's line.
-        self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
-        # Offers `[discovery] lan`, or turns it on if the owner has agreed already.
-        self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
-        # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
-        self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
-        # Prints a note if a device that was removed may still get notifications.
-        self.note_notifications: Hook[[Session], None] = Hook(lambda _session: None)
-        # The lines of `doctor` about the node's fleet.
-        self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
         # The lines of `doctor` about the models of a configuration.
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
         # The line of `doctor` about the systemd unit of a home.
         self.service_findings: Hook[[Home], Sequence[Finding]] = Hook(lambda _home: ())
         # Loads the model in a directory, as for [embeddings].
         self.load_encoder: Hook[[Path], Encoder] = Hook()
-        # `restart`, for a command that has written what only a start applies.
-        self.restart_node: Hook[[Session], None] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
         # Called with a repaired database and the tables that have lost rows. Returns what it has
@@ -313,5 +305,6 @@ def home_hooks() -> HomeHooks:
     """Return the hooks that the features of this installation fill."""
     hooks = HomeHooks()
     for module in each("hooks"):
-        module.fill(hooks)
+        if hasattr(module, "fill"):
+            module.fill(hooks)
     return hooks

@@ -5,9 +5,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from akshi_mesh import config_change
 from akshi_mesh.config.edit import ConfigEdit
-from akshi_mesh.config_change import changing, undone_on_failure, write_brokers
+from akshi_mesh.process import config_change
+from akshi_mesh.process.config_change import changing, undone_on_failure, write_brokers
 from akshi_mesh.transport.broker_url import BrokerUrl
 
 URLS = [BrokerUrl.parse(f"nats://127.0.0.1:{4000 + number}") for number in range(4)]

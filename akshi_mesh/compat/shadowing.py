@@ -16,7 +16,7 @@ from typing import Any, Final
 
 _COMMON_NAMES: Final = ("identity", "sandbox", "sync")
 _PREFIX: Final = "_akshi_"
-_ROOT: Final = os.path.dirname(os.path.dirname(__file__))
+_ROOT: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 
 
 def avoid_shadows() -> None:

@@ -1,0 +1,62 @@
+"""Hooks through which one feature's commands use another feature's prompts and output.
+
+A feature fills these hooks in the `fill_commands` function of its `hooks.py`. They are separate
+from `akshi_mesh.context.hooks` so that services do not depend on the command line.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import cache
+from typing import TYPE_CHECKING
+
+from akshi_mesh.feature import each
+from sync.hook import Hook
+
+if TYPE_CHECKING:
+    from akshi_mesh.api.shapes import Finding
+    from akshi_mesh.cli.session import Session
+    from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo
+
+
+class CommandHooks:
+    """The hooks that are available to commands."""
+
+    def __init__(self) -> None:
+        # `status --approvals`, and `logs --agent NAME` with its `--follow`.
+        self.print_approvals: Hook[[Session], None] = Hook()
+        # Names the agents that a restart would stop; with True, it may take seconds.
+        self.note_changed_agents: Hook[[Session, bool], None] = Hook()
+        self.print_agent_log: Hook[[Session, str, bool], None] = Hook()
+        # Shows the deployment of an agent, after waiting for it up to so many seconds.
+        self.follow_deployment: Hook[[Session, str, float], None] = Hook()
+        # Prints a whole request before a person answers it.
+        self.print_approval: Hook[[ApprovalInfo], None] = Hook()
+        # Prints the rules of "always", and returns the one that a person types at the prompt.
+        self.choose_rule: Hook[
+            [Sequence[AlwaysRule], Callable[[str], str | None]], AlwaysRule | None
+        ] = Hook()
+        # The sentence of a request, and all of it as lines, for a program that shows them.
+        self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
+        # `join` with a line, `--name`, `--accept` and `--start`; False if it is not a fleet's line.
+        self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
+        # Offers `[discovery] lan`, or turns it on if the owner has agreed already.
+        self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
+        # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
+        self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
+        # Prints a note if a device that was removed may still get notifications.
+        self.note_notifications: Hook[[Session], None] = Hook(lambda _session: None)
+        # The lines of `doctor` about the node's fleet.
+        self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
+        # `restart`, for a command that has written what only a start applies.
+        self.restart_node: Hook[[Session], None] = Hook()
+
+
+@cache
+def command_hooks() -> CommandHooks:
+    """Return the command hooks, filled by the installed features."""
+    hooks = CommandHooks()
+    for module in each("hooks"):
+        if hasattr(module, "fill_commands"):
+            module.fill_commands(hooks)
+    return hooks

@@ -1,0 +1,6 @@
+"""Prepare untrusted agent output for display in a terminal, a browser or a chat client.
+
+Start with `escape.py`, which all terminal and log output passes through. `diff.py` parses patches,
+`image_guard.py` stops Markdown images from exfiltrating data, and `git_turns.py` hides git
+transfers from chat histories.
+"""
