@@ -23,7 +23,7 @@ ALONE |= {f"GIT_{who}_EMAIL": "ann@example.org" for who in ("AUTHOR", "COMMITTER
 def in_jail(name: str):
     """Return a module of the client of ACP, which imports the others by their bare names."""
     for one in ("akshi_git", "akshi_snapshot", name):
-        sys.modules[one] = import_module(f"sandbox.runtimes.native.loopback.{one}")
+        sys.modules[one] = import_module(f"sandbox.runtimes.native.in_jail.acp.{one}")
     return sys.modules[name]
 
 

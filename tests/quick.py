@@ -19,8 +19,8 @@ FILES_A_PROCESS = 4  # with fewer, a further process costs more than it saves
 # It also finds the imports of the programs that a test has as text.
 IMPORT = re.compile(r"(?m)^ *(?:from ([\w.]+) import (\([^)]*\)|.*)|import ([\w.]+))")
 
-IN_JAIL = re.compile(r'\bin_jail\("(\w+)"\)')  # imports a module of LOOPBACK as a jail does
-LOOPBACK = "sandbox.runtimes.native.loopback"
+IN_JAIL = re.compile(r'\bin_jail\("(\w+)"\)')  # imports a module of ACP_CLIENT as a jail does
+ACP_CLIENT = "sandbox.runtimes.native.in_jail.acp"
 
 
 def changed(base):
@@ -84,7 +84,7 @@ def _importers_by_module():
             for name in {package or module, *below}:
                 found.setdefault(name, []).append(file)
         for name in IN_JAIL.findall(text):
-            found.setdefault(f"{LOOPBACK}.{name}", []).append(file)
+            found.setdefault(f"{ACP_CLIENT}.{name}", []).append(file)
     return found
 
 

@@ -30,7 +30,7 @@ def test_a_module_that_is_imported_from_its_package_has_that_test():
 
 
 def test_a_module_that_is_imported_as_in_a_jail_has_that_test():
-    files = quick.tests_of("sandbox/runtimes/native/loopback/akshi_patch.py")
+    files = quick.tests_of("sandbox/runtimes/native/in_jail/acp/akshi_patch.py")
     assert Path("tests/sandbox/runtimes/loopback/test_patch.py") in files
 
 

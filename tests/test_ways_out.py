@@ -19,7 +19,7 @@ JAILED = (
     "sandbox/worker/*",
     "sandbox/reader/*",
     "sandbox/runtimes/python/guest/*",
-    "sandbox/runtimes/native/loopback/akshi_*",
+    "sandbox/runtimes/native/in_jail/*",
     "akshi_mesh/features/inference/side/*",
 )
 LIBRARIES = (

@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from akshi_mesh.features.task.operations import Turn
-from sandbox.runtimes.native.loopback.akshi_git import KEY
+from sandbox.runtimes.native.in_jail.acp.akshi_git import KEY
 
 
 def is_git_request(turn: Turn) -> bool:

@@ -26,7 +26,7 @@ from sandbox.pacing import alarm
 from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptFailed, OpenWorkspace, Outcome
 from sandbox.rules.permissions import Use, refusal
-from sandbox.runtimes.native.loopback.akshi_git import is_fetch
+from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.last_prompt import KEPT
 
 POLL_S: Final = 1.0  # between two polls of the rights of a running task; their end rings no alarm

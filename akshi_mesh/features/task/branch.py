@@ -22,7 +22,7 @@ from akshi_mesh.features.task.branch_hints import BranchHints
 from akshi_mesh.features.task.follow import POLL_S, wait_ended
 from akshi_mesh.features.task.repository import GitCommit, Repository
 from identity.trust import Capability
-from sandbox.runtimes.native.loopback.akshi_git import (
+from sandbox.runtimes.native.in_jail.acp.akshi_git import (
     BUNDLE_BYTES_MAX,
     BUNDLE_PART,
     KEY,

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import CommandFailed, UsageError
-from sandbox.runtimes.native.loopback.akshi_git import (
+from sandbox.runtimes.native.in_jail.acp.akshi_git import (
     ALL_CHANGES,
     BUNDLE_REF,
     UNCOMMITTED,

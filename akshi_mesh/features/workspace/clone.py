@@ -14,7 +14,7 @@ from typing import Final
 import trio
 
 from sandbox.errors import FaultCode, PortRefused
-from sandbox.runtimes.native.loopback.akshi_git import BASE
+from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE
 
 # What tool chains leave behind is in no patch, even if the repository does not ignore it.
 _EXCLUDED: Final = "__pycache__/\n.pytest_cache/\n.venv/\nnode_modules/\n"

@@ -28,7 +28,7 @@ from sandbox.agent_spec import KEEP_DAYS, AgentSpec
 from sandbox.errors import FaultCode, PortRefused
 from sandbox.pacing.ticks import wait_tick
 from sandbox.runtimes.native import wider
-from sandbox.runtimes.native.loopback.akshi_git import is_fetch
+from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sync.clock import DAY_MS
 
 if TYPE_CHECKING:

@@ -9,8 +9,7 @@ from typing import Final
 from identity.trust import Capability
 from sandbox.jail.listeners import NAME_SERVER
 from sandbox.jail.policy import JailPolicy
-from sandbox.runtimes.native import loopback as _loopback
-from sandbox.runtimes.native import wider
+from sandbox.runtimes.native import in_jail, wider
 from sandbox.runtimes.native.folder import ProgramFolder
 from sandbox.runtimes.native.loopback.certificates import Authority
 from sandbox.runtimes.native.loopback.endpoints import Endpoints
@@ -23,10 +22,10 @@ DESCRIPTORS_MAX: Final = 1_024  # an A2A server needs two for each task
 _HOME: Final = "/tmp"  # noqa: S108 - in the jail, a file system of its own
 _OURS: Final = "/etc/akshi"  # the node's own files in the jail
 _CERTIFICATE: Final = f"{_OURS}/node.pem"
-_MODULE: Final = Path(_loopback.__file__).with_name("akshi_agent.py")
+_MODULE: Final = Path(in_jail.__file__).with_name("akshi_agent.py")
 # The client of ACP and its modules; the first one is the program.
 _ACP_CLIENT: Final = [
-    _MODULE.with_name(f"akshi_{name}.py")
+    _MODULE.with_name("acp") / f"akshi_{name}.py"
     for name in (
         *("acp", "parts", "refusals", "settings", "steps"),
         *("patch", "git", "snapshot", "branch"),

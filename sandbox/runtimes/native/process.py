@@ -50,11 +50,11 @@ from sandbox.jail.life import SIGNALLED
 from sandbox.pacing.rate import LoopShare
 from sandbox.runtimes.base import Exit, ProcessLabel
 from sandbox.runtimes.native.image import NativeImage
+from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sandbox.runtimes.native.load import is_crowded
 from sandbox.runtimes.native.loopback import conversation, tasks
 from sandbox.runtimes.native.loopback.a2a import A2AClient
 from sandbox.runtimes.native.loopback.a2a_link import A2ALink
-from sandbox.runtimes.native.loopback.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.calls import refusal
 from sandbox.runtimes.native.loopback.naming import TaskFinder
 from sandbox.runtimes.native.loopback.network import JailSockets, ProgramNetwork

@@ -11,6 +11,5 @@ last_prompt.py   a coding agent's task fails if its last prompt got no answer
 conversation.py  questions, progress, text and history of a task
 a2a.py           the tasks of a program that is an A2A server; a2a_link.py has its HTTP
 
-The files akshi_*.py run in the jail: akshi_agent.py for programs that stay, and the others for an
-agent that speaks ACP; begin with akshi_acp.py.
+All of this runs in the node. The code that runs inside the jail is in `../in_jail`.
 """

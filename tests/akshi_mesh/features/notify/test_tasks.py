@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.features.notify.tasks import TaskEventPoller
-from sandbox.runtimes.native.loopback.akshi_git import KEY
+from sandbox.runtimes.native.in_jail.acp.akshi_git import KEY
 from sync.tasks.conversations import StoredMessage
 from sync.tasks.states import TaskState
 from sync.tasks.views import TaskView

@@ -14,8 +14,8 @@ from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
 from akshi_mesh.features.task import branch
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
-from sandbox.runtimes.native.loopback import akshi_git
-from sandbox.runtimes.native.loopback.akshi_git import BUNDLE_REF, GitFailed, pack_in
+from sandbox.runtimes.native.in_jail.acp import akshi_git
+from sandbox.runtimes.native.in_jail.acp.akshi_git import BUNDLE_REF, GitFailed, pack_in
 from tests.coding import ALONE, git, in_jail, repository, state_of
 
 pytestmark = pytest.mark.slow("processes")

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from akshi_mesh.features.workspace.clone import clone
-from sandbox.runtimes.native.loopback.akshi_git import BASE, UNCOMMITTED
+from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE, UNCOMMITTED
 from tests.coding import ALONE, git, in_jail, repository
 
 pytestmark = pytest.mark.slow("processes")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from sandbox.runtimes.native.loopback.akshi_git import BASE
+from sandbox.runtimes.native.in_jail.acp.akshi_git import BASE
 from tests.coding import ALONE, git, in_jail, repository
 
 pytestmark = pytest.mark.slow("processes")
