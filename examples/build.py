@@ -69,6 +69,7 @@ def wat(name: str) -> Recipe:
 
 
 RECIPES = (
+    zig("examples/agents", "backups"),
     zig("examples/agents", "echo"),
     zig("examples/agents", "every"),
     zig("examples/agents", "librarian", "ranking.zig"),
