@@ -1,4 +1,7 @@
-"""A node of the mesh, and its client. Begin with `node.py` or `client.py`."""
+"""The mesh node and its Python client.
+
+Start with `node.py` to see how a node runs, or `client.py` to control one from a program.
+"""
 
 from akshi_mesh.compat.shadowing import avoid_shadows
 

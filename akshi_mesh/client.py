@@ -1,4 +1,4 @@
-"""Use a node from a Python program: ask agents, and call every operation.
+"""Control a node from Python: send tasks to agents and call any API operation.
 
     async with akshi_mesh.client.connect() as node:  # with trio or asyncio
         answer = await node.ask("self/reader", "hello")
@@ -8,17 +8,17 @@
         for text in node.stream("self/reader", "and then?", context_id="story", on_question=input):
             print(text, end="")
 
-`connect()` finds the node of this user on this machine. `connect(URL, token=TOKEN)` reaches one
-elsewhere, at the address of its `[clients]`; the token is from `akshi-node client add`.
+`connect()` finds the current user's local node. `connect(URL, token=TOKEN)` connects to a remote
+node's `[clients]` listener, with a token from `akshi-node client add`.
 
-An operation is a function in `operations.py` of a feature, and keeps its parameters and its result:
+Operations are the typed functions in each feature's `operations.py`:
 
     from akshi_mesh.features.journal import operations as journal
 
     entry = await node.call(journal.append, "notes", "the train leaves at ten")
 
-Both clients run the same coroutines. Those of `AsyncClient` suspend a task while they wait, and
-those of `Client` block the thread.
+Both clients run the same coroutines. `AsyncClient` suspends the task while it waits, and `Client`
+blocks the thread.
 """
 
 import json
@@ -75,21 +75,21 @@ __all__ = (
 P = ParamSpec("P")
 ResultT = TypeVar("ResultT")
 EventT = TypeVar("EventT", bound=Event)
-# Gets the text of an agent's question, and returns the reply. For `AsyncClient` it may be async.
+# Receives an agent's question and returns the reply. With `AsyncClient`, it can be async.
 OnQuestion = Callable[[str], str | Awaitable[str]]
 Task = dict[str, Any]  # a `TaskInfo`
 
 TOKEN_VARIABLE: Final = "AKSHI_CLIENT_TOKEN"  # noqa: S105 - its name, not the token
-WAIT_S: Final = 20.0  # for an answer, in one request
-AGAIN_S: Final = 0.5  # between two attempts to reach a node that has gone
+WAIT_S: Final = 20.0  # duration of one long-poll request
+AGAIN_S: Final = 0.5  # delay between reconnection attempts
 PATIENCE_S: Final = 60.0  # a node starts in seconds, and a machine in less than a minute
-_PROXY_ERRORS: Final = {502, 503, 504}  # of a proxy that does not reach the node
+_PROXY_ERRORS: Final = {502, 503, 504}  # returned by a proxy that cannot reach the node
 _MALFORMED: Final = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 _ENCODER: Final = json.JSONEncoder(default=plain)
 
 
 class NodeBug(ControlError):
-    """The node has a bug; its log holds the traceback."""
+    """The node hit an internal error. The traceback is in its log."""
 
     exit_code = 1
 
@@ -98,7 +98,7 @@ class NodeBug(ControlError):
 
 
 class NotCompleted(CommandFailed):
-    """The agent has not completed the task; `task` is its `TaskInfo`."""
+    """The task did not complete successfully. The `task` attribute is its `TaskInfo`."""
 
     def __init__(self, task: Mapping[str, Any]) -> None:
         state = task["state"].removeprefix("TASK_STATE_").lower().replace("_", " ")
@@ -108,7 +108,7 @@ class NotCompleted(CommandFailed):
 
 
 class InputRequired(NotCompleted):
-    """The agent asks `question`, and its task waits for `reply(task["id"], text)`."""
+    """The agent asked `question`. Continue the task with `reply(task["id"], text)`."""
 
     def __init__(self, task: Mapping[str, Any], question: str) -> None:
         super().__init__({**task, "why": f"it asks {question[:200]!r}"})
@@ -123,22 +123,26 @@ def connect(
     home: Path | str | None = None,
     patience_s: float = PATIENCE_S,
 ) -> "Connecting":
-    """Return what `with` and `async with` turn into a client of a node.
+    """Connect to a node. Use `with` to get a `Client`, or `async with` to get an `AsyncClient`.
 
     Args:
-        url: of a node elsewhere, such as ``https://node.example.com:3211``; by default the node of
-            this machine.
-        token: from `akshi-node client add`; by default in AKSHI_CLIENT_TOKEN. Only for `url`.
-        home: of the node on this machine; by default as for `akshi-node`.
-        patience_s: how long `ask` and streams look for a node that has gone.
+        url: The address of a remote node, such as ``https://node.example.com:3211``. Defaults to
+            the node on this machine.
+        token: A token from `akshi-node client add`, used with `url`. Defaults to the
+            AKSHI_CLIENT_TOKEN environment variable.
+        home: The home directory of a local node. The default is the same as for `akshi-node`.
+        patience_s: How long `ask` and streams keep retrying after the connection is lost.
 
     Raises:
-        NoNode: no node ever ran in this home.
-        UsageError: `url` is malformed, or would show the token to others; or there is no token.
+        NoNode: No node has ever run in this home.
+        UsageError: `url` is malformed or would send the token unencrypted, or there is no token.
     """
     if url is None:
         if sys.platform == "win32":
-            why = "no node runs on Windows itself; give the URL of one elsewhere, or in WSL"
+            why = (
+                "nodes do not run natively on Windows; pass the URL of a node on another "
+                "machine or in WSL"
+            )
             raise UsageError(why)
         from akshi_mesh.process.home import Home
 
@@ -146,40 +150,40 @@ def connect(
         return Connecting(LocalNode(found.socket_path), _token_of(found), patience_s)
     token = token or os.environ.get(TOKEN_VARIABLE)
     if not token:
-        raise UsageError("there is no token", hint="akshi-node client add NAME --allow a2a:AGENT")
+        raise UsageError(
+            "no token was given for the remote node",
+            hint="akshi-node client add NAME --allow a2a:AGENT",
+        )
     if not token.strip().isprintable():
         raise UsageError("the token has a line break in it", hint="copy the token again")
     return Connecting(RemoteNode(url), token.strip(), patience_s)
 
 
 class Client:
-    """A client that blocks the thread. Several threads may use it.
-
-    It keeps its connections for the next calls.
-    """
+    """A blocking client. It is thread-safe and reuses its connections."""
 
     def __init__(self, place: "Path | Place", *, token: str, patience_s: float = 0.0) -> None:
-        """Create a client of the node at `place`, such as the path of its socket."""
+        """Create a client for the node at `place`, such as the path of its socket."""
         found = LocalNode(place) if isinstance(place, Path) else place
         self._requests = _Requests(found, token, Blocking(), patience_s)
 
     @classmethod
     def at(cls, home: "Home") -> Self:
-        """Return a client of the node of `home`.
+        """Return a client for the node in `home`.
 
         Raises:
-            NoNode: the home has no token, so no node ever ran there.
+            NoNode: The home has no API token, so no node has ever run there.
         """
         return cls(home.socket_path, token=_token_of(home))
 
     def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call `operation` on the node, and return its result; for a stream, an iterator.
+        """Call `operation` and return its result. A streaming operation returns an iterator.
 
         Raises:
-            NoNode: no node listens, or the node does not answer in time.
-            ControlError: the node refused the call.
+            NoNode: The node is not running or did not respond in time.
+            ControlError: The node rejected the call.
         """
         passed = operation.bind(*args, **kwargs)
         if operation.is_stream:
@@ -198,7 +202,7 @@ class Client:
         on_question: OnQuestion | None = None,
         at_least_once: bool = False,
     ) -> str:
-        """Give an agent a task, and return the text of its answer; as `AsyncClient.ask`."""
+        """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         more = {**about, "at_least_once": at_least_once}
         return _run(_Talk(self._requests, wait_s, on_question).ask(agent, text, more))
@@ -211,7 +215,7 @@ class Client:
         wait_s: float = math.inf,
         on_question: OnQuestion | None = None,
     ) -> str:
-        """Reply to a question, and return the text of the answer; as `AsyncClient.reply`."""
+        """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
         return _run(_Talk(self._requests, wait_s, on_question).reply(task_id, text))
 
     def stream(
@@ -224,7 +228,7 @@ class Client:
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
     ) -> Iterator[str]:
-        """Give an agent a task, and yield its text while it writes; as `AsyncClient.stream`."""
+        """Send a task to an agent and yield its output as it arrives. See `AsyncClient.stream`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         pieces = _Talk(self._requests, math.inf, on_question).stream(agent, text, about)
         with suppress(StopAsyncIteration):
@@ -232,24 +236,24 @@ class Client:
                 yield _run(_next_of(pieces))
 
     def upload(self, content: bytes | str) -> dict[str, Any]:
-        """Return a file or a text as a part; as `AsyncClient.upload`."""
+        """Upload content and return a message part for it. See `AsyncClient.upload`."""
         return _run(self._requests.upload(content))
 
     def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
-        """Return the content of a part of an answer; as `AsyncClient.download`."""
+        """Download one part of a task's result. See `AsyncClient.download`."""
         return _run(self._requests.download(task_id, part))
 
     def text_of(self, task: Mapping[str, Any]) -> str:
-        """Return the text of the answer to a task, also if it is too long for `task["text"]`."""
+        """Return the full text of a task's result, even if it is too long for `task["text"]`."""
         return _run(self._requests.text_of(task))
 
     def close(self) -> None:
-        """Close the kept connections."""
+        """Close the pooled connections."""
         self._requests.close()
 
 
 class AsyncClient:
-    """A client for trio and asyncio. Any number of tasks may use it at once."""
+    """An async client for trio and asyncio. Any number of tasks can use it concurrently."""
 
     def __init__(self, place: "Place", *, token: str, patience_s: float) -> None:
         self._requests = _Requests(place, token, Suspending(), patience_s)
@@ -257,11 +261,11 @@ class AsyncClient:
     async def call(
         self, operation: Operation[P, ResultT], /, *args: P.args, **kwargs: P.kwargs
     ) -> ResultT:
-        """Call `operation` on the node, and return its result.
+        """Call `operation` on the node and return its result.
 
         Raises:
-            NoNode: no node listens, or the node does not answer in time.
-            ControlError: the node refused the call.
+            NoNode: The node is not running or did not respond in time.
+            ControlError: The node rejected the call.
         """
         assert not operation.is_stream, f"{operation.name} is a stream: use `events`"
         found: ResultT = await self._requests.call(operation, operation.bind(*args, **kwargs))
@@ -270,7 +274,7 @@ class AsyncClient:
     def events(
         self, operation: Operation[P, Iterator[EventT]], /, *args: P.args, **kwargs: P.kwargs
     ) -> "EventStream[EventT]":
-        """Return the events of a stream, such as `watch` of approvals."""
+        """Return an async iterator over a streaming operation, such as `approvals.watch`."""
         return EventStream(self._requests, operation, operation.bind(*args, **kwargs))
 
     async def ask(
@@ -285,27 +289,27 @@ class AsyncClient:
         on_question: OnQuestion | None = None,
         at_least_once: bool = False,
     ) -> str:
-        """Give an agent a task, and return the text of its answer.
+        """Send a task to an agent and return the result as text.
 
-        The agent gets the task once, also if the connection breaks or the node restarts meanwhile.
-        The task goes on if this call is cancelled.
+        The task is delivered exactly once, even if the connection breaks or the node restarts.
+        Cancelling this call does not cancel the task.
 
         Args:
-            agent: such as ``self/reader``, or ``bob/reader`` on another node.
-            text: the task.
-            message_id: with the same id and text, you get the answer to the same task again.
-            wait_s: how long to wait for the answer.
-            context_id: your tasks with the same one are a conversation.
-            metadata: what the agent gets beside the text.
-            at_least_once: if its member of a pool is lost, another gets it. It may run twice.
-            on_question: returns the reply if the agent asks back, such as `input`.
+            agent: The target, such as ``self/reader``, or ``bob/reader`` on another node.
+            text: The message to send.
+            message_id: An idempotency key. The same id and text return the same task's result.
+            wait_s: How long to wait for the result.
+            context_id: Tasks that you send with the same id form a conversation.
+            metadata: Extra data that the agent receives with the text.
+            at_least_once: Reassign a pool task if its member is lost. The task may then run twice.
+            on_question: A function such as `input` that replies to the agent's questions.
 
         Raises:
-            InputRequired: the agent asks back, and there is no `on_question`.
-            NotCompleted: the task has failed, or was refused or cancelled.
-            TimeoutError: there is no answer yet.
-            NoNode: no node answers.
-            ControlError: the node refused the task.
+            InputRequired: The agent asked a question, and `on_question` was not given.
+            NotCompleted: The task failed, or was rejected or cancelled.
+            TimeoutError: The task did not finish within `wait_s`.
+            NoNode: The node could not be reached.
+            ControlError: The node did not accept the task.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         more = {**about, "at_least_once": at_least_once}
@@ -319,7 +323,7 @@ class AsyncClient:
         wait_s: float = math.inf,
         on_question: OnQuestion | None = None,
     ) -> str:
-        """Reply to the question of a task, once; then return and raise as `ask` does."""
+        """Reply to an agent's question exactly once, then wait for the result as `ask` does."""
         return await _Talk(self._requests, wait_s, on_question).reply(task_id, text)
 
     def stream(
@@ -332,36 +336,36 @@ class AsyncClient:
         metadata: Mapping[str, Any] | None = None,
         on_question: OnQuestion | None = None,
     ) -> AsyncIterator[str]:
-        """Give an agent a task as `ask` does, and yield its text while it writes.
+        """Send a task as `ask` does, and yield the agent's output as it arrives.
 
-        The pieces end with the answer. What the agent wrote before that comes first.
+        Any intermediate output comes first, followed by the result.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         return _Talk(self._requests, math.inf, on_question).stream(agent, text, about)
 
     async def upload(self, content: bytes | str) -> dict[str, Any]:
-        """Return a file or a text of up to 32 MiB as one of the `parts` of `task.send`.
+        """Upload up to 32 MiB of bytes or text, and return a part for `task.send(parts=...)`.
 
-        The node keeps a long one for 10 minutes, and then as long as a task has it.
+        The node keeps an upload for 10 minutes, or for as long as a task refers to it.
         """
         return await self._requests.upload(content)
 
     async def download(self, task_id: str, part: Mapping[str, Any]) -> bytes:
-        """Return the content of one of `parts_of(task)`; data as JSON.
+        """Download one of the parts from `parts_of(task)`. Structured data is returned as JSON.
 
         Raises:
-            CommandFailed: the bytes are not those that the agent's node has signed for.
-            ControlError: the node does not have them.
+            CommandFailed: The content does not match the hash that the agent's node signed.
+            ControlError: The node does not have the content.
         """
         return await self._requests.download(task_id, part)
 
     def close(self) -> None:
-        """Close the kept connections."""
+        """Close the pooled connections."""
         self._requests.close()
 
 
 class Connecting:
-    """Makes a `Client` or an `AsyncClient`, and closes its connections at the end of the block."""
+    """A context manager that creates a `Client` or `AsyncClient`, and closes it on exit."""
 
     def __init__(self, place: "Place", token: str, patience_s: float) -> None:
         self._client = partial(Client, place, token=token, patience_s=patience_s)
@@ -386,10 +390,10 @@ class Connecting:
 
 
 class EventStream(Generic[EventT]):
-    """The events of a stream. After a broken connection, they continue behind the last one.
+    """An async iterator of events that resumes after the last event if the connection breaks.
 
-    A stream that changes anything ends with NoNode instead: it is never asked for twice. No event
-    is lost if the wait for one is cancelled.
+    A stream that modifies state is never requested twice, and raises NoNode instead. Cancelling a
+    wait does not lose events.
     """
 
     def __init__(
@@ -421,7 +425,7 @@ class EventStream(Generic[EventT]):
         return event
 
     async def _line(self) -> bytes | None:
-        """Return the next line of the answer, or None at its end."""
+        """Return the next line of the response, or None at its end."""
         while not self._lines:
             if self._answer is None:
                 self._rest = b""
@@ -435,7 +439,7 @@ class EventStream(Generic[EventT]):
                 self.close()
                 return None
             *lines, self._rest = (self._rest + data).split(b"\n")
-            self._lines += filter(None, lines)  # an empty one says only that the node is there
+            self._lines += filter(None, lines)  # Empty lines are keepalives.
         return self._lines.popleft()
 
     def close(self) -> None:
@@ -446,7 +450,7 @@ class EventStream(Generic[EventT]):
 
 
 class _Requests:
-    """The requests of a client, over connections that it keeps."""
+    """Sends a client's requests over a pool of persistent connections."""
 
     def __init__(self, place: "Place", token: str, waits: "Waits", timeout_s: float) -> None:
         self._place = place
@@ -461,7 +465,6 @@ class _Requests:
         self._answered_s = -math.inf
 
     async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
-        """Return the result of `operation`."""
         async with self._waits.place():
             connection = await self.open(operation, passed)
             try:
@@ -497,7 +500,7 @@ class _Requests:
         blob = blob_at(part.get("url"))
         if blob is None:
             if "url" in part:
-                raise UsageError("this part only names a URL; the node does not fetch it")
+                raise UsageError("this part only refers to a URL; the node does not fetch it")
             if "raw" in part:
                 return base64.b64decode(part["raw"])
             return str(part["text"] if "text" in part else json.dumps(part["data"])).encode()
@@ -508,7 +511,7 @@ class _Requests:
                 partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
             )
         if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
-            raise CommandFailed(f"the bytes are not those of {blob.cid}")
+            raise CommandFailed(f"the downloaded content does not match its hash {blob.cid}")
         return bytes(data)
 
     async def text_of(self, task: Mapping[str, Any]) -> str:
@@ -520,8 +523,10 @@ class _Requests:
         )
 
     async def patiently(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
-        """Return the result of `act`. While the node has gone, try again until the timeout."""
-        missed_s = -math.inf  # when the node was first missed
+        """Call `act`, retrying until the timeout if the connection to the node was lost."""
+        # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
+        # responded, so a wrong address fails immediately.
+        missed_s = -math.inf
         while True:
             try:
                 return await act()
@@ -550,8 +555,10 @@ class _Requests:
         try:
             body = _ENCODER.encode(sent).encode()
         except RecursionError:
-            why = f"the arguments of {operation.name} nest too deep"
-            raise BadRequest(why, hint="flatten the data, or send it as a text or a file") from None
+            why = f"the arguments of {operation.name} are nested too deeply"
+            raise BadRequest(
+                why, hint="flatten the data, or send it as text or as a file"
+            ) from None
         headers = [*self._headers, (b"content-length", b"%d" % len(body)), *_trace_headers()]
         line = f"POST {self._place.path}{operation.name} HTTP/1.1"
         request = write_head(line.encode(), headers) + body
@@ -577,8 +584,8 @@ class _Requests:
     def _explained(
         self, refusal: ControlError, operation: Operation[..., Any], sent: Mapping[str, Any]
     ) -> ControlError:
-        """Return `refusal`; with the cause, if the node lacks the operation or an argument."""
-        # Every release says it in these words, and has no code for it.
+        """Return `refusal`, adding an upgrade hint if the node is too old for the request."""
+        # Released nodes send no error code for this, so these texts are part of the protocol.
         unknown = {f"{operation.name} takes no {name!r}" for name in sent}
         if str(refusal) not in {*unknown, f"no such operation: {operation.name}"}:
             return refusal
@@ -587,7 +594,7 @@ class _Requests:
         return type(refusal)(f"{OLDER_NODE}: {refusal}", hint=hint)
 
     async def read(self, connection: "NodeConnection") -> bytes:
-        """Return the next part of an answer, or nothing at its end."""
+        """Return the next chunk of a response, or b"" at its end."""
         with self._place.failures(connection.timeout_s):
             return await connection.read()
 
@@ -598,9 +605,9 @@ class _Requests:
         return b"".join(parts)
 
     async def _connection(self) -> "NodeConnection":
-        """Return a new connection, or one that has become free while others were made.
+        """Open a connection, or reuse one that became idle while waiting to connect.
 
-        They are made one after the other: a node spends little time on handshakes.
+        Connections are opened one at a time, because the node limits its time on handshakes.
         """
         async with self._waits.connecting:
             if reusable := self._reusable():
@@ -610,12 +617,12 @@ class _Requests:
         return self._place.connection(connected, self._waits)
 
     def _reusable(self) -> "NodeConnection | None":
-        """Return a kept connection that the node has not closed, or None."""
+        """Return a pooled connection that is still open, or None."""
         while self._kept:
             kept = self._kept.pop()
             if not kept.is_readable:
                 return kept
-            kept.close()  # by the node, or it says something that nobody asked for
+            kept.close()  # The node closed it or sent unsolicited data.
         return None
 
     def _keep(self, connection: "NodeConnection") -> None:
@@ -630,7 +637,7 @@ class _Requests:
 
 
 class _Talk:
-    """One task from its start to its answer. Each request can be repeated: messages have ids."""
+    """Follows one task from submission to result. Message ids make every request idempotent."""
 
     def __init__(self, requests: _Requests, wait_s: float, on_question: OnQuestion | None) -> None:
         from akshi_mesh.features.task import operations
@@ -665,7 +672,7 @@ class _Talk:
         while not is_final:
             if not task.get("question") and not self._left_s(WAIT_S):
                 raise TimeoutError(
-                    f"no answer within {self._wait_s:g} s; task {task['id']} goes on"
+                    f"no answer within {self._wait_s:g} s; task {task['id']} is still running"
                 )
             task = await (self._replied(task) if task.get("question") else self._wait(task))
             is_final = task["final"]
@@ -675,7 +682,7 @@ class _Talk:
             return await self._requests.text_of(task)
 
     async def _replied(self, task: Task) -> Task:
-        """Return the task after the reply to its question, if it has one."""
+        """Reply to the task's pending question, if any, and return the updated task."""
         if not task.get("question"):
             return task
         question = await self._requests.text_of(task)
@@ -715,7 +722,7 @@ class _Talk:
 
 
 def parts_of(task: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the parts of the answer to a task, or of its open question."""
+    """Return the message parts of a task's result, or of its pending question."""
     if task.get("question"):
         return list(task["question"]["message"]["parts"])
     artifacts = (task.get("result") or {}).get("artifacts", ())
@@ -723,12 +730,12 @@ def parts_of(task: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _run(coroutine: Coroutine[Any, Any, ResultT]) -> ResultT:
-    """Return the result of a coroutine whose waits block."""
+    """Run a coroutine that never suspends, without an event loop, and return its result."""
     try:
         coroutine.send(None)
     except StopIteration as ended:
         return cast(ResultT, ended.value)
-    raise AssertionError("it waits for an event loop")
+    raise AssertionError("a coroutine of the blocking client tried to suspend")
 
 
 async def _next_of(items: AsyncIterator[ResultT]) -> ResultT:
@@ -751,34 +758,41 @@ def _token_of(home: "Home") -> str:
     try:
         return home.token_path.read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError) as failure:
-        raise NoNode(f"no node runs at {home.path}") from failure
+        raise NoNode(f"no node is running at {home.path}") from failure
 
 
 @contextmanager
 def _expecting_a_node() -> Iterator[None]:
-    """Raise NoNode if the block fails to read an answer: anything may listen at the address."""
+    """Convert response parsing errors to NoNode, since the server may not be a node at all."""
     try:
         yield
     except _MALFORMED as failure:
-        why = "the answer is malformed: the server is not a node, or of another release"
+        why = (
+            "received a malformed response: the server is not a node, or runs an incompatible "
+            "release"
+        )
         raise NoNode(why, hint="akshi-node doctor") from failure
 
 
 def _refusal(status: int, body: bytes) -> ControlError:
-    """Return the error in the answer of the node; `NodeBug` if the answer has none."""
+    """Build the exception for an error response, or `NodeBug` if it is not a known error."""
     kind = BY_STATUS.get(status)
     try:
         answer = json.loads(body)
         message, hint = str(answer["error"]), str(answer["hint"])
     except _MALFORMED:
         if status == HTTPStatus.UNAUTHORIZED:
-            return BadToken("the node knows no such token", hint="akshi-node client list")
-        return NoNode(f"a proxy says http {status}") if status in _PROXY_ERRORS else NodeBug(status)
+            return BadToken("the node did not accept the token", hint="akshi-node client list")
+        return (
+            NoNode(f"a proxy returned http {status}")
+            if status in _PROXY_ERRORS
+            else NodeBug(status)
+        )
     return NodeBug(status) if kind is None else kind(message, hint=hint)
 
 
 def _trace_headers() -> list[tuple[bytes, bytes]]:
-    """Return the header that puts a request into the trace of a program with OpenTelemetry."""
+    """Return a `traceparent` header if the calling program has an active OpenTelemetry span."""
     api = sys.modules.get("opentelemetry.trace")
     if api is None:
         return []
@@ -790,7 +804,7 @@ def _trace_headers() -> list[tuple[bytes, bytes]]:
 
 
 def _blob_operations() -> Any:
-    """Return the operations on large parts, which are an optional feature."""
+    """Import the blob operations, or raise UsageError if that optional feature is absent."""
     if not has("blob", "operations"):
         raise UsageError("this installation does not support large parts; send a shorter text")
     from akshi_mesh.features.blob import operations as blob_operations

@@ -1,19 +1,19 @@
-"""Errors that the command line shows to an operator, with their exit codes.
+"""User-facing errors and their exit codes.
 
-    OperatorError       base class: a message, a hint and an exit code
-      UsageError        2: the command line or the configuration is wrong
-      Refused           3: the caller is not allowed to do this
-      Unreachable       4: the peer or the local node does not answer
-      CommandFailed           5: the command worked and found a problem
+    OperatorError       base class with a message, a hint and an exit code
+      UsageError        2: the command line or the configuration is invalid
+      Refused           3: the caller does not have permission
+      Unreachable       4: the peer or the local node did not respond
+      CommandFailed     5: the command ran and found a problem
 
-Raise one of them in a command. An operation raises a subclass from `api/errors.py`, which also has
-an HTTP status. `program/main.py` catches them, prints message and hint, and exits with the code. It
-does the same for an `AkshiError` of a lower package; a bug has the exit code 1.
+Commands raise these directly. Operations raise the subclasses in `api/errors.py`, which add an HTTP
+status. `program/main.py` prints the message and hint and exits with the code, and does the same for
+an `AkshiError` from a lower-level package. Internal errors exit with code 1.
 """
 
 
 class OperatorError(Exception):
-    """An error whose message is one line for a person; `hint` is a command that helps, or empty."""
+    """An error with a one-line message for the user, and an optional `hint` on what to do next."""
 
     exit_code = 2
     hint = ""
@@ -35,13 +35,13 @@ class Refused(OperatorError):
 
 
 class Unreachable(OperatorError):
-    """The local node does not run, or the peer does not answer."""
+    """The local node is not running, or the peer did not respond."""
 
     exit_code = 4
 
 
 class CommandFailed(OperatorError):
-    """The command worked, and its result is a problem: a failed check or task, damaged data."""
+    """The command ran but found a problem, such as a failed check, failed task or corrupt data."""
 
     exit_code = 5
 

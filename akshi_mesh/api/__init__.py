@@ -1,6 +1,6 @@
-"""The API of a node. Begin with `operation.py`.
+"""The framework behind the node's HTTP API. Start with `operation.py`.
 
-A feature declares each operation once, as a typed function. `server.py` makes a route and an
-OpenAPI entry of it, `encoding.py` turns its arguments and result into JSON, and `connection.py`
-carries the call of a client. Nothing here knows a feature.
+A feature declares each operation once, as a typed function. `server.py` derives a route and an
+OpenAPI entry from it, `encoding.py` converts its arguments and result to JSON, and `connection.py`
+is the client's transport. This package does not import any feature.
 """

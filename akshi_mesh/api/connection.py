@@ -1,9 +1,9 @@
-"""HTTP connections to a node, and the ways in which a client waits for them.
+"""Client-side HTTP connections to a node, for both blocking and async callers.
 
-A connection reads and writes only when its socket is ready, and leaves the wait to a `Waits`. So
-the same code serves programs with and without an event loop.
+A connection uses a non-blocking socket and delegates all waiting to a `Waits` strategy, so the same
+code works with and without an event loop.
 
-Every command loads this module, so it loads ssl and anyio only when they are needed.
+Every command imports this module, so ssl and anyio are imported lazily.
 """
 
 import os
@@ -34,13 +34,13 @@ ResultT = TypeVar("ResultT")
 
 READ_BYTES: Final = 65_536
 CONNECT_S: Final = 10.0
-# A node answers 64 requests of one program at a time. Streams need some of them.
+# A node serves 64 concurrent requests per client. The remainder is left for streams.
 CALLS_MAX: Final = 48
-_CREDENTIALS: Final = struct.Struct("3i")  # process, user, group
+_CREDENTIALS: Final = struct.Struct("3i")  # pid, uid, gid
 
 
 class NoNode(Unavailable):
-    """No node answers."""
+    """The node is not running or did not respond."""
 
     hint = "akshi-node run"
 
@@ -55,43 +55,46 @@ class NodeConnection:
         self._waits = waits
         self._receive = partial(connected.recv, READ_BYTES)
         self._reader = MessageReader(requests=False)
-        self._head: Head | None = None  # of the answer that is being read
-        self.is_free = False  # the last answer was read to its end, and another request may follow
+        self._head: Head | None = None  # headers of the response being read
+        self.is_free = False  # whether the connection can be reused for another request
         self.close = weakref.finalize(self, connected.close)
 
     @property
     def is_readable(self) -> bool:
-        """Return True if something has arrived, such as the end of the connection."""
+        """Whether the socket has unread data or was closed by the node."""
         return _is_ready(self._socket, to_write=False, timeout_s=0.0)
 
     async def ask(self, request: bytes) -> int:
-        """Send a request, and return the status of its answer. Raises OSError, MalformedHttp."""
+        """Send a request and return the response status. Raises OSError or MalformedHttp."""
         self.is_free = False
         left = memoryview(request)
         while left:
             left = left[await self._do(partial(self._socket.send, left), to_write=True) :]
-        while True:  # 100 Continue, and others, may come before the answer
+        while True:  # Skip informational responses such as 100 Continue.
             event = await self._event()
             if event is None:
-                raise MalformedHttp("the connection ended without an answer")
+                raise MalformedHttp("the connection closed before a response arrived")
             if isinstance(event, Head) and event.status >= HTTPStatus.OK:
                 self._head = event
                 return event.status
 
     async def read(self) -> bytes:
-        """Return the next part of the answer, or nothing at its end. Raises as `ask`."""
-        assert self._head is not None, "an answer has begun"
+        """Return the next chunk of the response body, or b"" at its end.
+
+        Raises OSError or MalformedHttp.
+        """
+        assert self._head is not None, "no response is being read"
         event = await self._event()
         if isinstance(event, bytes):
             return event
         if event is END:
             self.is_free = self._head.keeps_alive and not self._reader.has_more
         elif dict(self._head.headers).keys() & {b"content-length", b"transfer-encoding"}:
-            raise MalformedHttp("the connection ended in the middle of an answer")
+            raise MalformedHttp("the connection closed in the middle of a response")
         return b""
 
     async def _event(self) -> Head | bytes | End | None:
-        """Return the next event, or None at the end of the connection."""
+        """Return the next HTTP parser event, or None if the connection was closed."""
         while (event := self._reader.next()) is None:
             data = await self._do(self._receive)
             if not data:
@@ -100,7 +103,7 @@ class NodeConnection:
         return event
 
     async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
-        """Return the result of `act`, once the socket is ready for it."""
+        """Retry the socket operation `act` until it no longer would block."""
         while True:
             try:
                 return act()
@@ -109,7 +112,7 @@ class NodeConnection:
 
 
 class TlsConnection(NodeConnection):
-    """The same with TLS, which may have to read before it can write."""
+    """An HTTPS connection to a node. TLS may need to read before it can write."""
 
     async def _do(self, act: Callable[[], ResultT], *, to_write: bool = False) -> ResultT:
         import ssl
@@ -123,7 +126,7 @@ class TlsConnection(NodeConnection):
 
 
 class Place(Protocol):
-    """The address of a node; all its paths begin with `path`."""
+    """A node endpoint that a client can connect to. `path` is the prefix of its API routes."""
 
     host: str
     path: str
@@ -136,7 +139,7 @@ class Place(Protocol):
 
 
 class LocalNode:
-    """The node of this machine, at the path of its socket."""
+    """A node on this machine, reached through its Unix socket."""
 
     host = "akshi-node"
     path = "/v1/"
@@ -150,10 +153,12 @@ class LocalNode:
         try:
             connected.settimeout(CONNECT_S)
             connected.connect(str(self._path))
-            if sys.platform == "linux":  # elsewhere the directory alone keeps others out
+            if sys.platform == "linux":  # Other systems rely on the directory's permissions alone.
                 credentials = connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
                 if _CREDENTIALS.unpack(credentials)[1] != os.geteuid():
-                    raise PermissionError(f"{self._path}: another user's process listens there")
+                    raise PermissionError(
+                        f"{self._path}: the socket belongs to another user's process"
+                    )
         except BaseException:
             connected.close()
             raise
@@ -161,22 +166,24 @@ class LocalNode:
 
     @contextmanager
     def failures(self, timeout_s: float) -> Iterator[None]:
-        """Raise NoNode for a failed connection."""
+        """Convert connection errors raised in the block to NoNode."""
         try:
             yield
         except TimeoutError as failure:
-            why = f"the node does not answer within {timeout_s:g} s"
+            why = f"the node did not respond within {timeout_s:g} s"
             raise NoNode(why, hint="akshi-node stop") from failure
         except (FileNotFoundError, ConnectionRefusedError) as failure:
             raise NoNode("no node is running here") from failure
         except PermissionError as failure:
             raise NoNode(str(failure).lower()) from failure
         except (OSError, MalformedHttp) as failure:
-            raise NoNode("the node ended before it answered", hint="akshi-node status") from failure
+            raise NoNode(
+                "the node closed the connection before responding", hint="akshi-node status"
+            ) from failure
 
 
 class RemoteNode:
-    """A node at the address of its `[clients]`."""
+    """A node reached over TCP, at the listener configured in its `[clients]` section."""
 
     def __init__(self, url: str) -> None:
         from ipaddress import ip_address
@@ -200,7 +207,7 @@ class RemoteNode:
         with suppress(ValueError):
             is_here = is_here or ip_address(parts.hostname).is_loopback
         if not self._tls and not is_here:
-            raise UsageError(f"{self._name} would show the token to others: expected https")
+            raise UsageError(f"{self._name} would send the token unencrypted: expected https")
 
     def connect(self) -> socket.socket:
         connected = socket.create_connection(self._address, CONNECT_S)
@@ -220,41 +227,44 @@ class RemoteNode:
 
     @contextmanager
     def failures(self, timeout_s: float) -> Iterator[None]:
-        """Raise NoNode for a failed connection."""
+        """Convert connection errors raised in the block to NoNode."""
         try:
             yield
         except TimeoutError as failure:
-            raise self._gone(f"no answer within {timeout_s:g} s") from failure
+            raise self._gone(f"no response within {timeout_s:g} s") from failure
         except (OSError, MalformedHttp) as failure:
             raise self._gone(str(failure)) from failure
 
     def _gone(self, why: str) -> NoNode:
-        return NoNode(f"no node answers at {self._name}: {why}", hint="akshi-node status, there")
+        return NoNode(
+            f"could not reach a node at {self._name}: {why}",
+            hint="on that machine: akshi-node status",
+        )
 
 
 class Waits(Protocol):
-    """Lets a client wait, with or without an event loop. One call at a time holds `connecting`."""
+    """A client's strategy for waiting on I/O. `connecting` serializes connection attempts."""
 
     connecting: AbstractAsyncContextManager[Any]
 
     @property
     def is_crowded(self) -> bool:
-        """Return True if calls wait for a place."""
+        """Whether any call is waiting for a concurrency slot."""
 
     def place(self) -> AbstractAsyncContextManager[Any]:
-        """Return the place for one call."""
+        """Return a context manager that holds a concurrency slot for one call."""
 
     async def ready(self, connected: socket.socket, *, to_write: bool, timeout_s: float) -> None:
-        """Return once `connected` can be read, or written; else raise TimeoutError."""
+        """Wait until the socket is readable, or writable if `to_write`. Raises TimeoutError."""
 
     async def run(self, function: Callable[[], ResultT]) -> ResultT:
-        """Return the result of a function that blocks."""
+        """Run a blocking function and return its result."""
 
     async def sleep(self, seconds: float) -> None: ...
 
 
 class Blocking:
-    """Waits that block the thread, so that their coroutines never suspend."""
+    """A waiting strategy that blocks the thread, so its coroutines never suspend."""
 
     is_crowded = False
 
@@ -276,7 +286,7 @@ class Blocking:
 
 
 class Suspending:
-    """Waits that suspend a task of trio or asyncio."""
+    """A waiting strategy that suspends the current trio or asyncio task."""
 
     def __init__(self) -> None:
         import anyio
@@ -305,9 +315,9 @@ class Suspending:
 
 
 def _is_ready(connected: socket.socket, *, to_write: bool, timeout_s: float) -> bool:
-    if not hasattr(select, "poll"):  # Windows, whose `select` takes any socket
+    if not hasattr(select, "poll"):  # Windows has no poll(), but its select() accepts any socket.
         readers, writers = ([], [connected]) if to_write else ([connected], [])
         return any(select.select(readers, writers, [connected], timeout_s))
-    poll = select.poll()  # `select` takes no descriptor above 1,023
+    poll = select.poll()  # select() cannot handle descriptors above 1023.
     poll.register(connected, select.POLLOUT if to_write else select.POLLIN)
     return bool(poll.poll(timeout_s * 1_000))

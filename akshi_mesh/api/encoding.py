@@ -43,14 +43,14 @@ def encode(value: object) -> str:
 
 
 def plain(value: Any) -> object:
-    """Return `value` as a type that JSON has; the `default` function of `json.dumps`."""
+    """Convert `value` to a JSON-serializable type, as the `default` hook of `json.dumps`."""
     if isinstance(value, bytes):
         return value.hex()
     if isinstance(value, Enum):
         return value.value
     if hasattr(value, "parse"):
         return str(value)
-    assert is_dataclass(value), f"{type(value)} has no form in JSON"
+    assert is_dataclass(value), f"{type(value)} is not JSON-serializable"
     return {field.name: getattr(value, field.name) for field in fields(value)}
 
 
@@ -60,10 +60,10 @@ _ENCODER: Final = json.JSONEncoder(
 
 
 def decode(data: Any, kind: Any) -> Any:
-    """Convert `data` from JSON to the type `kind`, an annotation.
+    """Convert decoded JSON `data` to the type annotation `kind`.
 
     Raises:
-        ValueError: `data` has another type; the message names the wanted one.
+        ValueError: `data` has the wrong type. The message states the expected type.
     """
     if type(kind) is type and kind in _WANTED:
         return _decode_scalar(data, kind)
@@ -78,7 +78,7 @@ def decode(data: Any, kind: Any) -> Any:
             with suppress(ValueError):
                 items = [decode(item, inner[0]) for item in data]
                 return items if origin is list else tuple(items)
-        raise ValueError("expects a list of texts" if inner[0] is str else "expects a list")
+        raise ValueError("expects a list of strings" if inner[0] is str else "expects a list")
     if origin is Literal:
         if data not in inner:
             raise ValueError(f"expects {' or '.join(map(str, inner))}")

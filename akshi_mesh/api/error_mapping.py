@@ -1,4 +1,4 @@
-"""Map errors of the packages below to exit codes and HTTP statuses."""
+"""Map errors from the lower-level packages to exit codes and HTTP statuses."""
 
 from akshi_mesh.api.errors import (
     BadRequest,

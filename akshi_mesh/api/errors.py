@@ -16,19 +16,19 @@ from typing import ClassVar, Final
 
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
 
-# The cause and the remedy if a node has run since before an upgrade.
+# The message and hint for a node that has not been restarted since an upgrade.
 OLDER_NODE: Final = "the node runs an older release"
 RESTART: Final = "akshi-node restart"
 
 
 class ControlError(OperatorError):
-    """Base of all errors that operations raise on purpose."""
+    """Base class for expected errors raised by operations."""
 
     http_status: ClassVar[int] = 400
 
 
 class BadRequest(ControlError, UsageError):
-    """An argument of the caller is invalid."""
+    """The caller passed an invalid argument."""
 
 
 class NotFound(ControlError, UsageError):
@@ -44,20 +44,20 @@ class Denied(ControlError, Refused):
 
 
 class DeniedForNow(Denied):
-    """A queue is full, or the disk fails; the same call may succeed later.
+    """A queue is full or a disk write failed, so a retry may succeed.
 
-    The A2A gateway catches it to tell its client so. Other clients get a plain `Denied`.
+    The A2A gateway reports this as a temporary error. Other clients see a plain `Denied`.
     """
 
 
 class BadToken(ControlError, Refused):
-    """The caller did not send the token of this home."""
+    """The API token is missing or incorrect."""
 
     http_status = 401
 
 
 class PeerSilent(ControlError, Unreachable):
-    """The peer did not answer in time."""
+    """The peer did not respond in time."""
 
     http_status = 504
 
@@ -69,7 +69,7 @@ class Unavailable(ControlError, Unreachable):
 
 
 class Damaged(ControlError, CommandFailed):
-    """A file of the node is damaged, or the work has failed, such as the trial of a server."""
+    """A file is corrupt, or the requested work failed, such as a server's test run."""
 
     http_status = 409
 

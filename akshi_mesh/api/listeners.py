@@ -1,7 +1,8 @@
-"""Find out which users of this machine have the other end of a TCP port.
+"""Find out which local user owns the other end of a TCP connection.
 
-While a node is stopped, any user can listen at its port. Without TLS, a program would give that
-user its token. Linux lists each socket with its user (proc_net(5)), so a program can look first.
+While a node is stopped, any user can listen on its port, and a client without TLS would send its
+token to that user. Linux lists the owner of every socket (see proc_net(5)), so the client can check
+before it sends anything.
 """
 
 import os
@@ -19,36 +20,39 @@ ROOT: Final = 0  # can read the token anyway
 
 
 def check_listener(connected: socket.socket) -> None:
-    """Raise PermissionError unless a user whom we expect has the other end of a local connection.
+    """Raise PermissionError if an unexpected user owns the other end of a loopback connection.
 
-    These are our own user, root, and the one in AKSHI_NODE_USER. Only Linux is checked.
+    The current user, root and the user in AKSHI_NODE_USER are accepted. Only Linux is checked.
     """
     if not TABLES[0].exists():
         return
     host, port = connected.getpeername()[:2]
     users = users_at(_lines(), host, port, from_port=connected.getsockname()[1])
     if not users:
-        raise PermissionError("no process of this machine is known to listen there; use https")
+        raise PermissionError(
+            "could not identify the local process that listens on this port; use https"
+        )
     for name in strangers(users):
-        why = f"the user {name} listens there, and would get the token"
+        why = f"user {name} is listening on this port and would receive the token"
         raise PermissionError(f"{why}; if that user runs the node, set {USER_VARIABLE}={name}")
 
 
 def strangers_at(host: str, port: int) -> list[str]:
-    """Return the names of the users who listen at this address, although nobody expects them."""
+    """Return the names of unexpected users who are listening on this address."""
     return strangers(users_at(_lines(), host, port))
 
 
 def strangers(users: Iterable[int]) -> list[str]:
-    """Return the names of those users who are not expected to run a node for us."""
+    """Return the names of `users`, excluding root, the current user and AKSHI_NODE_USER."""
     names = sorted(map(_name, set(users) - {ROOT, os.geteuid()}))
     return [name for name in names if name != os.environ.get(USER_VARIABLE)]
 
 
 def users_at(lines: Iterable[str], host: str, port: int, *, from_port: int = 0) -> set[int]:
-    """Return the users who listen at an address, or have accepted a connection `from_port` there.
+    """Return the uids that listen on an address, or accepted a connection from `from_port` on it.
 
-    Both count: a listener may close once it has accepted, and until then a connection has no user.
+    `lines` are rows of /proc/net/tcp. Both kinds of socket count: a listener may close after it
+    accepts, and a connection has no owner until it is accepted.
     """
     wanted = _plain(ip_address(host))
     hexadecimal = f":{port:04X} "
@@ -65,12 +69,12 @@ def users_at(lines: Iterable[str], host: str, port: int, *, from_port: int = 0) 
 
 def _lines() -> Iterator[str]:
     for table in TABLES:
-        with suppress(FileNotFoundError):  # no IPv6, or no Linux
+        with suppress(FileNotFoundError):  # IPv6 is disabled, or this is not Linux.
             yield from table.read_text(encoding="ascii").splitlines()
 
 
 def _endpoint(text: str) -> tuple[IPv4Address | IPv6Address, int]:
-    """Return an address and a port such as 0100007F:0C8B; each 32 bits are in the host's order."""
+    """Parse a /proc address such as 0100007F:0C8B, whose 32-bit words are in host byte order."""
     digits, _, port = text.partition(":")
     words = (int(digits[at : at + 8], 16) for at in range(0, len(digits), 8))
     packed = b"".join(word.to_bytes(4, sys.byteorder) for word in words)

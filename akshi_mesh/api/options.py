@@ -1,4 +1,4 @@
-"""Say in the annotation of a parameter how a person types it.
+"""Annotations that describe how a parameter appears on the command line.
 
     async def payments(
         spend: "SpendService",
@@ -7,21 +7,21 @@
         before: Annotated[bytes | None, ApiOnly("Only older ones than this.")] = None,
     ) -> list[PaymentInfo]: ...
 
-Operations and hand-written commands use the same notes. For an operation, a plain string is enough
-where only the help is wanted. Clients load this module, so it does not import click.
+Operations and hand-written commands use the same annotations. An operation can also use a plain
+string as help text. Clients import this module, so it must not import click.
 """
 
 from dataclasses import dataclass
 from typing import Literal
 
-# What a person types in place of the value: a time such as 7d for milliseconds since 1970, or a
-# text for which - means standard input.
+# How a value is entered on the command line. "time" converts input such as 7d to Unix milliseconds,
+# and "text" reads standard input for "-".
 Form = Literal["time", "text"]
 
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """A value without a name, such as ``JOURNAL``. No help shows it if `metavar` is empty."""
+    """A positional argument such as ``JOURNAL``. An empty `metavar` hides it from the help."""
 
     metavar: str
     help: str | None = None
@@ -31,10 +31,10 @@ class Argument:
 
 
 class Option:
-    """A value with a name, such as ``--limit``; without `names`, that of the parameter.
+    """A command-line option such as ``--limit``. Its name defaults to the parameter's name.
 
-    `default` is for a command whose default differs from that of its operation. No help shows
-    an option that `is_hidden`.
+    Set `default` if the command's default differs from the operation's. `is_hidden` omits the
+    option from the help.
     """
 
     def __init__(
@@ -60,15 +60,22 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class ApiOnly:
-    """A parameter of an operation that its command does not have."""
+    """Marks an operation parameter that is not exposed on the command line."""
 
     help: str
 
 
-# The options of all commands that give rights.
-ALLOW = Option("--allow", metavar="RIGHT", help="a2a:AGENT, a2a:* or journal:NAME; repeatable.")
+# Options shared by all commands that grant permissions.
+ALLOW = Option(
+    "--allow",
+    metavar="RIGHT",
+    help="Permission to grant: a2a:AGENT, a2a:* or journal:NAME. Can be repeated.",
+)
 CAPS = Option(
     "--cap",
     metavar="CAP",
-    help="Let agents use this for its tasks: filesystem, http_fetch:HOST, …; repeatable.",
+    help=(
+        "Capability that agents may use for this sender's tasks, such as filesystem or "
+        "http_fetch:HOST. Can be repeated."
+    ),
 )

@@ -1,4 +1,4 @@
-"""Say in one word whether an agent that runs is able to work. Other nodes learn only that word."""
+"""Summarize an agent's readiness as a single status. Peers see only that status."""
 
 from typing import TYPE_CHECKING, Final, Literal, TypedDict
 
@@ -6,12 +6,13 @@ if TYPE_CHECKING:
     from akshi_mesh.api.shapes import AgentInfo
 
 FAILING: Final = "failing"
-FAILURES_IN_ROW: Final = 3  # from which on an agent is failing; fewer may be the tasks' own fault
+# Consecutive failures that mark an agent as failing. Fewer may be caused by bad tasks.
+FAILURES_IN_ROW: Final = 3
 UNABLE: Final = ("no-model", "no-secret", "no-folder", "no-server")
 
 
 class Lack(TypedDict):
-    """Something that an agent needs and does not have; `hint` says what helps."""
+    """A missing prerequisite of an agent, with a `hint` on how to provide it."""
 
     state: Literal["no-model", "no-secret", "no-folder", "no-server"]
     why: str
@@ -19,13 +20,13 @@ class Lack(TypedDict):
 
 
 def lacks_of(agent: "AgentInfo") -> list[Lack]:
-    """Return what an agent lacks, unless it does not run anyway."""
+    """Return an agent's missing prerequisites, or an empty list if it is not running."""
     is_running = agent["state"] in {"starting", "ready"}
-    return agent.get("lacks", []) if is_running else []  # release 0.2 does not tell
+    return agent.get("lacks", []) if is_running else []  # Release 0.2 omits this key.
 
 
 def readiness(agent: "AgentInfo") -> str:
-    """Return the state of an agent; for one that runs in vain, a word of UNABLE or FAILING."""
+    """Return an agent's state, or a status from UNABLE or FAILING if it runs but cannot work."""
     if lacks := lacks_of(agent):
         return lacks[0]["state"]
     is_failing = agent["state"] == "ready" and agent.get("failed_in_row", 0) >= FAILURES_IN_ROW
@@ -33,7 +34,7 @@ def readiness(agent: "AgentInfo") -> str:
 
 
 def in_words(state: str) -> str:
-    """Return a word of UNABLE or FAILING as a part of a sentence.
+    """Describe a status from UNABLE or FAILING as a phrase for use in a message.
 
     >>> in_words("no-model")
     'lacks its model'

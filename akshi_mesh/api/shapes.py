@@ -20,16 +20,18 @@ class TaskCounts(TypedDict):
 
 
 class PeerInfo(TypedDict):
-    """One peer: a node that is trusted or connected.
+    """A trusted or connected peer.
 
-    `since_ms` is when its link opened, or when the last one was lost. `via` is the name of the peer
-    that relays the link; without one, the link is direct. `why` says why there is no link, `hint`
-    what helps, and `next_try_s` when this node dials again; null if it waits for the peer.
-    `address_from` says who has found the address: `lan`, `peers`, or null for the owner.
-    `offers` has the journals that it offers and that this node has not accepted.
-    `release` is the one of its last link, `lacks` has the features that it is too old for, and
-    `upgrade` says what helps then. A linked peer has a `why` if something is wrong with its link.
-    `clock_ahead_ms` is how far its clock is ahead, or behind; 0 unless that stops tasks.
+    Attributes:
+        since_ms: When the link was opened, or when the last link was lost.
+        via: The peer that relays the link, or null for a direct link.
+        why: Why there is no link, or what is wrong with the existing one. `hint` suggests a fix.
+        next_try_s: Time until the next dial, or null if the peer has to connect to this node.
+        address_from: How the address was discovered, or null if the owner configured it.
+        offers: Journals that the peer offers and this node has not accepted.
+        release: The release that the peer reported on its last link.
+        lacks: Features that the peer is too old to support. `upgrade` is the hint for that.
+        clock_ahead_ms: The peer's clock offset, or 0 unless it is large enough to block tasks.
     """
 
     did: str
@@ -55,14 +57,18 @@ class PeerInfo(TypedDict):
 
 
 class AgentInfo(TypedDict):
-    """One agent of this node. If it does not run, `why` has the reason, and `hint` a command.
+    """The state and usage statistics of one agent on this node.
 
-    `schedule` is the rule by which it gets tasks from its own node, or empty. `early_call` names
-    an import of a Python agent that makes a host call: each task repeats the imports from there on.
-    `defaults` is the release whose defaults the agent has, such as "0.1". An agent that `lacks`
-    something runs, but takes no task of a pool. `failed_in_row` counts its last tasks that failed.
-    `reading` says how far an agent for documents has read its folders. `tier` is that of its
-    isolation.
+    Attributes:
+        why: Why the agent is not running. `hint` suggests a fix.
+        schedule: The agent's schedule, or an empty string.
+        early_call: A Python import that makes a host call. Every task repeats the imports from
+            that one on.
+        defaults: The release whose defaults the agent uses, such as "0.1".
+        lacks: Missing prerequisites. The agent still runs, but accepts no pool tasks.
+        failed_in_row: The number of consecutive failed tasks.
+        reading: The indexing progress of a documents agent.
+        tier: The isolation tier.
     """
 
     name: str
@@ -99,10 +105,10 @@ class AgentInfo(TypedDict):
 
 
 class JournalInfo(TypedDict):
-    """One journal, with the number of entries that this node has.
+    """A journal and the number of its entries stored on this node.
 
-    `shared_with` has the connected peers that share it with this node, and `offered_by` those that
-    would, once `journal accept` allows it here.
+    `shared_with` lists the connected peers that sync it. `offered_by` lists the peers that would
+    sync it after `journal accept`.
     """
 
     name: str
@@ -123,9 +129,9 @@ class SandboxInfo(TypedDict):
 
 
 class HeldInfo(TypedDict):
-    """One turn of the node's event loop that took too long, and the code that caused it.
+    """An event loop stall and the code location that caused it.
 
-    `ms` is the duration, and `cpu_ms` the CPU time; for the rest, the loop was blocked.
+    `ms` is the wall-clock duration and `cpu_ms` the CPU time. The difference was spent blocked.
     """
 
     ms: int
@@ -135,9 +141,9 @@ class HeldInfo(TypedDict):
 
 
 class LoopInfo(TypedDict):
-    """The turns of the node's event loop since it was ready.
+    """Event loop latency statistics since the node became ready.
 
-    `turns` is a histogram of their durations; its keys are upper bounds in ms.
+    `turns` is a histogram of step durations, keyed by upper bound in milliseconds.
     """
 
     turns: dict[str, int]
@@ -147,7 +153,7 @@ class LoopInfo(TypedDict):
 
 
 class DiskInfo(TypedDict):
-    """The bytes of the home by part, the largest first, and the free bytes of its disk."""
+    """Disk usage of the home by category, largest first, and the free space on its disk."""
 
     used_bytes: int
     free_bytes: int | None
@@ -166,8 +172,8 @@ class OwnMembership(TypedDict):
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
-    `approvals_waiting` questions and `tasks_held` interrupted tasks wait for the owner. `member`
-    is null unless the node belongs to a fleet.
+    `approvals_waiting` and `tasks_held` count the approval requests and interrupted tasks that need
+    the owner's attention. `member` is null unless the node belongs to a fleet.
     """
 
     did: str
@@ -212,7 +218,7 @@ class CheckReport(TypedDict):
 
 
 class PeerAdded(TypedDict):
-    """The peer that is linked now, and that the node connects to again until it stops."""
+    """A newly connected peer. The node keeps reconnecting to it until the node stops."""
 
     did: str
     name: str | None

@@ -1,6 +1,6 @@
-"""What the commands of all features use. Begin with `session.py`.
+"""The command-line framework shared by all features. Start with `session.py`.
 
-A command gets a `Session`, which calls operations on the running node or on its files. Most
-commands are derived from their operation (`derived.py`). All text passes `output.py`, which escapes
-what others have written.
+A command receives a `Session`, which calls operations on the running node or on its files. Most
+commands are derived from their operation (`derived.py`). All output goes through `output.py`, which
+escapes untrusted text.
 """

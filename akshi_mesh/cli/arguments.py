@@ -1,7 +1,7 @@
-"""Read the values of arguments: times and texts.
+"""Parse time, text and file arguments.
 
-Times are ``7d``, ``1h30m``, ``2027-01-31`` or ``2027-01-31 18:00``. Of a text, `-` means standard
-input, and some arguments may name a file.
+Times look like ``7d``, ``1h30m``, ``2027-01-31`` or ``2027-01-31 18:00``. A text argument of `-`
+means standard input.
 """
 
 import datetime
@@ -16,7 +16,7 @@ from sync.clock import EARLIEST_MS
 _UNITS_S = {"w": 604_800, "d": 86_400, "h": 3_600, "m": 60, "s": 1}
 _SPAN = re.compile(r"(?:\d{1,9}(?:\.\d{1,3})?[wdhms])+")
 _PART = re.compile(r"(\d{1,9}(?:\.\d{1,3})?)([wdhms])")
-# A unit as people write it: `15 min`, `2 hours`. `ms` and `months` are none of these.
+# Spelled-out units such as `15 min` or `2 hours`. `ms` and `months` must not match.
 _UNIT_WORD = re.compile(
     r"(?<=\d) ?(weeks?|days?|hours?|hrs?|minutes?|mins?|seconds?|secs?|[wdhms])"
     r"(?![a-z])(?: (?=\d))?"
@@ -24,7 +24,7 @@ _UNIT_WORD = re.compile(
 YEARS_MAX = 100
 SPAN_S_MAX = YEARS_MAX * 366 * 86_400
 
-STDIN_BYTES_MAX = 1 << 20  # more goes as a file
+STDIN_BYTES_MAX = 1 << 20  # Larger input must be sent as a file.
 
 
 def span_s(text: str) -> float:
@@ -51,7 +51,7 @@ def until_ms(text: str, *, now_ms: int) -> int:
         UsageError: `text` is none of these or not in the future, or this machine's clock is wrong.
     """
     if now_ms < EARLIEST_MS:
-        why = "the clock of this machine is wrong; set it first"
+        why = "the system clock is wrong; set it first"
         raise UsageError(why, hint="timedatectl set-ntp true")
     if _SPAN.fullmatch(_short(text)):
         return now_ms + round(span_s(text) * 1000)
@@ -66,14 +66,14 @@ def until_ms(text: str, *, now_ms: int) -> int:
             point += datetime.timedelta(days=1)
         found = round(point.timestamp() * 1000)
     except (OverflowError, ValueError, OSError) as failure:
-        raise _malformed_time(text, want="a year that clocks know") from failure
+        raise _malformed_time(text, want="a year within the supported range") from failure
     if not now_ms < found <= now_ms + SPAN_S_MAX * 1000:
         raise _malformed_time(text, want=f"a time in the next {YEARS_MAX} years")
     return found
 
 
 def from_now_ms(text: str) -> int:
-    """Call `until_ms` with the current time."""
+    """Parse a duration from now, or a future date, into Unix milliseconds."""
     return until_ms(text, now_ms=time.time_ns() // 1_000_000)
 
 
@@ -107,7 +107,7 @@ def given_text(text: str) -> str:
     if data is None:
         data = text.encode("utf-8", "surrogateescape")
     if len(data) > STDIN_BYTES_MAX:
-        raise UsageError(f"the text has more than {STDIN_BYTES_MAX} bytes")
+        raise UsageError(f"the input is larger than {STDIN_BYTES_MAX} bytes")
     try:
         return data.decode("utf-8-sig")  # some programs write a byte order mark
     except UnicodeDecodeError as failure:
@@ -128,4 +128,4 @@ def given_file(path: Path, *, bytes_max: int) -> bytes:
 
 
 def _malformed_time(text: str, *, want: str) -> UsageError:
-    return UsageError(f"time {text[:40]!r}: expected {want}")
+    return UsageError(f"invalid time {text[:40]!r}: expected {want}")

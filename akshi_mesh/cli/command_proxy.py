@@ -1,4 +1,4 @@
-"""Let a command reach the web through the proxy of its node."""
+"""Route a command's HTTP requests through the node's configured proxy."""
 
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -17,7 +17,7 @@ from sync.storage.database import Database
 
 
 class _LazySecrets:
-    """Opens the secrets at their first use, which may ask for a passphrase."""
+    """Opens the secret store on first use, because that may prompt for a passphrase."""
 
     def __init__(self, open_secrets: Callable[[], SecretsPort]) -> None:
         self._open = cache(open_secrets)
@@ -28,16 +28,16 @@ class _LazySecrets:
 
 @contextmanager
 def proxy_of_node(session: Session, *, without: str) -> Iterator[None]:
-    """Make the connections of this process as `[proxy]` says.
+    """Apply the `[proxy]` settings to this process's connections.
 
-    `without` says how a person can do without the network.
+    `without` describes an offline alternative, for use in error hints.
     """
     structlog.configure(logger_factory=structlog.ReturnLoggerFactory())  # a command has no log
     config = session.last_config()
     with ExitStack() as stack:
 
         def open_secrets() -> SecretsPort:
-            # The use of a secret is recorded, and only the holder of the lock may write the log.
+            # Using a secret writes an audit record, which requires the home's lock.
             session.require_home()
             try:
                 stack.enter_context(session.home.lock())

@@ -1,4 +1,4 @@
-"""Name conversations on the command line, also those that were begun on another device."""
+"""Refer to conversations on the command line, including those started on another device."""
 
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any
@@ -8,12 +8,12 @@ from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
 
 Device = Annotated[
-    str | None, Option(metavar="NODE", help="Your other node that began the conversation.")
+    str | None, Option(metavar="NODE", help="The device of yours that started the conversation.")
 ]
 
 
 def require_name(conversation: str | None) -> str:
-    """Return the name of the conversation that `--device` refers to. Raises UsageError."""
+    """Return `conversation`, or raise UsageError because `--device` was given without one."""
     if not conversation:
         hint = "akshi-node task conversations --all"
         raise UsageError("--device needs the name of a conversation", hint=hint)
@@ -21,14 +21,14 @@ def require_name(conversation: str | None) -> str:
 
 
 def shown_name(conversation: Mapping[str, Any], name_of: Callable[[str], str]) -> str:
-    """Return the name of a listed conversation, with the device that began it."""
+    """Return a conversation's display name, including the device that started it."""
     if "device" not in conversation:
         return str(conversation["context_id"])
     return f"{conversation['name']} (of {name_of(conversation['device'])})"
 
 
 def options_for(session: Session, context_id: str) -> tuple[str, ...]:
-    """Return the options that name the conversation with this context id."""
+    """Return the command-line options that select the conversation `context_id`."""
     from identity.keys import Did
     from sync.tasks.device_context import DeviceContext
 
@@ -39,7 +39,7 @@ def options_for(session: Session, context_id: str) -> tuple[str, ...]:
 
 
 def node_names(session: Session) -> Callable[[str], str]:
-    """Return a function that turns a DID into the name that the running node has for it."""
+    """Return a function that maps a DID to its name on the running node."""
     from akshi_mesh.features.node import operations
 
     status = session.call(operations.status)

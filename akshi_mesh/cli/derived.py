@@ -1,8 +1,8 @@
-"""Derive a command from its operation: name, help, arguments and options.
+"""Derive a command's name, help, arguments and options from its operation.
 
-Positional parameters become arguments, and keyword-only ones become options; a note of
-`api/options.py` changes that. So a new option is one new parameter of the operation. A command that
-needs more, such as a file, a prompt or a second call, is a function for `command` instead.
+Positional parameters become arguments and keyword-only parameters become options, unless an
+annotation from `api/options.py` overrides that. A command that reads a file, prompts or makes
+several calls is written by hand and registered with `command` instead.
 """
 
 import inspect
@@ -46,8 +46,8 @@ def derived_command(
     *,
     name: str | None = None,
 ) -> None:
-    """Register the command of `operation`; `show` prints its result, also with --json."""
-    notes = {key: _note_of(one) for key, one in operation.parameters.items()}
+    """Register a command for `operation`. `show` prints the result, and must handle --json."""
+    notes = {key: _note_of(parameter) for key, parameter in operation.parameters.items()}
     typed = {key: note for key, note in notes.items() if not isinstance(note, ApiOnly)}
 
     def run(session: Session, /, **arguments: Any) -> None:

@@ -1,4 +1,4 @@
-"""List the commands of a group under headings, and help a person who types another word."""
+"""Command groups with headings in their help, and suggestions for mistyped commands."""
 
 import shlex
 from collections.abc import Mapping
@@ -10,7 +10,7 @@ import click
 
 from akshi_mesh.errors import UsageError
 
-SUMMARY_LENGTH_MAX: Final = 200  # no summary is cut: on a narrow terminal it takes two lines
+SUMMARY_LENGTH_MAX: Final = 200  # High enough that summaries wrap instead of being truncated.
 MEANT_MAX: Final = 4
 _SAME_JOB: Final = (
     {"remove", "rm", "delete", "del", "uninstall"},
@@ -21,12 +21,12 @@ _SAME_JOB: Final = (
 
 
 class CommandGroup(click.Group):
-    """A group that lists its commands in the order in which they were registered.
+    """A click group that lists its commands in registration order.
 
     Attributes:
-        headings: the names of the commands under each heading; the rest stands last. A command of
-            a group below this one is quoted: ``'models add'``.
-        instead: the command that a person wants who types no command of this group, if any.
+        headings: The command names under each help heading. Other commands are listed last. Quote
+            the commands of a subgroup: ``'models add'``.
+        instead: The command to suggest if an unknown name resembles none in this group.
     """
 
     headings: Mapping[str, str] = MappingProxyType({})
@@ -38,7 +38,11 @@ class CommandGroup(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         found = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
-        rest = {name: one for name, one in found.items() if one is not None and not one.hidden}
+        rest = {
+            name: command
+            for name, command in found.items()
+            if command is not None and not command.hidden
+        }
         for name in shlex.split(" ".join(self.headings.values())):
             outer, _, inner = name.partition(" ")
             if inner and isinstance(below := rest.get(outer), click.Group):
@@ -61,14 +65,14 @@ class CommandGroup(click.Group):
         word = args[0]
         if ctx.resilient_parsing or word.startswith("-") or self.get_command(ctx, word):
             return super().resolve_command(ctx, args)
-        meant = [f"{ctx.command_path} {one}" for one in self.meant(ctx, word.lower())]
+        meant = [f"{ctx.command_path} {suggestion}" for suggestion in self.meant(ctx, word.lower())]
         if not meant and self.instead:
             meant = [f"{ctx.find_root().command_path} {self.instead}"]
         hint = ", or ".join(meant[:MEANT_MAX]) or f"{ctx.command_path} --help"
         raise UsageError(f"no such command {word!r}", hint=hint)
 
     def meant(self, context: click.Context, word: str) -> list[str]:
-        """Return the commands that a person may mean by `word`, as they follow this group."""
+        """Return the commands to suggest for the unknown `word`: synonyms, or close matches."""
         names = self.list_commands(context)
         same = [name for job in _SAME_JOB if word in job for name in names if name in job]
         return same or get_close_matches(word, names, cutoff=0.7)

@@ -23,32 +23,33 @@ class CommandHooks:
     """The hooks that are available to commands."""
 
     def __init__(self) -> None:
-        # `status --approvals`, and `logs --agent NAME` with its `--follow`.
+        # Implements `status --approvals`.
         self.print_approvals: Hook[[Session], None] = Hook()
-        # Names the agents that a restart would stop; with True, it may take seconds.
+        # Warns about agents that a restart would stop. True requests a thorough, slower check.
         self.note_changed_agents: Hook[[Session, bool], None] = Hook()
+        # Implements `logs --agent NAME [--follow]`.
         self.print_agent_log: Hook[[Session, str, bool], None] = Hook()
-        # Shows the deployment of an agent, after waiting for it up to so many seconds.
+        # Prints an agent's deployment status, waiting up to the given number of seconds.
         self.follow_deployment: Hook[[Session, str, float], None] = Hook()
-        # Prints a whole request before a person answers it.
+        # Prints an approval request in full before the user answers it.
         self.print_approval: Hook[[ApprovalInfo], None] = Hook()
-        # Prints the rules of "always", and returns the one that a person types at the prompt.
+        # Prints the available "always" rules and returns the one that the user picks.
         self.choose_rule: Hook[
             [Sequence[AlwaysRule], Callable[[str], str | None]], AlwaysRule | None
         ] = Hook()
-        # The sentence of a request, and all of it as lines, for a program that shows them.
+        # Returns a one-sentence summary of an approval request, and its details as lines.
         self.approval_in_words: Hook[[ApprovalInfo], tuple[str, list[str]]] = Hook()
-        # `join` with a line, `--name`, `--accept` and `--start`; False if it is not a fleet's line.
+        # Runs `join INVITATION --name --accept --start`. False if it is not a fleet invitation.
         self.join_fleet: Hook[[Session, str, str | None, bool, bool], bool] = Hook(lambda *_: False)
         # Offers `[discovery] lan`, or turns it on if the owner has agreed already.
         self.offer_lan: Hook[[Session, bool], None] = Hook(lambda *_: None)
-        # Prints a note if no member has this tag; the third is a fleet's DID, or empty for any.
+        # Warns if no member has a tag. The last argument is a fleet's DID, or empty for any fleet.
         self.note_unused_tag: Hook[[Session, str, str], None] = Hook(lambda *_: None)
         # Prints a note if a device that was removed may still get notifications.
         self.note_notifications: Hook[[Session], None] = Hook(lambda _session: None)
-        # The lines of `doctor` about the node's fleet.
+        # Returns the `doctor` findings about the node's fleet.
         self.fleet_findings: Hook[[Session], Sequence[Finding]] = Hook(lambda _session: ())
-        # `restart`, for a command that has written what only a start applies.
+        # Restarts the node, after a command changed a setting that cannot be reloaded.
         self.restart_node: Hook[[Session], None] = Hook()
 
 

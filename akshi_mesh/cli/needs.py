@@ -1,4 +1,7 @@
-"""Find what the agents of an invitation or a token use. By default, they may use none of it."""
+"""Work out which capabilities the agents shared by an invitation or token need.
+
+By default, tasks from other senders may use none of an agent's capabilities.
+"""
 
 import shlex
 from collections.abc import Sequence
@@ -17,9 +20,10 @@ _FILES = str(Capability.FILESYSTEM)
 
 @dataclass(frozen=True, slots=True)
 class Needs:
-    """The capabilities of these agents, and the largest of their budgets.
+    """The combined capabilities of a set of agents, and their largest daily budget.
 
-    `repositories` are the names of their workspaces: whoever asks such an agent reads all of it.
+    `repositories` lists their workspaces. Anyone who can send a task to such an agent can read the
+    whole repository.
     """
 
     agents: str = ""
@@ -30,9 +34,9 @@ class Needs:
     def asked(
         self, spend: str | None, whose: str = "the other node"
     ) -> tuple[list[str], str | None]:
-        """Return the capabilities and the amount a day that a person allows."""
-        start = f"For tasks of {whose}, may {self.agents}"
-        caps = [one for one in self.capabilities if click.confirm(f"{start} use {one}?", err=True)]
+        """Prompt the user, and return the capabilities and daily budget that they allow."""
+        start = f"For tasks from {whose}, may {self.agents}"
+        caps = [cap for cap in self.capabilities if click.confirm(f"{start} use {cap}?", err=True)]
         for name in self._unreadable(caps):
             if click.confirm(
                 f"May {whose} read the repository {name}, with its history?", err=True
@@ -45,10 +49,10 @@ class Needs:
         return caps, spend
 
     def missing(self, caps: Sequence[str], spend: str | None) -> tuple[list[str], list[str]]:
-        """Return what `caps` and `spend` do not allow, and the options that would."""
+        """Return the needs that `caps` and `spend` do not cover, and the options that would."""
         given = {cap.partition(":")[0] for cap in caps} | ({"spend"} if spend else set())
-        missing = [one for one in self.capabilities if one not in given]
-        options = [f"--cap {one}" for one in missing]
+        missing = [capability for capability in self.capabilities if capability not in given]
+        options = [f"--cap {capability}" for capability in missing]
         for name in self._unreadable(caps) if _FILES not in missing else ():
             missing.append(f"the repository {name}")
             options.append(f"--cap {_FILES}:{name}")
@@ -58,14 +62,14 @@ class Needs:
         return missing, options
 
     def note_missing(self, name: str | None, caps: Sequence[str], spend: str | None) -> None:
-        """Name what an invitation does not allow, and the command that allows it later."""
+        """Print what an invitation does not allow, and the command that grants it later."""
         missing, options = self.missing(caps, spend)
-        for one in sorted({*self.repositories} - {*self._unreadable(caps)}):
-            output.note(f"the other node may read the repository {one}, with its history")
+        for repository in sorted({*self.repositories} - {*self._unreadable(caps)}):
+            output.note(f"the other node may read the repository {repository}, with its history")
         if missing:
             output.note(
-                f"for tasks of the other node, {self.agents} may not use {', '.join(missing)};"
-                " to allow that when it has joined:"
+                f"for tasks from the other node, {self.agents} may not use "
+                f"{', '.join(missing)}; to allow that after it has joined:"
             )
             argv = ["akshi-node", "trust", "add", shlex.quote(name or "DID"), *options]
             output.hint(" ".join(argv))
@@ -74,44 +78,51 @@ class Needs:
         """Return the repositories that `caps` do not cover."""
         given = [cap.partition(":") for cap in caps]
         globs = [glob or "*" for capability, _, glob in given if capability == _FILES]
-        return [one for one in self.repositories if not any(matches(glob, one) for glob in globs)]
+        return [
+            name for name in self.repositories if not any(matches(glob, name) for glob in globs)
+        ]
 
 
 def rights_of_own_device(
     session: Session, allow: Sequence[str], caps: Sequence[str], spend: str | None
 ) -> tuple[list[str], list[str], str | None]:
-    """Return the rights, capabilities and daily amount with which a node can use all agents."""
+    """Return the permissions, capabilities and daily budget that let a node use all agents."""
     daily = needs_of(session, ["a2a:*"]).daily
     spend = spend or (daily and f"{daily}/day")
     caps = [*caps] or caps_of_own_device(pays=bool(spend))
     money = f", and spend {spend}" if spend else ""
-    output.note(f"the other node may ask all agents, and use {', '.join(caps)}{money}")
-    output.note("it sees all requests of agents here, and may approve, deny and allow always")
+    output.note(f"the other node may send tasks to all agents, and use {', '.join(caps)}{money}")
+    output.note(
+        "the other node sees all approval requests here, and may approve, deny and allow always"
+    )
     return [*dict.fromkeys(("a2a:*", *allow))], caps, spend
 
 
 def caps_of_own_device(*, pays: bool) -> list[str]:
-    return [str(one) for one in Capability if pays or one is not Capability.SPEND]
+    return [
+        str(capability) for capability in Capability if pays or capability is not Capability.SPEND
+    ]
 
 
 def needs_of(session: Session, allow: Sequence[str]) -> Needs:
-    """Return the needs of the configured agents that the rights `allow` name."""
+    """Return the needs of the configured agents that match the permissions in `allow`."""
     targets = [right.removeprefix("a2a:") for right in allow if right.startswith("a2a:")]
     patterns = [target.removeprefix("self/") for target in targets]
     try:
         configured = session.last_config().agents if patterns else ()
-    except UsageError:  # the node runs on with the file as it was, and can give the rights
+    # A running node still has its last valid configuration, so it can grant the permissions.
+    except UsageError:
         configured = ()
     agents = [
         spec
         for spec in configured
         if (spec.capabilities or spec.workspace)
-        and any(fnmatchcase(spec.name, one) for one in patterns)
+        and any(fnmatchcase(spec.name, pattern) for pattern in patterns)
     ]
     budgets = [spec.spend.daily for spec in agents if spec.spend]
     return Needs(
         " and ".join(spec.name for spec in agents),
-        tuple(sorted({str(one) for spec in agents for one in spec.capabilities})),
+        tuple(sorted({str(capability) for spec in agents for capability in spec.capabilities})),
         str(max(budgets, key=lambda money: money.micro)) if budgets else None,
         tuple(sorted({spec.repository_name for spec in agents if spec.workspace})),
     )

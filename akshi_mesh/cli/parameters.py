@@ -23,7 +23,7 @@ __all__ = ["Argument", "Option", "parameters_of"]
 
 
 def parameters_of(function: Callable[..., Any]) -> list[click.Parameter]:
-    """Return those parameters of `function` that are typed on the command line."""
+    """Return click parameters for the `Argument` and `Option` annotations of `function`."""
     found = []
     for parameter in inspect.signature(function).parameters.values():
         kind, *notes = get_args(parameter.annotation) or (None,)
@@ -37,7 +37,7 @@ def _click_parameter(
     parameter: inspect.Parameter, kind: Any, option: Argument | Option
 ) -> click.Parameter:
     if get_origin(kind) in {Union, UnionType}:
-        kind = next(one for one in get_args(kind) if one is not NoneType)
+        kind = next(member for member in get_args(kind) if member is not NoneType)
     is_list = get_origin(kind) is list
     shared: dict[str, Any] = {
         "type": _click_type(get_args(kind)[0] if is_list else kind, option),

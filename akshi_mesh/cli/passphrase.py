@@ -16,7 +16,9 @@ from akshi_mesh.errors import Refused, UsageError
 FILE_VARIABLE = "AKSHI_PASSPHRASE_FILE"
 _BYTES_MAX = 4096
 _WRAPPED_MIN = 40  # characters in a line; programs wrap at 64 to 80
-_REMEDY = f"run the command on a terminal, or name a file with the passphrase in {FILE_VARIABLE}"
+_REMEDY = (
+    f"run the command in a terminal, or set {FILE_VARIABLE} to a file that contains the passphrase"
+)
 _prompted: set[str] = set()
 
 
@@ -27,7 +29,7 @@ def has_prompted() -> bool:
 
 @contextmanager
 def never_asking() -> Iterator[None]:
-    """Behave as without a terminal, for work that is not worth a question."""
+    """Disable passphrase prompts in the block, for optional work that should not interrupt."""
     stdin = sys.stdin
     sys.stdin = io.StringIO()
     try:
@@ -56,7 +58,7 @@ def _ask(what: str) -> str:
     if named:
         return _from_file(Path(named))
     if not sys.stdin.isatty():
-        raise UsageError(f"the {what} sealed with a passphrase", hint=_REMEDY)
+        raise UsageError(f"the {what} encrypted with a passphrase", hint=_REMEDY)
     _prompted.add(what)
     return _typed_line(f"passphrase of the {what.rpartition(' ')[0]}: ")
 
@@ -103,13 +105,13 @@ def ask_value(name: str) -> str:
 
 def _typed_line(prompt: str) -> str:
     line, *others = read_paste(prompt, is_hidden=True)
-    if others:  # a break may stand for a space, or for nothing
-        raise UsageError(f"the paste has {len(others) + 1} lines; a passphrase is one line")
+    if others:  # A line break could have replaced a space or not, so the lines cannot be joined.
+        raise UsageError(f"the pasted text has {len(others) + 1} lines; a passphrase is one line")
     return line
 
 
 def _typed_value(prompt: str) -> list[str]:
-    """Return one line, or the lines of one word that was wrapped at a fixed column."""
+    """Prompt for a secret. Several lines are accepted only if they look like one wrapped word."""
     lines = read_paste(prompt, is_hidden=True)
     if len(lines) == 1:
         return lines
@@ -117,7 +119,7 @@ def _typed_value(prompt: str) -> list[str]:
     width = len(full[0])
     is_wrapped = width >= _WRAPPED_MIN and len(last) < width and {*map(len, full)} == {width}
     if not is_wrapped or len("".join(lines).split()) > 1:
-        raise UsageError(f"the paste has {len(lines)} lines; paste the value as one line")
+        raise UsageError(f"the pasted text has {len(lines)} lines; paste the value as one line")
     return lines
 
 

@@ -1,7 +1,7 @@
-"""Read what a person types or pastes at a prompt, all of it.
+"""Read everything that the user types or pastes at a prompt, even across several lines.
 
-Mail and chat programs wrap long lines. A prompt that reads one line takes the first part for the
-whole, and leaves the rest to the shell, which runs it and keeps it in its history.
+Mail and chat clients wrap long lines. Reading only the first line would truncate the value and
+leave the rest to the shell, which would execute it and save it in its history.
 """
 
 import os
@@ -12,16 +12,16 @@ from typing import Final
 
 from akshi_mesh.errors import UsageError
 
-QUIET_S: Final = 0.2  # a guess: the pieces of one paste come closer together, also through ssh
+QUIET_S: Final = 0.2  # An estimate of the longest gap between chunks of one paste, even over SSH.
 BYTES_MAX: Final = 1 << 18
-_FLAGS, _CHARACTERS = 3, 6  # in the attributes of a terminal
+_FLAGS, _CHARACTERS = 3, 6  # termios indexes of lflag and cc
 
 
 def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
-    """Return the lines that arrive together on the terminal, without their ends; at least one.
+    """Prompt, and return all lines that arrive together. The list is never empty.
 
     Raises:
-        UsageError: the text is too long or not UTF-8, or the terminal cannot hide it.
+        UsageError: The input is too long or not UTF-8, or echo cannot be disabled.
     """
     try:
         terminal = sys.stdin.fileno()
@@ -35,11 +35,11 @@ def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
     if is_hidden:
         mode[_FLAGS] &= ~termios.ECHO
     try:
-        # What was typed before a hidden prompt has been shown, so it is not taken.
+        # Input typed before a hidden prompt was already echoed, so discard it.
         termios.tcsetattr(terminal, termios.TCSAFLUSH if is_hidden else termios.TCSANOW, mode)
         _show(terminal, prompt)
-        data = os.read(terminal, BYTES_MAX)  # the terminal lets a person edit this line
-        mode[_FLAGS] &= ~termios.ICANON  # else a last line without its end would stay unseen
+        data = os.read(terminal, BYTES_MAX)  # Canonical mode lets the user edit the first line.
+        mode[_FLAGS] &= ~termios.ICANON  # Needed to read a last line that has no newline.
         mode[_CHARACTERS][termios.VMIN] = 1
         mode[_CHARACTERS][termios.VTIME] = 0
         termios.tcsetattr(terminal, termios.TCSANOW, mode)
@@ -49,15 +49,15 @@ def read_paste(prompt: str, *, is_hidden: bool = False) -> list[str]:
         if is_hidden:
             _show(terminal, "\n")
     if len(data) > BYTES_MAX:
-        raise UsageError(f"the text has more than {BYTES_MAX} bytes")
+        raise UsageError(f"the input is larger than {BYTES_MAX} bytes")
     try:
         return [line for line in data.decode().replace("\r", "\n").split("\n") if line] or [""]
     except UnicodeDecodeError:
-        raise UsageError("the text is not utf-8") from None  # the cause has its bytes
+        raise UsageError("the text is not utf-8") from None  # The cause contains the input.
 
 
 def _with_rest(terminal: int, data: bytes) -> bytes:
-    """Read on until a line has ended and nothing follows."""
+    """Append further terminal input to `data` until it pauses at the end of a line."""
     is_open = False
     while select.select([terminal], [], [], None if is_open else QUIET_S)[0]:
         piece = os.read(terminal, BYTES_MAX)
@@ -69,7 +69,7 @@ def _with_rest(terminal: int, data: bytes) -> bytes:
 
 
 def _show(terminal: int, text: str) -> None:
-    """Write to the terminal, also if standard error goes to a file."""
+    """Write to the terminal, even if stderr is redirected."""
     try:
         os.write(terminal, text.encode())
     except OSError:

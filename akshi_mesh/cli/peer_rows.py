@@ -7,7 +7,7 @@ from akshi_mesh.cli import output
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import PeerInfo
 
-_FOUND_BY = {"lan": "found on the local network", "peers": "told by peers"}
+_FOUND_BY = {"lan": "found on the local network", "peers": "reported by peers"}
 
 
 def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
@@ -28,14 +28,14 @@ def peer_row(peer: "PeerInfo") -> tuple[str, ...]:
 
 
 def older_release(peer: "PeerInfo") -> str:
-    """Return what the release of `peer` lacks, if anything."""
+    """Describe the features that the peer's release is missing, or return an empty string."""
     lacks = peer.get("lacks")  # a node that has not been restarted since an upgrade has no such key
     return f"older release {peer['release']}, without {', '.join(lacks)}" if lacks else ""
 
 
 def _next_step(peer: "PeerInfo") -> str:
-    """Return the next step towards a link, and who has to take it."""
+    """Return a hint for restoring the link, or state which side has to reconnect."""
     if peer["hint"]:
         return peer["hint"]
     is_ours = peer["next_try_s"] is not None or peer["state"] == "dialling"
-    return "this node goes on trying" if is_ours else "it has to connect to this node"
+    return "this node keeps retrying" if is_ours else "waiting for the peer to connect"

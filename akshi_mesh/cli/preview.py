@@ -6,17 +6,17 @@ from akshi_mesh.presentation.escape import MARK, columns, cut, escape_text, read
 
 
 class PreviewPrinter:
-    """Prints pieces as `output.print_quoted` prints a whole text.
+    """Prints streamed text incrementally, in the same format as `output.print_quoted`.
 
     Attributes:
-        shown: the text so far, as it was given.
+        shown: The unescaped text received so far.
     """
 
     def __init__(self, stream: TextIO, *, has_marks: bool) -> None:
         self.shown = ""
         self._stream = stream
         self._has_marks = has_marks
-        self._row: str | None = None  # the last row as it was printed; None after its end
+        self._row: str | None = None  # the unfinished terminal row, if any
 
     def write(self, text: str) -> None:
         self.shown += text
@@ -29,7 +29,7 @@ class PreviewPrinter:
         self._stream.flush()
 
     def end_line(self) -> None:
-        """End an open row, so that other output begins in a line of its own."""
+        """Finish the current row, so that other output starts on a new line."""
         if self._row is not None:
             self._row = None
             print(file=self._stream, flush=True)

@@ -1,4 +1,4 @@
-"""Print the steps of a coding agent. They are its words, so they are printed as untrusted text."""
+"""Print a coding agent's steps. The agent writes them, so they are treated as untrusted."""
 
 import sys
 from collections.abc import Callable
@@ -14,17 +14,17 @@ from akshi_mesh.features.task.operations import AgentStep, TaskInfo
 from akshi_mesh.presentation.escape import lines_for
 from sandbox.formats.plain_text import truncate
 
-TITLE_CHARS_MAX: Final = 200  # while a task runs; `task get` prints all that is kept
-LINES_MAX: Final = 3  # likewise, of the output of a command or of a step that has failed
+TITLE_CHARS_MAX: Final = 200  # for live output; `task get` prints the whole stored title
+LINES_MAX: Final = 3  # lines of live output for a command or a failed step
 
 
 def steps_of(session: Session, task: TaskInfo) -> list[AgentStep]:
-    """Return the kept steps of a task."""
+    """Fetch the stored steps of a task."""
     return session.call(operations.steps, task["id"]) if task.get("step_count") else []
 
 
 def print_steps(steps: list[AgentStep]) -> None:
-    """Print steps as a part of the result, each with the end of its output."""
+    """Print steps to stdout, each with the tail of its output."""
     if steps and steps[0].number > 1:
         output.print_lines(f"steps 1 to {steps[0].number - 1} are not kept")
     for step in steps:
@@ -34,14 +34,14 @@ def print_steps(steps: list[AgentStep]) -> None:
 
 
 def _line(step: AgentStep, title: str) -> str:
-    # The outcome stands before the agent's words, which could imitate one.
+    # The outcome comes first, because the agent's title could imitate one.
     return f"step {step.number}, {step.verb}{f' ({step.outcome})' * bool(step.outcome)}: {title}"
 
 
 class StepPrinter:
-    """Prints the steps of a running task on standard error: each when it is seen, and at its end.
+    """Prints a running task's steps to stderr as they start and finish.
 
-    `make_room` is called before each line.
+    `make_room` is called before each line, so that other output can finish its current row.
     """
 
     def __init__(self, session: Session, make_room: Callable[[], None] = lambda: None) -> None:
@@ -52,17 +52,17 @@ class StepPrinter:
         self._running: dict[int, str] = {}  # the titles that were printed
 
     def skip(self, task: TaskInfo) -> None:
-        """Leave out the steps that `task` has so far."""
+        """Mark the task's existing steps as seen, so that they are not printed."""
         self._seen = task.get("step_count", 0)
 
     def show(self, task: TaskInfo) -> None:
-        """Print what is new, up to the last step of `task`: later ones follow later text."""
+        """Print new steps, stopping at the count in `task` to keep them in order with its text."""
         count = task.get("step_count", 0)
         self.has_steps = bool(count)
         if count <= self._seen and not self._running:
             return
         after = min(self._running, default=self._seen + 1) - 1
-        with suppress(NotFound):  # it has been deleted meanwhile
+        with suppress(NotFound):  # The task was deleted in the meantime.
             for step in self._session.call(operations.steps, task["id"], after=after):
                 if self._seen < step.number <= count or step.number in self._running:
                     self._show(step)

@@ -1,4 +1,4 @@
-"""Say what a restart of the node or of an agent waits for."""
+"""Tell the user what a node or agent restart is waiting for."""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -7,10 +7,10 @@ from akshi_mesh.cli import output
 
 
 def note_under_way(ask: Callable[[], str]) -> None:
-    """Print the open acts, which `ask` gets from the node, if there are any."""
+    """Print the actions in progress, if there are any. `ask` fetches them from the node."""
     from akshi_mesh.api.errors import NotFound
 
-    with suppress(NotFound):  # a node of an earlier release waits for nothing
+    with suppress(NotFound):  # Older releases do not wait for actions.
         if what := ask():
             from sandbox.pacing.drain import DRAIN_S  # loads trio
 

@@ -1,7 +1,7 @@
-"""The choice of a Mac's owner: to run agents although WebAssembly is their only barrier.
+"""Get the owner's consent to run agents on macOS, where WebAssembly is the only isolation.
 
-It is `minimum = "wasm"` under [sandbox]. The command `wasm-only` writes it. A new node gets it if
-the owner's default home has it, or if a person at the terminal agrees.
+The consent is stored as `minimum = "wasm"` under [sandbox] by the `wasm-only` command. A new node
+inherits it from the default home, or prompts for it in a terminal.
 """
 
 import os
@@ -20,14 +20,14 @@ from akshi_mesh.process.home import Home
 
 _MACOS: Final[bool] = sys.platform == "darwin"
 _MISSING: Final = (
-    "on macOS, WebAssembly is the only barrier, and no kernel jail stands behind it:"
-    " an agent or a document that breaks out has all your rights; this is experimental"
+    "on macOS, WebAssembly is the only barrier, with no kernel jail behind it: an agent or "
+    "document that escapes has all your privileges; this is experimental"
 )
-_QUESTION: Final = "Run Python and WebAssembly agents all the same?"
+_QUESTION: Final = "Run Python and WebAssembly agents anyway?"
 
 
 def confirm_choice(*, yes: bool) -> None:
-    """Say what is missing, and raise unless the owner agrees."""
+    """Warn that macOS has no kernel jail, and raise unless the owner accepts that."""
     if not _MACOS:
         raise UsageError("wasm-only is for macOS; Linux has a jail", hint="akshi-node doctor")
     if not (yes or sys.stdin.isatty()):
@@ -38,13 +38,15 @@ def confirm_choice(*, yes: bool) -> None:
 
 
 def write_choice(path: Path) -> None:
-    """Write the choice into a runtime.toml. Raises UsageError."""
+    """Set `minimum = "wasm"` in the runtime.toml at `path`. Raises UsageError."""
     with changing(path) as edit:
         edit.set(("sandbox", "minimum"), "wasm")
 
 
 def offer_choice(new: Home) -> None:
-    """On macOS, give a new node the owner's choice, or ask for it."""
+    """On macOS, copy the wasm-only setting from the default home to a new node, or prompt for
+    it.
+    """
     if not _MACOS:
         return
     if (default := _default_home_with_choice()) is not None:
@@ -60,7 +62,7 @@ def offer_choice(new: Home) -> None:
 
 
 def trial_minimum(session: Session) -> Literal["jail", "process", "wasm"]:
-    """Return the isolation with which a command may try an agent."""
+    """Return the minimum isolation level for an agent's test run."""
     return session.last_config().sandbox.for_workers if _MACOS else "jail"
 
 
@@ -71,7 +73,7 @@ def _is_watched() -> bool:
 def _default_home_with_choice() -> Home | None:
     from akshi_mesh.config.load import load_config
 
-    with suppress(OperatorError):  # then the owner is asked
+    with suppress(OperatorError):  # Fall back to prompting the owner.
         home = Home.find(None, os.environ)
         if home.exists:
             home.check()

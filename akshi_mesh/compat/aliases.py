@@ -16,29 +16,29 @@ ROUTES: Final = {
     "journals": "journal_list",
     "why": "task_why",
 }
-ARGUMENTS: Final = {"name": "agent"}  # of these routes
-# A line of these streams was the object under this key. It has the keys of that object, too,
-# unless the request has `after`, which the first release did not know.
+ARGUMENTS: Final = {"name": "agent"}  # renamed arguments of these routes
+# In the first release, each line of these streams was just the object now under this key. Lines
+# also carry that object's keys, unless the request has `after`, which only newer clients send.
 BARE_EVENTS: Final = {"task_watch": "event", "approvals_watch": "question"}
 
 _DASHBOARD: Final = {
-    "token": "the pages need no token, and open with akshi-node dashboard",
-    "auth": "nobody sees the pages without akshi-node dashboard",
-    "cors_origins": "no other site may use the pages",
+    "token": "no token is needed; open the pages with akshi-node dashboard",
+    "auth": "the pages always require signing in with akshi-node dashboard",
+    "cors_origins": "cross-origin requests are never allowed",
 }
 _ROUTE_PROFILE: Final = ("profile", "cost_weight", "quality_weight")
 _NO_EFFECT: Final = "has no effect"
 
 
 def arguments_of(route: str, body: object) -> object:
-    """Return the arguments of a request to `route` under their present names."""
+    """Translate the argument names in a request to a legacy `route` to their current names."""
     if route not in ROUTES or type(body) is not dict:
         return body
     return {ARGUMENTS.get(key, key): value for key, value in body.items()}
 
 
 def remove_idle_settings(values: dict[str, Any]) -> Iterator[tuple[tuple[str | int, ...], str]]:
-    """Remove from runtime.toml what the first release ignored; yield each place with a note."""
+    """Remove settings that the first release ignored, and yield each key path with a warning."""
     dashboard = _table(values, "dashboard")
     for key, why in _DASHBOARD.items():
         if dashboard.pop(key, None) is not None:

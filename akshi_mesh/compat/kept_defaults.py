@@ -1,12 +1,14 @@
-"""Give what a home had under an earlier release the defaults that it had there.
+"""Preserve the defaults of agents, routes and tokens that an earlier release created.
 
-    migration of node.db ─▶ first start ─▶ each configuration that the node reads
-    marks such a home,      notes what     gets the key `defaults` where it
-    and its agents          it has         names no defaults itself
+The node.db migration marks the home and its agents. The first start then records the names of
+everything that is configured. From then on, those items get an implicit `defaults` key whenever the
+configuration is loaded, unless they have an explicit one.
 
-The names are in node.db, so they come along in a backup, and runtime.toml is never written.
-`sandbox/rules/defaults.py` has what differs between the releases.
-Release 0.3 gave less for the keys "0.1" and "0.2". Such a key keeps that meaning until it changes.
+The names are stored in node.db, so backups include them and runtime.toml is never modified.
+`sandbox/rules/defaults.py` lists the differences between releases.
+
+Release 0.3 restored fewer old defaults for the values "0.1" and "0.2". A key written under 0.3
+keeps that meaning until it is changed.
 """
 
 from __future__ import annotations
@@ -25,25 +27,26 @@ from sync.storage.database import Database
 if TYPE_CHECKING:
     from akshi_mesh.config.model import Config
 
-# Returns the defaults of a thing, from its kind (such as "route"), its name and its key `defaults`.
+# Maps an item's kind (such as "route"), name and explicit `defaults` key to its defaults.
 KeptRelease = Callable[[str, str, Defaults | None], Defaults | None]
-_Key = tuple[str, str]  # a kind, with the key if one is written, and a name
+_Key = tuple[str, str]  # ("kind" or "kind=explicit value", name)
 _Releases = dict[_Key, Defaults]
-_Written = Mapping[_Key, Defaults | None]  # the key of each thing in a configuration
+_Written = Mapping[_Key, Defaults | None]  # the explicit `defaults` key of each item
 
 AGENT: Final = "agent"
-TOKEN: Final = "client"  # noqa: S105 - the kind of a program with a token
-_UNSTARTED: Final = ("home", "")  # of a migrated home, until its first start
-_UNREAD: Final = ("keys", "")  # of a home that release 0.3 has opened, until its first start
-_UNNAMED: Final = "0.1+0.3"  # release 0.3 wrote no release behind the kind
+TOKEN: Final = "client"  # noqa: S105  # the kind for API clients
+_UNSTARTED: Final = ("home", "")  # marks a migrated home until its first start
+_UNREAD: Final = ("keys", "")  # marks a home from release 0.3 until its first start
+_UNNAMED: Final = "0.1+0.3"  # the meaning of rows from 0.3, which have no release after the kind
 _MEANT_IN_0_3: Final[Mapping[Defaults | None, Defaults]] = {"0.1": _UNNAMED, "0.2": "0.3"}
 
 
 class KeptDefaults:
-    """The table `kept_defaults` of `sync.storage.migrations`, with rows such as (agent 0.2, clerk).
+    """The `kept_defaults` table, which records the release whose defaults each item uses.
 
-    The row (agent=0.2 0.3, clerk) gives the defaults of 0.3 while the key says "0.2".
-    Only the rows that change are written, so each kind may have an object of its own.
+    A typical row is ("agent 0.2", "clerk"). The row ("agent=0.2 0.3", "clerk") applies the defaults
+    of 0.3 for as long as the agent's key is "0.2". Only changed rows are written, so separate
+    instances can manage separate kinds.
     """
 
     def __init__(self, database: Database) -> None:
@@ -55,12 +58,12 @@ class KeptDefaults:
         }
 
     def settle(self, config: Config) -> None:
-        """Note what the first start after the upgrade finds, and forget keys that have changed."""
+        """Record the configured items on the first start after an upgrade, and drop stale rows."""
         written: dict[_Key, Defaults | None] = {}
         _with_kept(config, lambda kind, name, key: written.setdefault((kind, name), key))
         # An agent with an approval from after the migration was added by this release.
         approved = {(AGENT, name) for (name,) in self._rows("agent_modules", "agent")}
-        # A start without agents may be one without the right file.
+        # A start without agents may have used the wrong file, so keep rows for missing items.
         may_lack = not config.agents
         self._store(
             self._of_names(written, approved, may_lack=may_lack)
@@ -68,8 +71,8 @@ class KeptDefaults:
         )
 
     def _of_names(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Return the defaults for what has no key."""
-        rows = {key: one for key, one in self._releases.items() if key == _thing_of(key)}
+        """Return the defaults of items that have no explicit `defaults` key."""
+        rows = {key: defaults for key, defaults in self._releases.items() if key == _thing_of(key)}
         rows.pop(_UNREAD, None)
         if (release := rows.pop(_UNSTARTED, None)) is None:
             return rows
@@ -78,8 +81,8 @@ class KeptDefaults:
         return dict.fromkeys(found, release)
 
     def _of_keys(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
-        """Return the meanings of the keys that are as they were under release 0.3."""
-        rows = {key: one for key, one in self._releases.items() if key != _thing_of(key)}
+        """Return the effective defaults of items whose `defaults` key is unchanged since 0.3."""
+        rows = {key: defaults for key, defaults in self._releases.items() if key != _thing_of(key)}
         is_first = _UNREAD in self._releases
         found = {
             _key_of(*thing, key): _MEANT_IN_0_3[key]
@@ -88,24 +91,30 @@ class KeptDefaults:
             and (_key_of(*thing, key) in rows or (is_first and thing not in approved))
         }
         if may_lack or not is_first:
-            found |= {key: one for key, one in rows.items() if _thing_of(key) not in written}
+            found |= {
+                key: defaults for key, defaults in rows.items() if _thing_of(key) not in written
+            }
         return found
 
     def apply(self, config: Config) -> Config:
-        """Return `config` with the kept defaults. Any thread may call this."""
+        """Return `config` with the preserved defaults filled in. This is thread-safe."""
         return _with_kept(config, self.release_of) if self._releases else config
 
     def of_agent(self, spec: AgentSpec) -> AgentSpec:
-        """Do as `apply`, for one agent."""
+        """Return `spec` with its preserved defaults filled in."""
         return _agent(spec, self.release_of)
 
     def release_of(self, kind: str, name: str, key: Defaults | None = None) -> Defaults | None:
-        """Return the release whose defaults something has with this key; None for today's."""
+        """Return the release whose defaults an item uses, or None for the current defaults."""
         return self._releases.get(_key_of(kind, name, key), key)
 
     def keep(self, kind: str, name: str, release: Defaults) -> None:
-        """Give something the defaults of `release` from now on."""
-        others = {key: one for key, one in self._releases.items() if _thing_of(key) != (kind, name)}
+        """Record that an item uses the defaults of `release` from now on."""
+        others = {
+            key: defaults
+            for key, defaults in self._releases.items()
+            if _thing_of(key) != (kind, name)
+        }
         self._store(others if release == NEW_DEFAULTS else others | {(kind, name): release})
 
     def forget_agent(self, name: str) -> None:
@@ -127,7 +136,8 @@ class KeptDefaults:
     def _rows(self, table: str, columns: str) -> list[tuple[str, ...]]:
         if not self._database.has_table(table):
             return []
-        return self._database.rows(f"SELECT {columns} FROM {table}")  # noqa: S608 - our own words
+        # The names are constants.
+        return self._database.rows(f"SELECT {columns} FROM {table}")  # noqa: S608
 
 
 def _key_of(kind: str, name: str, written: Defaults | None) -> _Key:
@@ -154,7 +164,7 @@ def _with_kept(config: Config, kept: KeptRelease) -> Config:
 
 
 def _agent(spec: AgentSpec, kept: KeptRelease) -> AgentSpec:
-    # The code of a built-in agent is today's, and relies on today's defaults.
+    # Built-in agents are upgraded with the node and rely on the current defaults.
     if spec.builtin and spec.defaults is None:
         return spec
     release = kept(AGENT, spec.name, spec.defaults)

@@ -1,9 +1,11 @@
-"""Read reasons that arrive as text. No other module reads a sentence of the node.
+"""Parse reasons that are stored or transmitted only as text.
 
-A reason is a code with values, and its sentence is made from it. Only the sentence is there in a
-stored task or audit record, in the failure that an agent or a peer reports, and in an approval of
-release 0.3. A node of that release also reads the sentence of our approvals. So the spellings here
-are formats: when the words for people change, the old ones stay here.
+A reason is normally a code with fields, from which a message is formatted. However, stored tasks,
+audit records, failures reported by agents or peers, and approvals from release 0.3 carry only the
+message. Nodes of that release also parse the text of our approvals.
+
+The phrases here are therefore data formats. If a message is reworded, its old form must still be
+recognized. All parsing of stored reasons belongs in this module.
 """
 
 import json
@@ -62,12 +64,12 @@ _POOL_ENDS: Final[dict[str, PoolEnd]] = {
 
 
 def always_in(why: str) -> str:
-    """Return the scope in the `why` of an approval that came with a rule, or an empty text."""
+    """Extract the scope of an "always" rule from an approval's `why`, or return an empty string."""
     return why.removeprefix(_ALWAYS) if why.startswith(_ALWAYS) else ""
 
 
 def with_reason_fields(approval: Approval) -> Approval:
-    """Return `approval` with the fields that release 0.3 has only in its `why`."""
+    """Fill in the structured fields of `approval` that release 0.3 sends only as text in `why`."""
     why = approval.why
     if approval.objection or approval.always or approval.state is ApprovalState.WITHDRAWN:
         return approval
@@ -77,7 +79,7 @@ def with_reason_fields(approval: Approval) -> Approval:
 
 
 def without_reason_fields(approval: Approval) -> Approval:
-    """Return `approval` as a node of release 0.3 or older reads it."""
+    """Convert `approval` to the text-only form that release 0.3 and older understand."""
     why = approval.why
     if approval.state is not ApprovalState.WITHDRAWN:
         if approval.always:
@@ -92,7 +94,7 @@ def _objection_in(approval: Approval) -> Objection:
     read, _, wish = why.partition(_WANTS)
     stores = _STORES.search(wish)
     outside = _list_after(_OUTSIDE, read)
-    # Long lists were cut, so the sentence may lack the sources of the private data.
+    # Long lists were truncated, so the sources of private data may be missing.
     private = _list_after(_PRIVATE, read) or (() if wish.startswith("act at ") else ("others",))
     return Objection(
         outside=outside,
@@ -100,7 +102,7 @@ def _objection_in(approval: Approval) -> Objection:
         is_steered=not private,
         place="".join(wish.split(" ")[2:3]).removesuffix(";"),
         values=_values_of(approval),
-        is_reading=any(one.field == "mcp.reads" for one in approval.judged),
+        is_reading=any(rated.field == "mcp.reads" for rated in approval.judged),
         stores=tuple(stores[1].split(" and ")) if stores else (),
     )
 
@@ -111,7 +113,7 @@ def _list_after(kind: str, read: str) -> tuple[str, ...]:
 
 
 def _values_of(approval: Approval) -> tuple[str, ...]:
-    """Return the values of a tool's call. One that cannot be read gets no rule."""
+    """Return the destination values in an MCP tool call. An unparsable call gets no rule."""
     if approval.subject.function != "mcp.call-tool":
         return ()
     try:
@@ -146,7 +148,7 @@ def is_missing_model(why: str) -> bool:
 
 
 def missing_right_in(why: str, agent: str) -> MissingRight | None:
-    """Return the right of `agent` that a refusal at the end of `why` names, or None."""
+    """Return the permission that `agent` is missing according to the error text `why`, or None."""
     why = why[-_END_CHARS_MAX:]
     if (found := _NO_CAPABILITY.search(why)) and found[1] == agent:
         return MissingRight(agent, found[2], found[3] or "")
@@ -156,14 +158,16 @@ def missing_right_in(why: str, agent: str) -> MissingRight | None:
 
 
 def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
-    """Return what `sender` lacks by a refusal at the end of `why`, or None."""
+    """Return the permissions that `sender` is missing according to the error text `why`, or
+    None.
+    """
     _, found, rest = why[-_END_CHARS_MAX:].partition(f" here; akshi-node trust add {sender} ")
     if not found:
         return None
     alone = rest.partition(" (for this call alone: ")[2].partition(")")[0]
     return MissingTrust(
         caps=tuple(_CAP_OPTION.findall(rest.partition(" (")[0])),
-        # A value that cannot be read must not make room for the wider ones.
+        # An unparsable value must not fall back to the broader capabilities.
         caps_of_call=tuple(_CAP_OPTION.findall(alone)) or (("",) if alone else ()),
         lacks_agent=rest.startswith("--allow "),
         lacks_money="--spend " in rest,
@@ -171,7 +175,7 @@ def missing_trust_in(why: str, sender: str) -> MissingTrust | None:
 
 
 def fleet_line_in(why: str) -> str:
-    """Return the fleet and the tag by which a refusal names a member, as for `trust add`."""
+    """Extract the `FLEET --tag TAG` arguments from the `trust add` hint in an error text."""
     found = _FLEET_LINE.search(why[-_END_CHARS_MAX:])
     return found[1] if found else ""
 
@@ -180,10 +184,10 @@ def fleet_line_in(why: str) -> str:
 
 
 def pool_end_in(why: str) -> PoolEnd | None:
-    """Return why a stored task of a pool has ended without a member, or None."""
+    """Classify why a stored pool task ended without being assigned, or return None."""
     return next((end for text, end in _POOL_ENDS.items() if text in why), None)
 
 
 def is_subtask_wait(why: str) -> bool:
-    """Return whether a task that a node of release 0.3 describes waits for a subtask's approval."""
+    """Return whether a wait reason from a 0.3 node means that a subtask needs approval."""
     return why.startswith(WaitReason.SUBTASK)

@@ -1,5 +1,6 @@
-"""runtime.toml, the configuration of a node. Begin with `load.py`.
+"""Load, validate and edit runtime.toml, the node's configuration. Start with `load.py`.
 
-Each section is a dataclass, which `section.py` fills and checks; so a new setting is a new field.
-All problems of a file are reported together, each with its line. `edit.py` changes the file.
+Each section is a dataclass that `section.py` populates and validates, so adding a setting means
+adding a field. All problems in a file are reported together, with line numbers. `edit.py` modifies
+the file while preserving its formatting.
 """

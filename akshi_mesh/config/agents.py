@@ -1,6 +1,7 @@
-"""Read [[agents]] and [[secrets]] of runtime.toml.
+"""Parse the [[agents]] and [[secrets]] tables of runtime.toml.
 
-These are the agents with their rights, and the endpoints of secrets, never their values.
+They define each agent's permissions, and where secrets may be sent. Secret values are never stored
+in the file.
 """
 
 import math
@@ -53,17 +54,17 @@ from sandbox.rules.secrets import (
     is_for_vault,
 )
 
-SECRETS_MAX: Final = 256  # tables; each request is compared with all of them
+SECRETS_MAX: Final = 256  # Every outgoing request is matched against all of these tables.
 VARIABLE_KEY: Final = "secret_env_var"
 # The name of an environment variable (POSIX.1-2017 §8.1, in either case) or of a secret. Messages
 # never repeat a wrong name, since it may be the secret itself, written in the wrong place.
 VARIABLE: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 Variable = Annotated[str, Fits(VARIABLE.fullmatch, "the name of an environment variable")]
 AGENTS_MAX = 64
-SERVER_WALL_CLOCK_S: Final = 3_600.0  # for the work of an A2A server, while its agent waits
+SERVER_WALL_CLOCK_S: Final = 3_600.0  # default time limit for a task on an external A2A server
 Timeout = Annotated[int, Between(1, TIMEOUT_S_MAX)]
 
-# The keys of those fields of `AgentSpec` that have another name in the file.
+# TOML key paths of the `AgentSpec` fields whose key differs from the field name.
 AGENT_KEYS: Final[Mapping[str, tuple[str, ...]]] = {
     **{key: ("limits", key) for key in ("memory_mb", "fuel", "wall_clock_s", "workers", "queue")},
     "database_mb": ("limits", "database_mb"),
@@ -80,7 +81,7 @@ class SecretTable:
 
     GONE: ClassVar[Mapping[str, str]] = dict.fromkeys(
         ("value", "secret", "token", "key", "password"),
-        "a value cannot be in this file; store it with: akshi-node secrets set NAME",
+        "secret values cannot be in this file; store the value with: akshi-node secrets set NAME",
     )
 
     name: str
@@ -101,7 +102,7 @@ class SecretTable:
             raise WrongValue(why=str(malformed)) from malformed
 
     def source(self) -> SecretSource:
-        """Return the endpoint of the secret, with the variable that has its value."""
+        """Return the secret's endpoint binding and the environment variable that supplies it."""
         binding = SecretBinding.parse(
             self.name,
             self.endpoint,
@@ -134,9 +135,9 @@ def read_secrets(root: Section, agents: Sequence[AgentSpec]) -> tuple[SecretSour
 
 
 def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], list[SecretSource]]:
-    """Return the agents, and the secrets in their endpoints.
+    """Return the configured agents, and the secrets that their endpoints refer to.
 
-    `voters` is the number of operators who may answer approval questions.
+    `voters` is the number of operators who can answer approval requests.
     """
     agents: dict[str, AgentSpec] = {}
     secrets: list[SecretSource] = []
@@ -149,7 +150,7 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
                 section.wrong("name", why=why)
             # Some file systems ignore case, so two such names would share a journal.
             if spec.name.lower() in agents:
-                section.wrong("name", why=f"agent {spec.name!r} is there twice")
+                section.wrong("name", why=f"agent {spec.name!r} appears twice")
             agents[spec.name.lower()] = spec
             labelled += [(section.table("labels"), spec)] if spec.labels else []
     for table, spec in labelled:
@@ -161,12 +162,12 @@ def read_agents(root: Section, *, voters: int) -> tuple[tuple[AgentSpec, ...], l
 def why_reserved(name: str) -> str | None:
     """Return the reason why no agent may have this name, or None."""
     if name.lower().startswith(CLIENT):
-        return f"names with {CLIENT} are those of programs with a token"
+        return f"names that start with {CLIENT} are reserved for API clients"
     return None
 
 
 def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
-    """Report each allowed path that an MCP server could replace by a link to any other place."""
+    """Report each allowed path that an MCP server could replace with a symlink."""
     if not any(server.write for spec in agents for server in spec.mcp_servers):
         return
     for agent in root.tables("agents", limit=AGENTS_MAX):
@@ -180,12 +181,12 @@ def _refuse_replaceable(root: Section, agents: Collection[AgentSpec]) -> None:
 
 
 def why_replaceable(written: str, agents: Iterable[AgentSpec], files: ConfigFiles) -> str:
-    """Return the problem if an MCP server of `agents` could replace a path; else an empty text."""
+    """Return an error message if an MCP server could replace the path, or an empty string."""
     writable = {path for spec in agents for server in spec.mcp_servers for path in server.write}
     if "\0" in written or not files.leads_through(written, writable):
         return ""
-    why = f"an MCP server may write above {written!r}, and could replace it"
-    return f"{why} by a link: name the directory that it may write"
+    why = f"an MCP server may write to a parent of {written!r}, and could replace it"
+    return f"{why} with a symlink: use the writable directory itself instead"
 
 
 def _read_agent(
@@ -228,7 +229,7 @@ def _read_agent(
 
 
 def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
-    """Return `spec` with the default limits for its kind of program, where none are written."""
+    """Fill in the limits that are not configured, using the defaults for this kind of agent."""
     memory_mb = spec.memory_mb
     wall_clock_s = spec.wall_clock_s
     if spec.source and "memory_mb" not in limits:
@@ -245,22 +246,22 @@ def _with_defaults(spec: AgentSpec, limits: Section) -> AgentSpec:
 
 
 def _read_workspace(section: Section) -> str:
-    """Return the path of the agent's repository, or an empty text."""
+    """Return the path of the agent's git repository, or an empty string."""
     written = section.get("workspace", str, "")
     files = section.files
     if not written or "\0" in written:
         if "workspace" in section:
-            section.wrong("workspace", why="'workspace' is empty or holds a NUL")
+            section.wrong("workspace", why="'workspace' is empty or contains a NUL")
         return ""
     path = files.place(written)
     heads = (f"{path}/.git/HEAD", f"{path}/.git", f"{path}/HEAD")  # also a worktree, or a bare one
     if not any(map(files.is_file, heads)):
-        section.note("workspace", why=f"{path} is not the top folder of a git repository")
+        section.note("workspace", why=f"{path} is not the root of a git repository")
     return path
 
 
 def _read_environment(section: Section) -> tuple[tuple[str, str], ...]:
-    """Return the variables that the owner gives a native program."""
+    """Return the environment variables configured for a native agent."""
     written = section.peek("environment")
     table = section.table("environment")
     found = []
@@ -272,7 +273,10 @@ def _read_environment(section: Section) -> tuple[tuple[str, str], ...]:
         if why := why_no_variable(name, value):
             table.wrong(name, why=f"environment: {why}")
         elif is_for_vault(name, value):
-            why = "environment: an agent never holds a key; the node adds it to its requests"
+            why = (
+                "environment: API keys are never passed to an agent; the node adds them to its "
+                "requests"
+            )
             table.wrong(name, why=f"{why}. Remove {name} here")
         found.append((name, value))
     return tuple(sorted(found))
@@ -284,7 +288,7 @@ def _read_server(section: Section) -> EndpointRule | None:
         return None
     for key in ("source", "wasm_path", "command", "builtin"):
         if key in section:
-            section.wrong(key, why=f"'url' and {key!r}: write one of them")
+            section.wrong(key, why=f"'url' and {key!r} are mutually exclusive")
     try:
         return EndpointRule.parse(Url.parse(section.get("url", str, "")).origin)
     except MalformedInput as malformed:
@@ -293,9 +297,9 @@ def _read_server(section: Section) -> EndpointRule | None:
 
 
 def _read_source(section: Section, name: str) -> str:
-    """Return the path of the agent's Python file or folder, or an empty text.
+    """Return the path of the agent's source file or directory, or an empty string.
 
-    The default for an agent with a `command` is the folder NAME beside the configuration.
+    An agent with a `command` defaults to the directory NAME next to the configuration file.
     """
     if "url" in section:
         return A2A_SERVER
@@ -303,22 +307,22 @@ def _read_source(section: Section, name: str) -> str:
         return _read_builtin(section)
     written = section.get("source", str, name if NAME_PATTERN.fullmatch(name) else "")
     if "wasm_path" in section and "command" in section:
-        section.wrong("command", why="'command' and 'wasm_path': write one of them")
+        section.wrong("command", why="'command' and 'wasm_path' are mutually exclusive")
     if "source" not in section:
         return section.files.place(written) if written and "command" in section else ""
     if "wasm_path" in section:
-        section.wrong("source", why="'source' and 'wasm_path': write one of them")
+        section.wrong("source", why="'source' and 'wasm_path' are mutually exclusive")
     if not written or "\0" in written:
-        section.wrong("source", why="'source' is empty or holds a NUL")
+        section.wrong("source", why="'source' is empty or contains a NUL")
         return ""
-    return section.files.place(written)  # the node starts without the file: only its agent does not
+    return section.files.place(written)  # A missing file stops only this agent, not the node.
 
 
 def _read_builtin(section: Section) -> str:
-    """Return the folder of an agent that comes with the node."""
+    """Return the source directory of a built-in agent."""
     for key in ("source", "wasm_path", "command"):
         if key in section:
-            section.wrong(key, why=f"'builtin' and {key!r}: write one of them")
+            section.wrong(key, why=f"'builtin' and {key!r} are mutually exclusive")
     if (name := section.get("builtin", str, "")) not in BUILTINS:
         section.wrong("builtin", why=f"'builtin': expected one of {', '.join(BUILTINS)}")
         return ""
@@ -331,7 +335,7 @@ def _read_wasm_path(section: Section, name: str) -> str:
         return ""  # the wrong name is reported elsewhere
     written = section.get("wasm_path", str, f"{name}.wasm")
     if not written or "\0" in written:
-        section.wrong("wasm_path", why="'wasm_path' is empty or holds a NUL")
+        section.wrong("wasm_path", why="'wasm_path' is empty or contains a NUL")
         return ""
     return section.files.place(written)
 
@@ -342,7 +346,7 @@ def _read_paths(table: Section, key: str, *, may_be_files: bool = False) -> tupl
     found = []
     for written in table.get(key, tuple[str, ...], ()):
         if not written or "\0" in written:
-            table.wrong(key, why="a path is empty or holds a NUL")
+            table.wrong(key, why="a path is empty or contains a NUL")
             continue
         path = files.place(written)
         if not (files.is_directory(path) or (may_be_files and files.is_file(path))):
@@ -421,7 +425,9 @@ class EndpointTable:
             more = {"methods": INDEX_METHODS, "is_index": True} | more
         for key, is_written in (("path", rule.path != "/"), ("methods", rule.methods != METHODS)):
             if key in more and is_written:
-                raise MalformedInput(f"it has a {key} already", what="endpoint", text=self.host)
+                raise MalformedInput(
+                    f"'host' already specifies the {key}", what="endpoint", text=self.host
+                )
         return replace(rule, **more)
 
     def secret(self, agent: str) -> SecretSource | None:
@@ -481,7 +487,7 @@ def _note_unreachable(endpoints: Section, rules: Sequence[EndpointRule]) -> None
 
 @dataclass(frozen=True, slots=True)
 class ApprovalTable:
-    """[agents.approval]: the calls of one capability that need the approval of a person."""
+    """[agents.approval]: which calls to one capability require approval."""
 
     GONE: ClassVar[Mapping[str, str]] = {
         "timeout_secs": "write timeout_s here; timeout_secs is for all capabilities"
@@ -506,7 +512,11 @@ def _read_approval(
         if isinstance(written, bool):
             written = ApprovalTable("always" if written else "never")
         if not 1 <= written.quorum <= voters:
-            who = f"and {voters - 1} in [approval] operators" if voters > 1 else "alone answers"
+            who = (
+                f"and {voters - 1} in [approval] operators"
+                if voters > 1
+                else "is the only approver"
+            )
             table.wrong(key, "quorum", why=f"'quorum' expects 1 to {voters}: this node {who}")
         elif capability in granted:
             timeout = written.timeout_s or timeout_s
@@ -518,7 +528,7 @@ def _read_approval(
 
 # --- [agents.spend] -------------------------------------------------------------------------------
 
-# Alternative names of keys. The values of those that name dollars are numbers.
+# Accepted spellings of each key. Keys that end in `_usd` take a number.
 _ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
     "daily": ("daily", "daily_budget_usd", "budget_cap"),
     "per_action": ("per_action", "per_inference_max_usd", "per_action_limit"),
@@ -551,7 +561,7 @@ def _read_spend(section: Section, granted: frozenset[Capability]) -> SpendPolicy
 
 
 def _written(section: Section, names: Sequence[str]) -> str:
-    """Return the name that the file uses for a key with several names; report a second one."""
+    """Return which of a key's alternative names the file uses, and report duplicates."""
     written = [name for name in names if name in section]
     for second in written[1:]:
         section.wrong(second, why=f"{second!r} and {written[0]!r} are the same; write one of them")
@@ -560,7 +570,7 @@ def _written(section: Section, names: Sequence[str]) -> str:
 
 
 def _dollars(amount: float) -> Money:
-    """Return the exact amount; refuse more than six decimals."""
+    """Convert a dollar amount to `Money`, rejecting more than six decimal places."""
     text = format(amount, ".6f") if math.isfinite(amount) else str(amount)
     if not math.isfinite(amount) or float(text) != amount:
         raise MalformedInput("expected a number with at most six decimals", what="money", text=text)
@@ -572,13 +582,13 @@ def _dollars(amount: float) -> Money:
 
 @dataclass(frozen=True, slots=True)
 class SecretValue:
-    """A variable in `env` whose value is in the vault."""
+    """An `env` entry whose value comes from the secret store."""
 
     secret: Annotated[str, Fits(NAME_PATTERN.fullmatch, "the name of a secret")]
 
 
 def _read_env(server: Section) -> dict[str, Any]:
-    """Return the variables of a server: a list of names, or a table that also has values."""
+    """Parse an MCP server's `env`, which is a list of variable names or a table of values."""
     found: dict[str, list[Any]] = {"env": [], "env_values": [], "env_secrets": []}
     written = server.peek("env")
     if not isinstance(written, dict):
@@ -639,6 +649,6 @@ def _read_mcp_servers(section: Section) -> tuple[McpServerSpec, ...]:
             table.note(why=why)
         # `akshi-node mcp` finds servers by AGENT/SERVER and ignores case.
         if spec.name.lower() in servers:
-            table.wrong("name", why=f"mcp server {spec.name!r} is there twice")
+            table.wrong("name", why=f"mcp server {spec.name!r} appears twice")
         servers[spec.name.lower()] = spec
     return tuple(servers.values())

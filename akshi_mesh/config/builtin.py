@@ -1,4 +1,4 @@
-"""Write one of the agents that come with the node into runtime.toml."""
+"""Add and configure built-in agents in runtime.toml."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,27 +14,29 @@ from sandbox.builtin import ASSISTANT, BUILTINS
 def add_builtin(
     edit: ConfigEdit, builtin: str, *, name: str, folders: Sequence[str], budget: str | None = None
 ) -> None:
-    """Add the agent with the capabilities that it needs, and no others; the caller writes `edit`.
+    """Add a built-in agent with only the capabilities that it needs. The caller saves `edit`.
 
     Args:
-        edit: runtime.toml.
-        builtin: a key of `BUILTINS`.
-        name: of the new agent.
-        folders: that it may read, as a person types them; relative ones are beside the file.
-        budget: what it may spend a day, such as 2.00USD.
+        edit: The pending changes to runtime.toml.
+        builtin: A key of `BUILTINS`.
+        name: The new agent's name.
+        folders: Directories that the agent may read, absolute or relative to runtime.toml.
+        budget: The daily spending limit, such as 2.00USD.
 
     Raises:
-        UsageError: the name is taken, a folder is missing, or the file would not be valid.
+        UsageError: The name is taken, a directory is missing, or the result would be invalid.
     """
     needs = BUILTINS[builtin].needs
     if any(spec.name.lower() == name.lower() for spec in edit.check().agents):
-        raise UsageError(f"there is an agent {name} already; choose another name")
-    paths = list(dict.fromkeys(placed(one, base=edit.path.parent) for one in folders if one))
+        raise UsageError(f"agent {name} already exists; choose another name")
+    paths = list(
+        dict.fromkeys(placed(folder, base=edit.path.parent) for folder in folders if folder)
+    )
     for path in paths:
         if not Path(path).is_dir():
-            raise UsageError(f"{path} is no folder")
+            raise UsageError(f"{path} is not a directory")
     if Capability.FILESYSTEM in needs and not paths:
-        raise UsageError(f"name the folder that {name} may read")
+        raise UsageError(f"specify a directory that {name} may read")
     section: dict[str, Any] = {"name": name, "builtin": builtin}
     if needs:
         section["capabilities"] = {capability.value: True for capability in needs}
@@ -49,14 +51,16 @@ def add_builtin(
 def set_assistant(
     edit: ConfigEdit, name: str, *, instructions: str | None, model: str | None
 ) -> None:
-    """Write the settings of an assistant. None leaves one as it is, and an empty text removes it.
+    """Update an assistant's settings. None leaves a setting unchanged, and "" removes it.
 
     Raises:
-        UsageError: it is no assistant, there is no such model, or the file would not be valid.
+        UsageError: The agent is not an assistant, the model is unknown, or the result is invalid.
     """
     agent = edit.agent(name)
     if edit.get((*agent, "builtin")) != ASSISTANT:
-        raise UsageError(f"{name} is not the built-in assistant, which alone has such settings")
+        raise UsageError(
+            f"{name} is not the built-in assistant, so these settings do not apply to it"
+        )
     routes = [str(route.get("name")) for route in edit.get(("router", "routes"), [])]
     if model and model not in routes:
         why = f"this node has no model {model[:64]!r}"

@@ -5,9 +5,9 @@
     edit.append(("inference", "routes"), {"name": "home", "provider": "ollama"})
     config = edit.check()
 
-`config_change.py` writes it. tomlkit makes the new text. Each change is also made to the plain
-values, and the new text must parse to exactly these: nothing else in the file can get another
-meaning.
+`process/config_change.py` saves the result. tomlkit produces the new text. As a safeguard, each
+change is also applied to the plain values, and the new text must parse to exactly those values, so
+an edit cannot alter the meaning of anything else in the file.
 """
 
 import codecs
@@ -50,10 +50,10 @@ class ConfigEdit:
         self._text = text.replace("\r\n", "\n")
 
     def agent(self, name: str) -> KeyPath:
-        """Return the place of the agent `name`, such as ``("agents", 2)``.
+        """Return the key path of the agent `name`, such as ``("agents", 2)``.
 
         Raises:
-            UsageError: the file has no such agent.
+            UsageError: The file has no such agent.
         """
         agents = self.values.get("agents")
         for number, agent in enumerate(agents if isinstance(agents, list) else ()):
@@ -90,12 +90,12 @@ class ConfigEdit:
 
     @property
     def text(self) -> str:
-        """The file with the changes so far, with its own line ends."""
+        """The edited text, with the file's original line endings."""
         return self._text.replace("\n", self._line_end)
 
     @property
     def is_changed(self) -> bool:
-        """True if a value differs from that in the file as it was read."""
+        """Whether any value has changed since the file was read."""
         return self.values != self._values_read
 
     def check(self) -> Config:
@@ -108,15 +108,15 @@ class ConfigEdit:
         return read_config(self.text, file=self.path.name, files=files, source=str(self.path))
 
     def write(self) -> Config:
-        """Replace the file in one step, and return its configuration.
+        """Atomically replace the file, and return the new configuration.
 
         Raises:
-            UsageError: the result is not valid, somebody else has changed the file, or it cannot
-                be written. The file is as it was.
+            UsageError: The result is invalid, or the file was modified concurrently or is not
+                writable. The file is left unchanged.
         """
         config = self.check()
         if self._read() != self._data:
-            raise UsageError(f"{self.path} was changed meanwhile; run the command again")
+            raise UsageError(f"{self.path} was modified by another process; run the command again")
         mark = codecs.BOM_UTF8 if self._data.startswith(codecs.BOM_UTF8) else b""
         data = mark + self.text.encode()
         try:
@@ -127,7 +127,7 @@ class ConfigEdit:
         return config
 
     def undo(self) -> None:
-        """Put the file back as it was before `write`, unless it has changed since then."""
+        """Restore the file's original contents, unless it was modified after `write`."""
         with suppress(OSError, UsageError):
             if self._read() == self._data:
                 replace_file(self.path.resolve(), self._original, like_old=True)
@@ -158,15 +158,15 @@ class ConfigEdit:
 
 
 def _plain(value: object) -> Any:
-    """Return `value` in the types that a TOML parser returns.
+    """Convert `value` to the types that a TOML parser returns.
 
     Raises:
-        UsageError: a text is not UTF-8, as some file names are not.
+        UsageError: A string cannot be encoded as UTF-8, which happens with some file names.
     """
     if isinstance(value, Mapping):
-        return {_plain(key): _plain(one) for key, one in value.items()}
+        return {_plain(key): _plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple):
-        return [_plain(one) for one in value]
+        return [_plain(item) for item in value]
     if isinstance(value, str):
         try:
             return value.encode().decode()
@@ -177,12 +177,14 @@ def _plain(value: object) -> Any:
 
 
 def _without_empty(value: Any) -> Any:
-    """Leave out empty tables and arrays: a section can vanish with its last key."""
+    """Drop empty tables and arrays, because removing a section's last key can remove the
+    section.
+    """
     if isinstance(value, list):
-        return [_without_empty(one) for one in value]
+        return [_without_empty(item) for item in value]
     if isinstance(value, dict):
-        kept = {key: _without_empty(one) for key, one in value.items()}
-        return {key: one for key, one in kept.items() if one not in ({}, [])}
+        kept = {key: _without_empty(item) for key, item in value.items()}
+        return {key: item for key, item in kept.items() if item not in ({}, [])}
     return value
 
 
@@ -227,26 +229,26 @@ def _changed_text(text: str, key_path: KeyPath, value: Any, *, inline: bool) -> 
 
 
 def _is_dotted(parent: Any, key: str | int) -> bool:
-    """Return True if `parent` has its table `key` in lines such as ``key.name = 1``."""
+    """Return whether the table `key` is written with dotted keys, as in ``key.name = 1``."""
     container = parent.value if isinstance(parent, Table) else parent
     body = container.body if isinstance(container, Container) else ()
-    return any(one is not None and one.key == key and one.is_dotted() for one, _ in body)
+    return any(name is not None and name.key == key and name.is_dotted() for name, _ in body)
 
 
 def _item(value: Any, *, inline: bool) -> Any:
-    """Return `value` as tomlkit writes it: in sections, or on one line."""
+    """Convert `value` to a tomlkit item, formatted as sections or inline."""
     if isinstance(value, Item):
         return value
     if isinstance(value, dict):
         table = tomlkit.inline_table() if inline else tomlkit.table()
-        for key, one in value.items():
-            table[key] = _item(one, inline=inline)
+        for key, element in value.items():
+            table[key] = _item(element, inline=inline)
         return table
     if isinstance(value, list):
-        as_sections = not inline and value and all(isinstance(one, dict) for one in value)
+        as_sections = not inline and value and all(isinstance(element, dict) for element in value)
         array: Any = tomlkit.aot() if as_sections else tomlkit.array()
-        for one in value:
-            array.append(_item(one, inline=not as_sections))
+        for element in value:
+            array.append(_item(element, inline=not as_sections))
         return array
     if isinstance(value, str):  # tomlkit writes escape as \e, which TOML 1.0 does not have
         written = tomlkit.string(value).as_string()[1:-1]
@@ -257,10 +259,11 @@ def _item(value: Any, *, inline: bool) -> Any:
 
 
 def _spaced(before: str, after: str) -> str:
-    """Put an empty line between a new line and the section that follows it, as people do."""
+    """Insert a blank line before each section header that directly follows new content."""
     lines = after.split("\n")
     old_pairs = set(pairwise(before.split("\n")))
-    key_lines = set(parse_toml(after, file="")[1].values())  # no line within a long text
+    # Excludes lines inside multiline strings.
+    key_lines = set(parse_toml(after, file="")[1].values())
     spaced = lines[:1]
     for number, (last, line) in enumerate(pairwise(lines), 2):
         is_header = number in key_lines and line.startswith("[")

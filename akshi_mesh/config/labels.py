@@ -10,7 +10,7 @@ from sandbox.rules.labels import LabelRules
 
 
 def read_labels(agent: Section) -> LabelRules | None:
-    """Return the rules for the labels of an agent; None if it has no such section."""
+    """Return an agent's label rules, or None if it has no [agents.labels] section."""
     table = agent.table("labels")
     if "labels" not in agent:
         return None
@@ -21,30 +21,35 @@ def read_labels(agent: Section) -> LabelRules | None:
 
 
 def check_sources(table: Section, spec: AgentSpec, agents: Collection[AgentSpec]) -> None:
-    """Report the sources in `trusted` and `public` that are not the agent's, or not the owner's."""
+    """Report `trusted` and `public` sources that the agent cannot read or an MCP server can
+    write.
+    """
     folders = folders_of(spec)
     for key in ("trusted", "public"):
         for number, source in enumerate(getattr(spec.labels, key, ())):
             if why := why_no_effect(source, spec):
                 table.note(key, number, why=why)
             elif source in folders and (writer := next(_writers(folders[source], agents), None)):
-                why = f"MCP server {writer} may write in {source}, so it can hold anything"
+                why = (
+                    f"MCP server {writer} may write in {source}, so its content is not under "
+                    "your control"
+                )
                 table.wrong(key, number, why=f"{why}: remove it from {key!r}")
 
 
 def folders_of(spec: AgentSpec) -> dict[str, str]:
-    """Return the path of each folder that an agent reads, by its source."""
+    """Map the label source name of each directory that the agent can read to its path."""
     folders = {f"files:/{mount_name(path)}": path for path in spec.filesystem_allowed}
     return folders | ({f"files:/{spec.repository_name}": spec.workspace} if spec.workspace else {})
 
 
 def why_no_effect(source: str, spec: AgentSpec) -> str:
-    """Return why the agent can never read `source`, or an empty text."""
+    """Return a warning if the agent can never read `source`, or an empty string."""
     servers = (f"mcp:{server.name}" for server in spec.mcp_servers)
     own = {*folders_of(spec), *servers, f"journal:{spec.name}"}
     if source in own or not source.startswith(("files:", "mcp:", "journal:")):
         return ""
-    return f"{source!r} has no effect; such sources of this agent are {', '.join(sorted(own))}"
+    return f"{source!r} has no effect; this agent's sources are {', '.join(sorted(own))}"
 
 
 def _writers(folder: str, agents: Collection[AgentSpec]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""The keys of a section that says where a node serves HTTP."""
+"""Settings shared by the configuration sections that open an HTTP listener."""
 
 import ipaddress
 from dataclasses import dataclass
@@ -8,13 +8,13 @@ from akshi_mesh.config.section import ExistingFile, Parsed, WrongValue
 
 
 def parse_bind(text: str) -> str:
-    """Return an IP address in its usual form."""
+    """Return the canonical form of an IP address, treating "localhost" as 127.0.0.1."""
     return str(ipaddress.ip_address("127.0.0.1" if text == "localhost" else text))
 
 
 @dataclass(frozen=True, slots=True)
 class ListenerConfig:
-    """An address of this machine, and the certificate that it needs if others reach it."""
+    """An HTTP listener's address, and the TLS certificate required for non-loopback addresses."""
 
     enabled: bool = True
     port: int = 0
@@ -26,10 +26,10 @@ class ListenerConfig:
         if (self.tls_cert is None) != (self.tls_key is None):
             raise WrongValue("tls_cert", why="expected both tls_cert and tls_key, or none")
         if not self.is_local and self.tls_cert is None:
-            why = f"{self.bind} is not only for this machine, so it needs tls_cert and tls_key"
+            why = f"{self.bind} is not a loopback address, so it needs tls_cert and tls_key"
             raise WrongValue("bind", why=why)
 
     @property
     def is_local(self) -> bool:
-        """Return True if only programs of this machine reach it."""
+        """Whether the listener is bound to a loopback address."""
         return ipaddress.ip_address(self.bind).is_loopback

@@ -88,7 +88,7 @@ def _check_minimum(root: Section, config: Config) -> None:
 
 
 def _read_sections(root: Section) -> dict[type, object]:
-    """Return the sections of features, by their dataclass."""
+    """Parse the sections that features declare, keyed by dataclass."""
     found = {}
     for feature in each("config"):
         for name, shape in feature.SECTIONS.items():
@@ -99,7 +99,7 @@ def _read_sections(root: Section) -> dict[type, object]:
 
 
 def _read_agent_sections(root: Section) -> dict[type, dict[str, object]]:
-    """Return the sections of features in [[agents]], by their dataclass and the agent's name."""
+    """Parse the sections that features declare under [[agents]], keyed by dataclass and agent."""
     found: dict[type, dict[str, object]] = {}
     agents = root.tables("agents", limit=AGENTS_MAX)
     for feature in each("config"):
@@ -112,7 +112,7 @@ def _read_agent_sections(root: Section) -> dict[type, dict[str, object]]:
 
 
 def _read_risks(root: Section) -> RiskTable:
-    """Return the built-in risk table, with the lines of [risk] added."""
+    """Return the built-in risk table with the overrides from [risk] applied."""
     lines: Mapping[str, object] = root.get("risk", dict, {})
     for key in lines:
         # Refuse a line that matches no capability, since it would silently do nothing. The risk
@@ -127,14 +127,14 @@ def _read_risks(root: Section) -> RiskTable:
 
 
 def load_config(path: Path | None, *, home: Path) -> Config:
-    """Return the configuration at `path`; without `path` the one in `home`, or the defaults.
+    """Load the configuration from `path`, falling back to the file in `home`, then to defaults.
 
-    A file in the working directory is never used by default. Otherwise a repository that somebody
-    downloads could grant capabilities to its own agents.
+    A file in the working directory is never used implicitly. Otherwise a downloaded repository
+    could grant capabilities to its own agents.
 
     Raises:
-        ConfigError: the file is not a valid configuration.
-        UsageError: `path` does not exist, or other users may write it.
+        ConfigError: The file is not a valid configuration.
+        UsageError: `path` does not exist or is writable by other users.
     """
     if path is None:
         path = home / FILE_NAME
@@ -150,7 +150,7 @@ def load_config(path: Path | None, *, home: Path) -> Config:
 
 @dataclass(frozen=True, slots=True)
 class DiskFiles:
-    """The `ConfigFiles` of a configuration on the disk."""
+    """Resolves configured paths on the real filesystem, relative to `base`."""
 
     base: Path
 
@@ -188,8 +188,8 @@ def _read_text(path: Path) -> str:
         with path.open("rb") as file:
             state = os.fstat(file.fileno())
             data = file.read(4 * CONFIG_CHARS_MAX + 1)
-        # Check the folder as well: who may write it can replace the file. A symbolic link has two
-        # folders, its own and that of its target.
+        # Anyone who can write to the directory can replace the file, so check it as well. For a
+        # symlink, check both its own directory and its target's.
         folders = dict.fromkeys((path.absolute().parent, path.resolve().parent))
         states = [(folder, folder.stat()) for folder in folders]
     except FileNotFoundError as failure:
@@ -206,7 +206,7 @@ def _require_ours(path: Path, state: os.stat_result) -> None:
     quoted = shlex.quote(str(path))
     if state.st_uid not in (0, os.geteuid()):
         raise UsageError(
-            f"{path}: belongs to user {state.st_uid}, and it sets the rights of agents",
+            f"{path}: belongs to user {state.st_uid}, who could change the agents' permissions",
             hint=f"chown {os.geteuid()} {quoted}",
         )
     if stat.S_ISDIR(state.st_mode) and state.st_mode & stat.S_ISVTX:
@@ -218,7 +218,7 @@ def _require_ours(path: Path, state: os.stat_result) -> None:
     )
     if others:
         raise UsageError(
-            f"{path}: other users may write it, and it sets the rights of agents",
+            f"{path}: writable by other users, who could change the agents' permissions",
             hint=f"chmod {others}-w {quoted}",
         )
 

@@ -75,7 +75,7 @@ class ConfigError(UsageError):
     """The configuration is wrong; `problems` has all reasons in the order of their lines."""
 
     def __init__(self, problems: Sequence[Problem], *, hint: str = "") -> None:
-        assert problems, "an error has a reason"
+        assert problems, "a ConfigError needs at least one problem"
         super().__init__("; ".join(map(str, problems)), hint=hint)
         self.problems = tuple(problems)
 
@@ -149,13 +149,13 @@ def _syntax_problem(failure: tomllib.TOMLDecodeError, text: str, file: str) -> P
     place = _SYNTAX_PLACE.search(message)
     if place is None:  # "(at end of document)"
         lines = text.rstrip().split("\n")
-        why = odd_sign(lines[-1], len(lines[-1]) + 1) or "the text ends too early"
+        why = odd_sign(lines[-1], len(lines[-1]) + 1) or "unexpected end of file"
         return Problem(file, len(lines), f"not toml: {why}")
     number, column = map(int, place.groups())
     line = text.split("\n")[number - 1]
     why = odd_sign(line, column)
     if line.lstrip().startswith(("```", "~~~")):
-        why = "this line is a fence of Markdown; delete it, and the other one"
+        why = "this line is a Markdown code fence; delete both fences"
     if not why:
         why = message[: place.start()]
         why = f"{why[:1].lower()}{why[1:]}{_remedy(why, line, column)}"
@@ -167,7 +167,7 @@ def _remedy(why: str, line: str, column: int) -> str:
     before = line[: column - 1]
     rest = line[column - 1 :]
     if why.startswith(("Unescaped '\\'", "Invalid hex value")):
-        return r": a text with \ stands in single quotes, as in 'C:\users'"
+        return r": put a string that contains \ in single quotes, as in 'C:\users'"
     if why.startswith("Invalid value") and rest.split("#")[0].strip().lower() in ("true", "false"):
         return ": write true and false in lower case"
     is_word = why.startswith("Invalid value") and rest[:1] not in ("", "#", ",")

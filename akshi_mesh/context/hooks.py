@@ -1,13 +1,13 @@
-"""Typed hooks: how a feature is called by code that may not import it.
+"""Typed hooks, which let code call a feature that it is not allowed to import.
 
-    node.hooks.schedules.fill(lambda: service.schedules)      # in `build` of the feature
-    node.hooks.schedules()                                    # anywhere else, at any later time
+    node.hooks.schedules.fill(lambda: service.schedules)      # in the feature's `build`
+    node.hooks.schedules()                                    # anywhere else, later
 
-A `Hook` has one implementation, and a second one fails at once. Until it is filled, it gives the
-answer of a node without that feature. A list has as many as features add to it.
+A `Hook` has exactly one implementation, and filling it twice is an error. An unfilled hook behaves
+as if the feature were absent. Hooks that are lists accept any number of callbacks.
 
-`NodeHooks` belong to a running node. `HomeHooks` need none: a feature fills them in `fill` of its
-`hooks.py`, which imports its other files only when a hook is called.
+`NodeHooks` belong to a running node. `HomeHooks` also work without one: a feature fills them in the
+`fill` function of its `hooks.py`, and imports the implementations lazily.
 """
 
 from __future__ import annotations
@@ -59,22 +59,22 @@ class KeepSecret(Protocol):
     ) -> None: ...
 
 
-# In the directory of an encoder: the first of these, as hubs lay them out, and its tokenizer.
+# An embedding model's directory uses the model hub layout. The first file that exists is used.
 ENCODER_FILES = ("model.onnx", "onnx/model_quantized.onnx", "onnx/model.onnx")
 TOKENIZER_FILE = "tokenizer.json"
 
 
 class Encoder(Protocol):
-    """The model of [embeddings]. Its `name` changes with its files, behind a `#`."""
+    """The [embeddings] model. `name` ends in a `#` suffix that changes when its files do."""
 
     name: str
 
     def vectors(self, texts: Sequence[str]) -> list[list[float]]:
-        """Return a vector for each text. Blocks."""
+        """Return an embedding for each string. This call blocks."""
 
 
 async def _ask_nobody(_peer: bytes) -> None:
-    """Do nothing: the node has no directory."""
+    """Do nothing. This is the default when the agent directory feature is absent."""
 
 
 async def _has_no_workspace(_key: bytes) -> bool:
@@ -83,23 +83,23 @@ async def _has_no_workspace(_key: bytes) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Waiting:
-    """Something that waits for a person, or no longer does if `is_open` is false.
+    """A request that needs the user's attention, or was resolved if `is_open` is false.
 
-    Only `detailed` and `parts` may have private data, and only if `is_private` is true.
+    Only `detailed` and `parts` can contain private data, and only if `is_private` is true.
     """
 
     id: str  # for commands, such as apr-3f0c9a1e5b7d2468
-    who: str  # who asks
+    who: str  # the requester
     place: str  # the name of the node
     what: str
     is_open: bool
     sentence: str = ""  # such as "clerk on bob wants to use the tool write_file of files"
     reason: str = ""  # such as "this tool may change things"
     parts: tuple[tuple[str, str], ...] = ()  # the named values of a short request
-    node: str = "self"  # or the DID of the node that asks
+    node: str = "self"  # or the DID of the requesting node
     detailed: str = ""  # the sentence with the values that the agent chose
     is_private: bool = False
-    is_held: bool = False  # a chat shows it, so no notification should yet
+    is_held: bool = False  # shown in a chat, so the notification is deferred
 
 
 class Member(NamedTuple):
@@ -114,25 +114,25 @@ class MemberFinder(Protocol):
     """Finds the members of this node's fleet."""
 
     async def members_with(self, tag: str, /) -> Sequence[Member]:
-        """Return all nodes with a tag, or with `*`; also absent ones and this one."""
+        """Return all nodes with `tag` (`*` for any), including offline nodes and this one."""
 
     async def find_member(self, who: str, /) -> Member | None:
-        """Return the member with this name or DID; its addresses are known afterwards."""
+        """Look up a member by name or DID, and cache its addresses."""
 
     def member_named(self, who: str, /) -> bytes | None:
-        """Return the key that `find_member` has found for a name."""
+        """Return the key from an earlier `find_member` lookup of this name."""
 
     def require_registrar(self, who: str, /) -> None:
-        """Raise ControlError if the registrar gave no answer when `find_member` asked for `who`."""
+        """Raise ControlError if the registrar did not respond to the lookup of `who`."""
 
     def is_no_member(self, key: bytes, /) -> bool:
-        """Return True if the registrar has told `find_member` that no member has this key.
+        """Return whether the registrar reported that `key` is not a member.
 
-        The key can get no trust from another fleet either.
+        True also implies that the key cannot be trusted through another fleet.
         """
 
     def broker_login(self, url: BrokerUrl, /) -> str:
-        """Return this node's login at a broker of its fleet; an empty text for any other."""
+        """Return this node's credentials for a broker in its fleet, or "" for other brokers."""
 
 
 class _NoFleet:
@@ -148,7 +148,7 @@ class _NoFleet:
         return None
 
     def require_registrar(self, _who: str) -> None:
-        """Do nothing: no registrar was asked."""
+        """Do nothing, because there is no registrar."""
 
     def is_no_member(self, _key: bytes) -> bool:
         return False
@@ -175,66 +175,66 @@ class NodeHooks:
     def __init__(self) -> None:
         # The schedule of each agent; `str` gives its rule.
         self.schedules: Hook[[], Mapping[str, object]] = Hook(dict)
-        # The names of the routes to models; the model of [embeddings]; the one that agents get.
+        # The model route names, the [embeddings] model, and the embedding model that agents use.
         self.model_routes: Hook[[], Sequence[str]] = Hook(tuple)
         self.encoder: Hook[[], Encoder | None] = Hook(lambda: None)
         self.vector_model: Hook[[], str] = Hook(str)
-        # What an agent gets if it asks for the model of this name.
+        # The features of the model that an agent gets when it requests the given name.
         self.model_traits: Hook[[str, str], Awaitable[ModelTraits]] = Hook(_no_model)
         # True if payments are stopped, and what each agent has spent.
         self.spent_today: Hook[[], SpentToday] = Hook(lambda: (False, ()))
-        # The budget of a program with a token, such as `client.editor`.
+        # The budget of an API client, such as `client.editor`.
         self.budget_of_client: Hook[[str], SpendPolicy | None] = Hook(lambda _: None)
-        # The hash of the token of `did:key:…/client.NAME`; empty for that of another node.
+        # The token hash of `did:key:…/client.NAME`, or empty for another node's client.
         self.token_of_client: Hook[[str], bytes] = Hook(lambda _: b"")
         # What a running task has read; None if its agent has no labels.
         self.label_bits: Hook[[bytes], LabelBits | None] = Hook(lambda _: None)
-        # True if something looks for the addresses of peers.
+        # Whether peer discovery is enabled.
         self.has_discovery: Hook[[], bool] = Hook(lambda: False)
-        # The way to find a peer on the local network, for a hint.
+        # A hint on how to find a peer on the local network.
         self.lan_hint: Hook[[], str] = Hook(str)
-        # Called with an agent that is an A2A server, and what its card says.
+        # Called with the name and agent card of an agent that is an A2A server.
         self.card_seen: Hook[[str, Profile], None] = Hook(lambda _agent, _card: None)
-        # Ends the program that has this workspace, and waits for that.
+        # Stops the process that uses this workspace, and waits for it to exit.
         self.end_program_in: Hook[[Path], Awaitable[None]] = Hook()
         # Deletes the workspace of the conversation with this key; False if a task works in it.
         self.erase_workspace: Hook[[bytes], Awaitable[bool]] = Hook(_has_no_workspace)
-        # How far an agent has read its documents, if it has any; the state of each agent.
+        # An agent's document indexing progress, and the state of all agents.
         self.reading: Hook[[str], str] = Hook(lambda _agent: "")
         self.agent_infos: Hook[[], Sequence[AgentInfo]] = Hook()
         # Whether an agent with this name was installed here, and is not purged.
         self.has_agent_records: Hook[[str], bool] = Hook()
-        # The state that a peer has lately told of this agent of it, or an empty text.
+        # The state that a peer recently reported for one of its agents, or an empty string.
         self.state_there: Hook[[bytes, str], str] = Hook(lambda _peer, _agent: "")
         # Asks a peer for the state of its agents, and waits briefly.
         self.ask_for_agents: Hook[[bytes], Awaitable[None]] = Hook(_ask_nobody)
-        # The way to the members of this node's fleet.
+        # Looks up the members of this node's fleet.
         self.members: Hook[[], MemberFinder] = Hook(_NoFleet)
         # Asks the registrars at a broker for revocations that this node has missed; waits briefly.
         self.catch_up_revocations: Hook[[BrokerSession], Awaitable[None]] = Hook()
-        # Why no mail goes to a peer, and the remedy; empty texts if nothing is known against it.
+        # Why mail cannot be sent to a peer, and a hint. Both are empty if no problem is known.
         self.mail_error: Hook[[bytes], tuple[str, str]] = Hook(lambda _peer: ("", ""))
         # True if a receipt shows that this node has done this task for this peer.
         self.has_served: Hook[[bytes, bytes], bool] = Hook(lambda _peer, _task_id: False)
-        # True if a new peer may share this journal at once.
+        # Whether this journal can be shared with a new peer immediately.
         self.may_share: Hook[[str], bool] = Hook()
-        # Gets the entries that the keepers of a journal have, if it has any; waits some seconds.
+        # Fetches a journal's entries from its keepers, if any, waiting a few seconds.
         self.fetch_journal: Hook[[str], Awaitable[object]] = Hook()
-        # The way to store a secret that the node has obtained itself.
+        # Stores a secret that the node obtained itself.
         self.secret_keeper: Hook[[], KeepSecret] = Hook()
-        # The address of the dashboard that notifications may name; empty if it has none that lasts.
+        # The dashboard URL for notifications, or empty if it has no stable address.
         self.dashboard_url: Hook[[], str] = Hook(str)
         # True if the node with this DID may answer requests: an own device, or an operator.
         self.is_operator: Hook[[str], bool] = Hook(lambda _did: False)
         # True if the peer with this key has an open request that this node may answer.
         self.is_asked_by: Hook[[bytes], bool] = Hook(lambda _peer: False)
-        # Yields what waits for a person, and then each change.
+        # Yields the requests that need the user's attention, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
         self._add_those_of_pools()
 
     def _add_those_of_pools(self) -> None:
-        """Add the hooks that say which members are there, and able to take a task."""
-        # Each yields what an agent lacks of one feature; `lacks_of` has all that it lacks.
+        """Add the hooks that pools use to find out which members can accept a task."""
+        # Each feature adds a check for missing prerequisites. `lacks_of` combines their results.
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
         self.lacks_of: Hook[[str], Sequence[Lack]] = Hook(lambda _agent: ())
         # The secrets that are bound to an agent or to `route.NAME`, and cannot be used.
@@ -247,9 +247,9 @@ class NodeHooks:
         self.capacity_of: Hook[[str], int] = Hook()
         # Raises NotFound if no task for the pool with this tag could ever get a member.
         self.require_pool: Hook[[str], None] = Hook(_no_pool)
-        # True if this node takes no tasks of pools.
+        # Whether this node has stopped accepting pool tasks.
         self.is_draining: Hook[[], bool] = Hook(lambda: False)
-        # Why a task for a pool has no member, and the command that helps.
+        # Why a pool task has not been assigned to a member, and a hint.
         self.why_unplaced: Hook[[TaskView], tuple[str, str]] = Hook(lambda view: (view.reason, ""))
 
 
@@ -263,40 +263,40 @@ class AgentProblem(Protocol):
 
 
 class HomeHooks:
-    """The hooks of commands, and of work on the files of a node."""
+    """Hooks that operate on a node's files, whether or not the node is running."""
 
     def __init__(self) -> None:
-        # The trust of a stopped node.
+        # Opens the trust store of a stopped node.
         self.trusted_nodes: Hook[[StoppedNode], TrustedNodes] = Hook()
         # Withdraws the grants of a key on a stopped node; True if it had any.
         self.withdraw_grants: Hook[[StoppedNode, bytes], bool] = Hook()
-        # The secrets of a stopped node, and its proxy: for a command that makes its requests.
+        # The secrets and proxy settings of a stopped node, for commands that make requests.
         self.secrets: Hook[[StoppedNode], SecretsPort] = Hook()
         self.use_proxy: Hook[[Config, SecretsPort], None] = Hook(lambda _config, _secrets: None)
         # The agents whose files the database at this path does not approve.
         self.agent_problems: Hook[[Path, Sequence[AgentSpec]], Mapping[str, AgentProblem]] = Hook()
-        # Writes what a backup needs in place of files of `security/` into a folder; returns names.
+        # Writes portable versions of `security/` files for a backup, and returns their names.
         self.portable_secrets: Hook[[Home, Path], list[str]] = Hook()
-        # The faults in the audit log, and in the stored approvals, for `fsck`.
+        # Return the errors in the audit log and the stored approvals, for `fsck`.
         self.check_audit: Hook[[Database], list[str]] = Hook()
         self.check_approvals: Hook[[Database], list[str]] = Hook()
         # The records of agents that cannot be read, each with its remedy.
         self.check_agent_records: Hook[[Database], list[tuple[str, str]]] = Hook()
-        # The lines of `doctor` about the models of a configuration.
+        # Returns the `doctor` findings about the configured models.
         self.model_findings: Hook[[Config], Sequence[Finding]] = Hook(lambda _config: ())
-        # The line of `doctor` about the systemd unit of a home.
+        # Returns the `doctor` findings about the home's systemd unit.
         self.service_findings: Hook[[Home], Sequence[Finding]] = Hook(lambda _home: ())
         # Loads the model in a directory, as for [embeddings].
         self.load_encoder: Hook[[Path], Encoder] = Hook()
         # Called with the key of a peer before it is removed.
         self.on_untrust: list[Callable[[Database, bytes, DiskReserve], None]] = []
-        # Called with a repaired database and the tables that have lost rows. Returns what it has
-        # closed instead, for people; or an empty text.
+        # Called with a repaired database and the tables that lost rows. Returns a message about
+        # anything that was disabled as a precaution, or an empty string.
         self.on_loss: list[Callable[[Database, frozenset[str]], str]] = []
         # Called with the node's database and its copy for a backup, once the databases of agents
         # are copied. These are newer than the copy.
         self.on_backup: list[Callable[[Database, Database], None]] = []
-        # Called with the database of a backup before it becomes that of a node.
+        # Called with a backup's database before it is put in place.
         self.on_restore: list[Callable[[Database], None]] = []
 
 

@@ -48,11 +48,11 @@ UseConfig = Callable[[Config], None]
 
 
 class NodeContext(ABC):
-    """The parts of a running node for its features. Each feature may add to the lists."""
+    """The running node as features see it, with lists in which they register their callbacks."""
 
     # `node_services.py` sets these in this order, before any optional feature is constructed.
-    cleaned: Callable[[str], str]  # removes secrets from a text
-    cleaned_for_others: Callable[[str], str]  # the same, for somebody other than the owner
+    cleaned: Callable[[str], str]  # redacts secrets
+    cleaned_for_others: Callable[[str], str]  # redacts secrets for readers other than the owner
     audit: AuditLog
     secrets: SecretsPort
     trust: TrustedNodes
@@ -63,7 +63,7 @@ class NodeContext(ABC):
 
     def __init__(self, home: Home, config: Config, database: Database, key: SigningKey) -> None:
         self.home = home
-        self.config = config  # the one in force; `follow` tells about changes
+        self.config = config  # the active configuration; use `follow` to see changes
         self.database = database
         self.key = key
         self.did = key.did
@@ -75,8 +75,8 @@ class NodeContext(ABC):
         self.addresses = AddressBook()
         self.tasks = TaskStore(database)
         go_on_from(self.tasks.clock_high_ms())
-        # A wall clock that also counts the time while the node is stopped: a new day has its new
-        # budget at once.
+        # This clock includes time during which the node was stopped, so that a daily budget resets
+        # on time.
         start_ms = max(wall_ms(), self.tasks.clock_high_ms())
         self.passed_ms = SettledClock(now_with_sleep, start_ms=start_ms).ms
         self.started = now()
@@ -92,7 +92,7 @@ class NodeContext(ABC):
 
         self.hooks = NodeHooks()
         # Features add to these; the node uses the first five in this order when it starts.
-        self.starts: list[Callable[[], None]] = []  # called before the node serves anybody
+        self.starts: list[Callable[[], None]] = []  # called before the node accepts requests
         self.early_runs: list[Run] = []  # services that run before the engine starts any task
         self.runs: list[Run] = []  # other services that run as long as the node
         self.listening: list[Run] = []  # services that begin when the node listens for peers
@@ -101,20 +101,20 @@ class NodeContext(ABC):
         self.agent_added: list[Callable[[str], None]] = []  # or changed; called with its name
         self.agent_stopped: list[Callable[[str], None]] = []  # called with its name
         self.client_removed: list[Callable[[str], None]] = []  # called with its name
-        # Called with the other node and the id of a task whose texts are deleted.
+        # Called with the peer and the task id when a task's content is erased.
         self.task_erased: list[Callable[[bytes, bytes], Awaitable[None]]] = []
         self.warnings: list[Callable[[], Iterable[str]]] = []  # lines for `akshi-node status`
-        # Each returns True if this untrusted key may have an invitation or a grant to show.
+        # Each returns whether an untrusted key might present an invitation or a grant.
         self.expects: list[Callable[[bytes], bool]] = []
         self.followers: list[UseConfig] = []
         self.late_followers: list[UseConfig] = []
 
     def follow(self, use: UseConfig, *, after_agents: bool = False) -> None:
-        """Call `use` with each later configuration; `after_agents`: when its agents run."""
+        """Call `use` on every configuration reload, after the agents start if `after_agents`."""
         (self.late_followers if after_agents else self.followers).append(use)
 
     def use_config(self, config: Config) -> None:
-        """Put `config` in force, and tell those who follow it before its agents run."""
+        """Activate `config`, and call the reload callbacks that run before its agents start."""
         self.config = config
         for use in self.followers:
             use(config)
@@ -127,16 +127,16 @@ class NodeContext(ABC):
         self.agents[spec.name] = spec
 
     def agent_key(self, name: str) -> SigningKey:
-        """Derive the key of the agent `name` from that of the node."""
+        """Derive the signing key of the agent `name` from the node's key."""
         return self.key.derive_agent(name, AGENT_GENERATION)
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the name of a node for people: `self`, its name here, or its DID."""
-        if tag := tag_of(public_key):  # a task of a pool that has no member
+        """Return a node's display name: `self`, its local name, or its DID."""
+        if tag := tag_of(public_key):  # a pool task that is not assigned yet
             return f"@{tag}"
         return "self" if public_key == self.me else self.trust.name_of(public_key)
 
-    # The services that answer these are constructed last, so `build` must not call them.
+    # The services behind these methods are constructed last, so `build` must not call them.
 
     @abstractmethod
     async def call(

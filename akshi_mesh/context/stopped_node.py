@@ -1,7 +1,7 @@
-"""Run an operation on the files of a node that does not run.
+"""Run an operation on the files of a stopped node.
 
-The feature of the operation constructs its service, with `build_offline` in its `service.py`.
-Imports stand inside functions, so that a command loads only the modules that it needs.
+The operation's feature constructs its service with `build_offline` in its `service.py`. Imports are
+local to functions, so that a command loads only the modules that it needs.
 """
 
 import secrets
@@ -42,7 +42,7 @@ class StoppedNode:
         self.home = home
         self.database = database
         self.reserve = DiskReserve(home.reserve_path)
-        # Removes secrets from a text; a feature that decrypts any fills it.
+        # Redacts secrets. Any feature that decrypts secrets fills this hook.
         self.cleaned: Hook[[str], str] = Hook(lambda text: text)
         self._read_config = read_config
         self._services: dict[str, Any] = {}
@@ -85,7 +85,7 @@ class StoppedNode:
         return self._names[0]
 
     def name_of(self, public_key: bytes) -> str:
-        """Return the name of a node for people: `self`, its name here, or its DID."""
+        """Return a node's display name: `self`, its local name, or its DID."""
         me, store = self._names
         if public_key == me:
             return "self"
@@ -117,7 +117,7 @@ def call_offline(
     import trio
 
     assert operation.offline, f"{operation.name} needs a running node"
-    # Even a reader needs room, for the files beside the database. Nothing else writes meanwhile.
+    # Even reading needs disk space, for SQLite's WAL files. No other writer is active here.
     may_use_reserve = operation.urgent or not operation.changes
     room = DiskReserve(home.reserve_path).lent_if_full() if may_use_reserve else nullcontext()
     with room, closing(_open_database(home, writes=operation.changes)) as database:

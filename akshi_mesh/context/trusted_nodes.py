@@ -10,7 +10,7 @@ from identity.trust import Trusted, TrustStore
 
 
 class KnownMember(NamedTuple):
-    """What a key has proven here by a membership; `share` is its part of its fleet's limits."""
+    """A verified fleet membership. `share` selects the member's part of its fleet's limits."""
 
     key: bytes
     fleet: bytes
@@ -29,10 +29,13 @@ class Members(Protocol):
 
     @property
     def own(self) -> Membership | None:
-        """The membership of this node, also one that has ended or was revoked."""
+        """This node's membership, even if it has expired or was revoked."""
 
     def join(self, chain: bytes, *, name: str | None = None) -> Membership:
-        """Make `chain` the membership of this node; `name` is that of its fleet here."""
+        """Store the certificate `chain` as this node's membership.
+
+        `name` is the fleet's local name.
+        """
 
     def leave(self) -> None: ...
 
@@ -40,27 +43,30 @@ class Members(Protocol):
         """Return the member with this key, if its membership is valid now."""
 
     def last_of(self, key: bytes) -> KnownMember | None:
-        """Return what `key` has shown last, even if that is not valid any more."""
+        """Return the last membership that `key` presented, even if it is no longer valid."""
 
     def chain_of(self, key: bytes) -> bytes:
-        """Return the chain of `last_of`, or nothing."""
+        """Return the last certificate chain that `key` presented, or empty bytes."""
 
     def take(self, key: bytes, chain: bytes) -> str | None:
-        """Check and store the chain of `key`. Return None if it is valid, else the reason."""
+        """Verify and store the certificate chain of `key`. Return None, or why it is invalid."""
 
     def revocations(self, fleet: bytes) -> RevocationList | None: ...
 
     def apply(self, data: bytes) -> bool:
-        """Put a list of revocations in force, and pass it on; False if it is not newer."""
+        """Apply and forward a revocation list.
+
+        Return False if it is not newer than the stored one.
+        """
 
     def is_revoked(self, key: bytes) -> bool: ...
 
     def listen(self, listener: Callable[[bytes], None]) -> None:
-        """Call `listener` with each key whose membership came, changed, ended or was revoked."""
+        """Call `listener` with each key whose membership is added, changed, expired or revoked."""
 
 
 class TrustedNodes(Protocol):
-    """The nodes that are trusted now, and the clock by which trust ends."""
+    """The currently trusted nodes, and the clock against which trust expires."""
 
     @property
     def store(self) -> TrustStore: ...
@@ -74,12 +80,12 @@ class TrustedNodes(Protocol):
         """Return the key of a DID or of a name, or raise `NotFound`."""
 
     def lookup(self, public_key: bytes) -> Trusted | None:
-        """Return the current rights of a node, or None if it is not trusted."""
+        """Return a node's current permissions, or None if it is not trusted."""
 
     def is_trusted(self, public_key: bytes) -> bool: ...
 
     def may_dial(self, public_key: bytes) -> bool:
-        """Return True if a node is trusted, or may be a member that has not shown its chain yet."""
+        """Return whether a node is trusted, or could be a fleet member that is not yet verified."""
 
     def name_of(self, public_key: bytes) -> str:
         """Return the petname of a node, else `NAME@FLEET` for a member, else its DID."""
@@ -90,7 +96,7 @@ class TrustedNodes(Protocol):
     def own_tags(self) -> frozenset[str]: ...
 
     def tagged(self, tag: str) -> Sequence[bytes]:
-        """Return the other nodes that are known here to have `tag` now."""
+        """Return the other nodes that are currently known to have `tag`."""
 
     def has_entry(self, public_key: bytes) -> bool:
         """Return True if the trust file has a valid entry for a node; a grant does not count."""
@@ -99,12 +105,12 @@ class TrustedNodes(Protocol):
         """Return True if a valid entry of the trust file names a node as an own device."""
 
     def command_for(self, public_key: bytes, agent: str | None = None) -> str:
-        """Return the `trust add` to which further rights for a node are appended."""
+        """Return the `trust add` command for a node, to which a hint appends permission options."""
 
     def covers(self, public_key: bytes, act: str, target: str) -> bool: ...
 
     def sponsor_of(self, public_key: bytes) -> bytes:
-        """Return the node whose limits `public_key` shares: by a grant, or in a fleet."""
+        """Return the node whose quota `public_key` shares through a grant or a fleet."""
 
     def add(
         self,
@@ -119,7 +125,7 @@ class TrustedNodes(Protocol):
         as_member: bool = False,
         approves: bool = False,
     ) -> object:
-        """Trust a node, or the members of a fleet with `tags`; or add to their rights."""
+        """Trust a node, or the fleet members with `tags`, or extend their permissions."""
 
     def remove(self, who: str) -> str: ...
 
@@ -137,14 +143,14 @@ def own_membership(trust: TrustedNodes) -> Membership | None:
 
 
 def hint_for_name(trust: TrustedNodes, name: str) -> str:
-    """Return what helps if no node has `name`."""
+    """Return the hint for an unknown node name."""
     if trust.tagged(name) or name in trust.own_tags():
         return f"{name} is a tag: write @{name} for its nodes"
     return "akshi-node fleet members" if own_membership(trust) else "akshi-node trust list"
 
 
 def hint_for_tag(trust: TrustedNodes, tag: str) -> str:
-    """Return what helps if no node has `tag`."""
+    """Return the hint for a tag that no node has."""
     if not trust.store.fleets:
         return f"akshi-node trust add PEER --tag {tag}"
     invite = f"on the registrar: akshi-node fleet invite --tag {tag}"
@@ -154,15 +160,16 @@ def hint_for_tag(trust: TrustedNodes, tag: str) -> str:
 
 
 def as_grantee(trust: TrustedNodes, me: Did) -> str:
-    """Return the words of `trust add` by which another member gives this node a right.
+    """Return the `trust add` arguments with which another node grants this node a permission.
 
-    A right for a tag ends with the membership; one for the DID makes this node a peer of its own.
+    A fleet tag is preferred, because that permission ends with the membership. Trusting the DID
+    would make this node an independent peer.
     """
     return next(iter(own_grantees(trust)), str(me))
 
 
 def own_grantees(trust: TrustedNodes) -> list[str]:
-    """Return each fleet and tag that covers this node, as words of `trust add`; `*` is last."""
+    """Return the `FLEET --tag TAG` arguments that match this node, with the tag `*` last."""
     if (own := own_membership(trust)) is None:
         return []
     return [f"{own.appointment.name} --tag {shlex.quote(tag)}" for tag in (*sorted(own.tags), "*")]

@@ -105,7 +105,7 @@ def test_a_prompt_whose_answer_breaks_off_is_not_paid_twice(tmp_path: Path) -> N
         client = Client(tmp_path / "s", token="secret", patience_s=2 * AGAIN_S)
         parts = iter(client.call(inference.stream, {"model": "local"}))
         assert next(parts).text == "Once"
-        with pytest.raises(NoNode, match="ended before it answered"):
+        with pytest.raises(NoNode, match="closed the connection before responding"):
             next(parts)
         node.join()
         listener.setblocking(False)
@@ -322,7 +322,7 @@ def test_data_that_nests_too_deep_is_refused_before_it_is_sent(tmp_path: Path) -
     for _ in range(100_000):
         data = [data]
     client = Client(tmp_path / "no.sock", token="t")
-    with pytest.raises(UsageError, match="task_send nest too deep"):
+    with pytest.raises(UsageError, match="task_send are nested too deeply"):
         client.call(tasks.send, "self/echo", parts=[{"data": data}])
 
 
@@ -421,7 +421,7 @@ def test_on_windows_a_program_asks_a_node_elsewhere(served):
     argv = (sys.executable, "-c", machines.WINDOWS + ON_WINDOWS, served.url, served.all)
     done = subprocess.run(argv, capture_output=True, text=True, check=False)
     assert done.stdout == "one two\n", done.stderr
-    assert "UsageError: no node runs on Windows itself" in done.stderr
+    assert "UsageError: nodes do not run natively on Windows" in done.stderr
 
 
 def test_on_windows_the_command_names_wsl():

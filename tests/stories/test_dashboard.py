@@ -150,7 +150,7 @@ def test_an_empty_node_leads_to_a_chat_with_documents(directory, visit):
         follow(page, "Add an agent")
         page.get_by_label("Folders that it may read").fill(f"{notes}/{SCRIPT}")
         press(page, "Add documents")
-        expect(page.get_by_role("alert")).to_contain_text("is no folder")
+        expect(page.get_by_role("alert")).to_contain_text("is not a directory")
         expect(page.get_by_label("Folders that it may read")).to_have_value(f"{notes}/{SCRIPT}")
         look(page, "new-agent")
         page.get_by_label("Folders that it may read").fill(str(notes))

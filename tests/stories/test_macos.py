@@ -83,7 +83,7 @@ def test_the_readme_works_after_one_choice(python, monkeypatch):
         monkeypatch.setenv("AKSHI_HOME_DIR", str(directory / "home"))
         with chat.Terminal("wasm-only") as terminal:
             terminal.see(BARRIER)
-            terminal.say("y", at="all the same?")
+            terminal.say("y", at="anyway?")
             terminal.see('minimum = "wasm"')
         monkeypatch.setattr(world, "directory", lambda: contextlib.nullcontext(directory))
         with test_readme.first_answer():

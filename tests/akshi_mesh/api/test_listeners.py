@@ -100,7 +100,7 @@ def test_a_node_may_run_as_a_user_that_the_program_names(
     with socket.create_connection(taken.getsockname()) as connected:
         check_listener(connected)
         listeners.TABLES[0].write_text("")
-        with pytest.raises(PermissionError, match="no process"):
+        with pytest.raises(PermissionError, match="could not identify"):
             check_listener(connected)
 
 

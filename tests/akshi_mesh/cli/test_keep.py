@@ -53,7 +53,7 @@ def test_address_of_init_is_kept_once_it_works_and_gives_way_to_the_file(tmp_pat
     started = typed("run", "--init", "-d", "--listen", first, home=home)
     assert started.returncode == 0
     try:
-        assert "kept for later starts" in started.stderr
+        assert "saved for later starts" in started.stderr
         assert mesh_of(home) == {"listen": first}
         file = home / "runtime.toml"
         file.write_text(file.read_text().replace(first, second))
@@ -67,7 +67,7 @@ def test_init_leaves_a_written_address_and_says_so(session, capsys):
     options = started(session, listen="0.0.0.0:4820", init=True)
     assert str(options.config().mesh.listen) == "0.0.0.0:4820"
     assert mesh_of(session.home.path) == {"listen": "off"}
-    assert "without --keep, --listen holds for this start only" in capsys.readouterr().err
+    assert "without --keep, --listen applies to this start only" in capsys.readouterr().err
 
 
 def test_keep_writes_the_address_and_each_peer_once(session):
@@ -84,7 +84,7 @@ def test_start_without_the_last_configuration_says_so(session, tmp_path, capsys)
     with session.home.lock("node"):
         session.home.remember_config(str(other))
     keep.note_other_config(session)
-    assert f"the last start had -c {other}" in capsys.readouterr().err
+    assert f"the last start used -c {other}" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(

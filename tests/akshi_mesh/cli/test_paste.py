@@ -49,7 +49,7 @@ def test_a_wrapped_key_is_joined(pasted, end: str) -> None:
     "ask", [partial(passphrase.ask_value, "key"), passphrase.ask, passphrase.ask_new]
 )
 def test_other_lines_are_refused(pasted, ask) -> None:
-    with pytest.raises(UsageError, match="the paste has 2 lines"):
+    with pytest.raises(UsageError, match="the pasted text has 2 lines"):
         pasted(f"my key:\n{KEY}\n", ask)
 
 

@@ -64,7 +64,7 @@ def test_invalid_approval_rule_is_an_error(text: str, part: str) -> None:
     ("text", "part"),
     [
         ("operators = ['did:web:alice']", "'operators' expects a name or did:key"),
-        (f"operators = ['{DID}', '{DID}']", "is there twice"),
+        (f"operators = ['{DID}', '{DID}']", "appears twice"),
         ("spend = true", "write it under [agents.approval]"),
         ("operator = []", "did you mean 'operators'"),
     ],
@@ -252,7 +252,7 @@ def test_invalid_mcp_server_is_reported_with_its_line(lines: str, line: int, why
 
 def test_duplicate_mcp_server_is_an_error() -> None:
     server = '[[agents.mcp_servers]]\nname = "{}"\nargv = ["/x"]\ntools = ["a"]\n'
-    assert "there twice" in wrong(MCP + server.format("x") + server.format("X"))[0]
+    assert "appears twice" in wrong(MCP + server.format("x") + server.format("X"))[0]
 
 
 def test_number_of_mcp_servers_is_limited() -> None:

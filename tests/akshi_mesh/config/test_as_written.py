@@ -16,7 +16,10 @@ def test_an_amount_has_a_space_or_a_comma(amount: str, tmp_path) -> None:
 
 @pytest.mark.parametrize(
     ("text", "why"),
-    [(AGENT % "2,500 EUR", "expected an amount"), ("```toml\n[mesh]\n```\n", "fence of Markdown")],
+    [
+        (AGENT % "2,500 EUR", "expected an amount"),
+        ("```toml\n[mesh]\n```\n", "Markdown code fence"),
+    ],
 )
 def test_a_refusal_names_its_cause(text: str, why: str, tmp_path) -> None:
     with pytest.raises(UsageError, match=why):

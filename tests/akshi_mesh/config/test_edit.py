@@ -147,7 +147,7 @@ def test_an_invalid_result_or_a_file_that_changed_meanwhile_is_not_written(tmp_p
         edit.write()
     edit.remove(("mesh", "colour"))
     edit.path.write_text("# saved by an editor\n")
-    with pytest.raises(UsageError, match="changed meanwhile"):
+    with pytest.raises(UsageError, match="modified by another process"):
         edit.write()
     assert edit.path.read_text() == "# saved by an editor\n"
 

@@ -55,7 +55,7 @@ def test_load_config_refuses_a_file_that_others_may_write(
     """Also where they may put another file in its place. The remedy works as it is printed."""
     path = write(tmp_path, AGENT)
     (tmp_path / place).chmod(mode | (0 if place else 0o700))
-    with pytest.raises(UsageError, match="other users may write it") as refused:
+    with pytest.raises(UsageError, match="writable by other users") as refused:
         load_config(path, home=tmp_path)
     assert refused.value.hint == f"chmod {remedy} {tmp_path / place}"
     subprocess.run(refused.value.hint, shell=True, check=True)
@@ -97,7 +97,7 @@ def test_load_config_checks_the_folder_of_a_links_target(tmp_path: Path) -> None
     (tmp_path / "link.toml").symlink_to("open/runtime.toml")
     assert load_config(tmp_path / "link.toml", home=tmp_path)
     (tmp_path / "open").chmod(0o777)
-    with pytest.raises(UsageError, match="other users may write it"):
+    with pytest.raises(UsageError, match="writable by other users"):
         load_config(tmp_path / "link.toml", home=tmp_path)
     (tmp_path / "open").chmod(0o1777)  # as /tmp: nobody replaces the files of others there
     assert load_config(tmp_path / "link.toml", home=tmp_path)

@@ -159,10 +159,10 @@ queue = 8
             "[mesh]\nlisten_addr = '0.0.0.0:4820'\n",
             "runtime.toml line 2: 'listen_addr' is not a key here; write listen = \"HOST:PORT\"",
         ),
-        (AGENT + AGENT, "runtime.toml line 5: agent 'reader' is there twice"),
+        (AGENT + AGENT, "runtime.toml line 5: agent 'reader' appears twice"),
         (
             AGENT + AGENT.replace("reader", "Reader", 1),
-            "runtime.toml line 5: agent 'Reader' is there twice",
+            "runtime.toml line 5: agent 'Reader' appears twice",
         ),
         ("[[agents]]\nwasm_path = 'a'\n", "runtime.toml line 1: [[agents]] needs 'name'"),
         ("[[agents]]\n", "runtime.toml line 1: [[agents]] needs 'name'"),
@@ -177,7 +177,7 @@ queue = 8
         ("a = \n", "runtime.toml line 1: not toml: invalid value"),
         ("listen = off", 'runtime.toml line 1: not toml: invalid value: write text in quotes, '
          'as in "off"'),
-        ("a = 1\nb = [", "runtime.toml line 2: not toml: the text ends too early"),
+        ("a = 1\nb = [", "runtime.toml line 2: not toml: unexpected end of file"),
         ("agents = 1", "runtime.toml line 1: 'agents' expects tables [[agents]], "
          "not the whole number 1"),
         ("mesh = 1", "runtime.toml line 1: 'mesh' expects a table [mesh], not the whole number 1"),
@@ -302,7 +302,7 @@ def test_every_key_has_a_line_number(text: str) -> None:
     [
         *((word, "in quotes") for word in ("off", "no", "/home/x", "~/x", "[off, 1]")),
         *((word, "in quotes") for word in ("127.0.0.1:80", "7d", "1.00EUR", "sk-secret")),
-        *((rf'"C:\{name}"', "stands in single quotes") for name in ("users", "Users", "x", "data")),
+        *((rf'"C:\{name}"', "in single quotes") for name in ("users", "Users", "x", "data")),
         ("True", "in lower case"),
         ("FALSE # not", "in lower case"),
     ],

@@ -40,7 +40,10 @@ def test_a_workspace_brings_larger_limits_and_a_name_that_a_right_can_spell():
         (CODER + "share_originators = true", "cannot have this"),
         (CODER + "limits.keep_days = 0", "expected 0.01 to"),
         (CODER + 'environment.LD_PRELOAD = "a"', "never handed to a program"),
-        (CODER + 'environment.GITHUB_TOKEN = "ghp_0123456789abcdefghij"', "never holds a key"),
+        (
+            CODER + 'environment.GITHUB_TOKEN = "ghp_0123456789abcdefghij"',
+            "never passed to an agent",
+        ),
         (CODER + 'environment = ["A=b"]', "expects a table"),
         (AGENT + 'environment.A = "b"', "only a program with a command"),
     ],

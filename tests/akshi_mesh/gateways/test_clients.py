@@ -361,7 +361,7 @@ def test_clients_reach_only_operations_that_look_at_them() -> None:
     for module in each("operations"):
         for operation in module.operations:
             if not operation.for_clients:
-                with pytest.raises(Denied, match="for the owner"):
+                with pytest.raises(Denied, match="restricted to the owner"):
                     operation.admit(everything)
     assert task_operations.send.for_clients
 

@@ -195,7 +195,7 @@ def test_a_new_agent_cannot_read_what_others_have_written_to_a_journal_with_its_
 @pytest.mark.parametrize("name", ["client.editor", "Client.editor"])
 def test_no_new_agent_gets_the_name_of_a_program_with_a_token(name: str) -> None:
     """`agents dev` does not read its agent from runtime.toml, which refuses such names."""
-    with pytest.raises(BadRequest, match="programs with a token"):
+    with pytest.raises(BadRequest, match="API clients"):
         spec_of(name, "/clerk.py", {})
 
 

@@ -62,7 +62,7 @@ def test_it_gets_what_it_needs_and_the_next_step_is_named(user) -> None:
     [
         ((), "--allow filesystem:DIR"),
         (("--allow", "filesystem"), "--allow filesystem:DIR"),
-        (("--allow", "filesystem:Papers"), "Papers is no folder"),
+        (("--allow", "filesystem:Papers"), "Papers is not a directory"),
         (("--allow", "filesystem:.", "--allow", "http_fetch"), "does not use http_fetch"),
         (("--allow", "filesystem:.", "--tier", "2"), "runs in tier 1"),
     ],

@@ -268,7 +268,7 @@ def test_a_program_adds_a_package_in_pieces_and_no_client_may(nodes):
     assert bob.ask("self/piecemeal", "hi")["text"] == "number 1"
     client = Caller("editor", frozenset({"*"}), agents=frozenset())
     for name in ("upload", "preview", "add", "update", "rollback", "allow", "deny", "remove"):
-        with pytest.raises(Denied, match="for the owner"):
+        with pytest.raises(Denied, match="restricted to the owner"):
             getattr(operations, name).admit(client)
 
 

@@ -102,7 +102,7 @@ def test_invalid_section_is_refused(before: str, after: str, expected: str) -> N
 
 
 def test_names_are_there_once_and_the_default_is_one_of_them() -> None:
-    assert "there twice" in wrong(LOCAL + LOCAL)
+    assert "appears twice" in wrong(LOCAL + LOCAL)
     assert "there is no route" in wrong(LOCAL + "[router]\ndefault_route = 'big'\n")
 
 
