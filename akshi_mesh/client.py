@@ -205,7 +205,7 @@ class Client:
         """Send a task to an agent and return the result as text. See `AsyncClient.ask`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         more = {**about, "at_least_once": at_least_once}
-        return _run(_Talk(self._requests, wait_s, on_question).ask(agent, text, more))
+        return _run(_TaskSession(self._requests, wait_s, on_question).ask(agent, text, more))
 
     def reply(
         self,
@@ -216,7 +216,7 @@ class Client:
         on_question: OnQuestion | None = None,
     ) -> str:
         """Reply to an agent's question and return the task's result. See `AsyncClient.reply`."""
-        return _run(_Talk(self._requests, wait_s, on_question).reply(task_id, text))
+        return _run(_TaskSession(self._requests, wait_s, on_question).reply(task_id, text))
 
     def stream(
         self,
@@ -230,7 +230,7 @@ class Client:
     ) -> Iterator[str]:
         """Send a task to an agent and yield its output as it arrives. See `AsyncClient.stream`."""
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        pieces = _Talk(self._requests, math.inf, on_question).stream(agent, text, about)
+        pieces = _TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
         with suppress(StopAsyncIteration):
             while True:
                 yield _run(_next_of(pieces))
@@ -313,7 +313,7 @@ class AsyncClient:
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
         more = {**about, "at_least_once": at_least_once}
-        return await _Talk(self._requests, wait_s, on_question).ask(agent, text, more)
+        return await _TaskSession(self._requests, wait_s, on_question).ask(agent, text, more)
 
     async def reply(
         self,
@@ -324,7 +324,7 @@ class AsyncClient:
         on_question: OnQuestion | None = None,
     ) -> str:
         """Reply to an agent's question exactly once, then wait for the result as `ask` does."""
-        return await _Talk(self._requests, wait_s, on_question).reply(task_id, text)
+        return await _TaskSession(self._requests, wait_s, on_question).reply(task_id, text)
 
     def stream(
         self,
@@ -341,7 +341,7 @@ class AsyncClient:
         Any intermediate output comes first, followed by the result.
         """
         about = {"message_id": message_id, "context_id": context_id, "metadata": metadata}
-        return _Talk(self._requests, math.inf, on_question).stream(agent, text, about)
+        return _TaskSession(self._requests, math.inf, on_question).stream(agent, text, about)
 
     async def upload(self, content: bytes | str) -> dict[str, Any]:
         """Upload up to 32 MiB of bytes or text, and return a part for `task.send(parts=...)`.
@@ -416,7 +416,7 @@ class EventStream(Generic[EventT]):
         if self._operation.changes:
             line = await self._line()
         else:
-            line = await self._requests.patiently(self._line)
+            line = await self._requests.with_retries(self._line)
         if line is None:
             raise StopAsyncIteration
         with _expecting_a_node():
@@ -461,7 +461,7 @@ class _Requests:
         ]
         self._waits = waits
         self._timeout_s = timeout_s
-        self._kept: list[NodeConnection] = []
+        self._idle: list[NodeConnection] = []
         self._answered_s = -math.inf
 
     async def call(self, operation: Operation[..., Any], passed: Mapping[str, Any]) -> Any:
@@ -507,7 +507,7 @@ class _Requests:
         get = _blob_operations().get
         data = bytearray()
         for at in range(0, blob.size, PIECE_BYTES):
-            data += await self.patiently(
+            data += await self.with_retries(
                 partial(self.call, get, get.bind(task_id, blob.cid, offset=at))
             )
         if wasm_cid(hashlib.sha256(data).digest()) != blob.cid:
@@ -522,7 +522,7 @@ class _Requests:
             errors="replace"
         )
 
-    async def patiently(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
+    async def with_retries(self, act: Callable[[], Coroutine[Any, Any, ResultT]]) -> ResultT:
         """Call `act`, retrying until the timeout if the connection to the node was lost."""
         # `missed_s` is the start of the current outage. It stays at -inf for a node that has never
         # responded, so a wrong address fails immediately.
@@ -618,8 +618,8 @@ class _Requests:
 
     def _reusable(self) -> "NodeConnection | None":
         """Return a pooled connection that is still open, or None."""
-        while self._kept:
-            kept = self._kept.pop()
+        while self._idle:
+            kept = self._idle.pop()
             if not kept.is_readable:
                 return kept
             kept.close()  # The node closed it or sent unsolicited data.
@@ -627,16 +627,16 @@ class _Requests:
 
     def _keep(self, connection: "NodeConnection") -> None:
         if connection.is_free:
-            self._kept.append(connection)
+            self._idle.append(connection)
         else:
             connection.close()
 
     def close(self) -> None:
-        while self._kept:
-            self._kept.pop().close()
+        while self._idle:
+            self._idle.pop().close()
 
 
-class _Talk:
+class _TaskSession:
     """Follows one task from submission to result. Message ids make every request idempotent."""
 
     def __init__(self, requests: _Requests, wait_s: float, on_question: OnQuestion | None) -> None:
@@ -708,13 +708,13 @@ class _Talk:
     async def _content(self, text: str) -> dict[str, Any]:
         content: dict[str, Any] = {"text": text}
         if not fits_inline(text):
-            part = await self._requests.patiently(partial(self._requests.upload, text))
+            part = await self._requests.with_retries(partial(self._requests.upload, text))
             content = {"parts": [part]}
         return content | {"message_id": os.urandom(16).hex()}
 
     async def _call(self, operation: Operation[..., Any], *args: Any, **kwargs: Any) -> Task:
         call = partial(self._requests.call, operation, operation.bind(*args, **kwargs))
-        task: Task = await self._requests.patiently(call)
+        task: Task = await self._requests.with_retries(call)
         return task
 
     def _left_s(self, most_s: float) -> float:

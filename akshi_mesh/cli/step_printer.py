@@ -35,7 +35,8 @@ def print_steps(steps: list[AgentStep]) -> None:
 
 def _line(step: AgentStep, title: str) -> str:
     # The outcome comes first, because the agent's title could imitate one.
-    return f"step {step.number}, {step.verb}{f' ({step.outcome})' * bool(step.outcome)}: {title}"
+    outcome = f" ({step.outcome})" if step.outcome else ""
+    return f"step {step.number}, {step.verb}{outcome}: {title}"
 
 
 class StepPrinter:

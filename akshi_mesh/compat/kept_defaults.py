@@ -72,7 +72,7 @@ class KeptDefaults:
 
     def _of_names(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
         """Return the defaults of items that have no explicit `defaults` key."""
-        rows = {key: defaults for key, defaults in self._releases.items() if key == _thing_of(key)}
+        rows = {key: defaults for key, defaults in self._releases.items() if key == _item_of(key)}
         rows.pop(_UNREAD, None)
         if (release := rows.pop(_UNSTARTED, None)) is None:
             return rows
@@ -82,7 +82,7 @@ class KeptDefaults:
 
     def _of_keys(self, written: _Written, approved: set[_Key], *, may_lack: bool) -> _Releases:
         """Return the effective defaults of items whose `defaults` key is unchanged since 0.3."""
-        rows = {key: defaults for key, defaults in self._releases.items() if key != _thing_of(key)}
+        rows = {key: defaults for key, defaults in self._releases.items() if key != _item_of(key)}
         is_first = _UNREAD in self._releases
         found = {
             _key_of(*thing, key): _MEANT_IN_0_3[key]
@@ -92,7 +92,7 @@ class KeptDefaults:
         }
         if may_lack or not is_first:
             found |= {
-                key: defaults for key, defaults in rows.items() if _thing_of(key) not in written
+                key: defaults for key, defaults in rows.items() if _item_of(key) not in written
             }
         return found
 
@@ -113,7 +113,7 @@ class KeptDefaults:
         others = {
             key: defaults
             for key, defaults in self._releases.items()
-            if _thing_of(key) != (kind, name)
+            if _item_of(key) != (kind, name)
         }
         self._store(others if release == NEW_DEFAULTS else others | {(kind, name): release})
 
@@ -144,7 +144,7 @@ def _key_of(kind: str, name: str, written: Defaults | None) -> _Key:
     return f"{kind}={written}" if written else kind, name
 
 
-def _thing_of(key: _Key) -> _Key:
+def _item_of(key: _Key) -> _Key:
     return key[0].partition("=")[0], key[1]
 
 

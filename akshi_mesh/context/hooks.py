@@ -230,9 +230,9 @@ class NodeHooks:
         self.is_asked_by: Hook[[bytes], bool] = Hook(lambda _peer: False)
         # Yields the requests that need the user's attention, and then each change.
         self.waiting: Hook[[], AsyncGenerator[Waiting]] = Hook()
-        self._add_those_of_pools()
+        self._add_pool_hooks()
 
-    def _add_those_of_pools(self) -> None:
+    def _add_pool_hooks(self) -> None:
         """Add the hooks that pools use to find out which members can accept a task."""
         # Each feature adds a check for missing prerequisites. `lacks_of` combines their results.
         self.needs: list[Callable[[AgentSpec], Iterable[Lack]]] = []
