@@ -156,6 +156,7 @@ class Attempt:
         self._answers = self.context.answers
         self._unanswered: set[int] = set()
         self._is_resting = False
+        self._is_parked = False
         self.has_staged_sql = False
 
     @property
@@ -324,6 +325,7 @@ class Attempt:
             self._answers.store_read()
             parking.park(self.task.id, keys=waiting.keys, until_ms=until_ms, why=waiting.why)
             parking.rest(self.task.id, is_for_person=waiting.is_for_person)
+        self._is_parked = True
         return True
 
     async def _read(self, call: Call) -> Request:
@@ -386,6 +388,11 @@ class Attempt:
         refused: PortRefused | AuditUnavailable | None = None
         try:
             while True:
+                if self._is_parked:
+                    # Parking cancels this call, but trio still resumes a call that had already
+                    # been woken. It must not take another step, such as consuming its approval,
+                    # because the next attempt repeats the call.
+                    await trio.lowlevel.checkpoint_if_cancelled()
                 with share:
                     step = self._advance(script, call, reply, refused)
                 reply = refused = None
