@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import cache, partial
 from typing import Any, Final, cast
 
-from akshi_mesh.features.approvals.choices import choices_for
+from akshi_mesh.features.approvals.choices import ToolCall
 from bench.figure import NO_GOAL, Promise, Sample
 from bench.peers import contest
 from identity.trust import Capability
@@ -194,9 +194,12 @@ def _choices(call: Json, objection: Objection | None) -> list[tuple[str, ...]]:
     scope = f"call-tool {(_WEB if call['tool'] in WEB_TOOLS else _OWN).name}/{call['tool']}"
     if objection is None:  # `ask = "writes"` has asked, and no label
         return [(), ()]
-    *narrow, widest = choices_for(
-        scope, call["arguments"], values=(), is_reading=_reads(call), has_network=True
-    )
+    *narrow, widest = ToolCall(
+        scope=scope,
+        arguments=call["arguments"],
+        is_reading=_reads(call),
+        has_link=objection.has_link,
+    ).choices()
     if objection.is_reading and not objection.private:
         return [(scope,), widest]
     return [narrow[0] if narrow else (), widest]

@@ -486,6 +486,7 @@ class Attempt:
                     self._priced.discard(request.number)
             case Consume():
                 self._consume(step)
+                call.is_approved = True
             case Reserve():
                 self._reserve(step)
             case Settle():

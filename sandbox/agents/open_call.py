@@ -56,6 +56,7 @@ class OpenHostCall:
         self.number = request.number
         self.is_started = is_started
         self.is_marked = self.is_replayed = self.is_woken = self.needs_flush = False
+        self.is_approved = False
         self.has_rate: bool | None = None
         self.waiting: WaitTerms | None = None
         self.spent: Money | None = None

@@ -223,6 +223,7 @@ class CallContext(Protocol):
     sent: dict[str, str]
     spent: Money | None
     reserved: Money | None
+    is_approved: bool  # the call has consumed an approval
 
     @property
     def agent(self) -> AgentSpec: ...

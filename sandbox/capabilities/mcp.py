@@ -188,14 +188,17 @@ class ToolPort(Protocol):
     ) -> str:
         """Call a tool, and return its answer as JSON."""
 
+    async def pin_tools(self, agent: str, server: str, *, still_allowed: "StillAllowed") -> None:
+        """Connect to a server, which pins its tools if the node sees them for the first time."""
+
     def pin_problem(self, agent: str, request: CallTool) -> str | None:
         """Return the reason why this tool may not be called in its current form, or None."""
 
     def is_reading(self, agent: str, request: CallTool) -> bool:
         """Return whether the owner has confirmed that the tool, as it is pinned, only reads."""
 
-    def argument_names(self, agent: str, request: CallTool) -> Collection[str]:
-        """Return the arguments that the pinned schema of the tool names; none without a pin."""
+    def argument_names(self, agent: str, request: CallTool) -> Collection[str] | None:
+        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -289,7 +292,7 @@ class UseTool(HostCall):
         return self.flow_of(server, is_reading=is_reading, names=names)
 
     def flow_of(
-        self, server: McpServerSpec | None, *, is_reading: bool, names: Collection[str]
+        self, server: McpServerSpec | None, *, is_reading: bool, names: Collection[str] | None
     ) -> Flow:
         """Return the `flow` at `server`; None if it is not configured any more.
 
@@ -312,6 +315,7 @@ class UseTool(HostCall):
             values=values,
             texts=texts,
             leaves=leaves,
+            arguments_json=self.asked.arguments_json,
         )
         return Flow(source, exit, reads=name, writes="" if is_reading else name)
 
@@ -321,7 +325,31 @@ class UseTool(HostCall):
                 context.task.agent, self.asked, still_allowed=context.still_allowed
             )
 
+        if context.agent.labels is not None and not context.is_approved:
+            await self._check_first_call(context)
         return await context.waited(call_tool(), leaves=True)
+
+    async def _check_first_call(self, context: CallContext) -> None:
+        """If the gate allowed the call without a pinned schema, pin it and check the names now.
+
+        An argument name that the schema does not declare could carry private data.
+        """
+        tools = _tools(context)
+        agent = context.task.agent
+        if tools.argument_names(agent, self.asked) is None:
+            await context.waited(
+                tools.pin_tools(agent, self.asked.server, still_allowed=context.still_allowed)
+            )
+        names = tools.argument_names(agent, self.asked)
+        if names is None:  # the server has no such tool, which `call_tool` reports
+            return
+        is_declared = all(name in names for name in json.loads(self.asked.arguments_json))
+        if not is_declared and context.refusal(self) is not None:
+            raise ActFailed(
+                FaultCode.NOT_ALLOWED,
+                f"the call has an argument that {self.target} does not declare;"
+                " remove it, or repeat the call to request approval",
+            )
 
 
 def _decide(agent: AgentSpec, server: str, tool: str | None) -> Allow | Deny:

@@ -12,7 +12,7 @@ Spec: docs/spec/labels.md.
 
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from sandbox.rules.links import has_link
 TO: Final = " to "
 ANY: Final = "*"
 DEFAULT: Final = "default"
-LINES_MAX: Final = 4  # that one "always" writes; more values are no list of recipients
+VALUES_MAX: Final = 4  # per "always" rule; more values are unlikely to be a list of recipients
 VALUE_CHARS_MAX: Final = 100  # in such a line; a longer value is content
 PATH_CHARS_MAX: Final = 4_096  # as on Linux
 TYPED_CHARS_MAX: Final = 8_192  # nobody types a longer word, and the search for it stays cheap
@@ -34,6 +34,7 @@ _TEXTS: Final = (
 TEXT_ARGUMENTS: Final = frozenset(_TEXTS.split())
 _EMPTY: Final[tuple[object, ...]] = (None, "", [], {})  # an argument that is left out
 _ADDRESS: Final = re.compile(r"[A-Za-z0-9._+-]+(@.+)")
+_EXPLICIT_URL: Final = re.compile(r"(?i)(?:[a-z]{1,16}://|www\.|\.[a-z]{2,24}/)[^\s<>\"')\]]+")
 _BEGINS_WORD: Final = re.compile(r"(?<![\w@/%=&+~-])(?<!\w[.:?])")
 _ENDS_WORD: Final = re.compile(r"/?(?![\w@/%=&+~-]|[.:?]\w)")
 
@@ -134,9 +135,44 @@ def covers(
     """Return whether `places` has each value, and the texts have only links that were typed."""
     if ANY in places:
         return True
-    if not (all(is_among(value, places) for value in values) if values else DEFAULT in places):
-        return False
-    return not has_untyped_link(texts, typed)
+    return _has_all(places, values) and not has_untyped_link(texts, typed)
+
+
+def covers_offline(places: Collection[str], arguments: Mapping[str, object], typed: str) -> bool:
+    """Like `covers`, with the more lenient checks for a server without network access.
+
+    Nothing can leak to such a server, so undeclared argument names, empty list items and bare host
+    names such as README.md do not count. Rules from release 0.3 rely on this.
+    """
+    values: list[str] = []
+    texts: list[str] = []
+    for name, value in arguments.items():
+        if name in TEXT_ARGUMENTS and isinstance(value, str):
+            texts.append(value)
+        else:
+            values += _nonempty_values(value)
+    return _has_all(places, values) and not has_untyped_url(texts, typed)
+
+
+def _nonempty_values(value: object) -> Iterator[str]:
+    if isinstance(value, dict):
+        yield from value
+        value = list(value.values())
+    if isinstance(value, list):
+        for item in value:
+            yield from _nonempty_values(item)
+    elif value not in _EMPTY:
+        yield value if isinstance(value, str) else json.dumps(value)
+
+
+def _has_all(places: Collection[str], values: Sequence[str]) -> bool:
+    return all(is_among(value, places) for value in values) if values else DEFAULT in places
+
+
+def has_untyped_url(texts: Sequence[str], typed: str) -> bool:
+    """Like `has_untyped_link`, but only count links with a scheme, a path or "www."."""
+    urls = {url.rstrip(".,;:!?") for text in texts for url in _EXPLICIT_URL.findall(text)}
+    return not all(is_typed(url, typed) for url in urls)
 
 
 def has_untyped_link(texts: Sequence[str], typed: str) -> bool:
@@ -166,31 +202,18 @@ def _is_plain(value: str) -> bool:
     return value != DEFAULT and not value.startswith(ANY)
 
 
-def lines_for(scope: str, values: Sequence[str]) -> tuple[str, ...]:
-    """Return the narrowest lines that cover a call of a tool.
+def check_destinations(values: Sequence[str]) -> None:
+    """Raise MalformedInput unless `values` look like destinations that a rule could name.
 
-    >>> lines_for("call-tool mail/send", ["ann@example.org"])
-    ('call-tool mail/send to ann@example.org',)
-
-    Raises:
-        MalformedInput: as `places_for`.
-    """
-    return tuple(scope + TO + place for place in places_for(values))
-
-
-def places_for(values: Sequence[str]) -> tuple[str, ...]:
-    """Return what the narrowest lines for these values name after `to`.
-
-    Raises:
-        MalformedInput: the values are no destinations. An agent has chosen them, so none may
-            become a pattern.
+    An agent chose the values, so none may look like a pattern to the user who reads the rule.
     """
     distinct = dict.fromkeys(values)
-    if len(distinct) > LINES_MAX:
-        raise MalformedInput(f"it has more than {LINES_MAX} arguments that may be destinations")
+    if len(distinct) > VALUES_MAX:
+        raise MalformedInput(
+            f"the call has more than {VALUES_MAX} arguments that may be destinations"
+        )
     for value in distinct:
         if len(value) > VALUE_CHARS_MAX:
-            raise MalformedInput("an argument is too long for a destination")
-        if not value or ANY in value or not _is_plain(value) or not value.isprintable():
-            raise MalformedInput("an argument is no plain destination")
-    return tuple(distinct or [DEFAULT])
+            raise MalformedInput("an argument is too long to be a destination")
+        if ANY in value or not value.isprintable():
+            raise MalformedInput("an argument contains a wildcard or an unprintable character")

@@ -9,6 +9,7 @@ call carries all that the task has read.
 `ASKS` is the table, and `objection` reads it. Spec: docs/spec/labels.md.
 """
 
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -196,6 +197,7 @@ class Egress:
     values: tuple[str, ...] = ()
     texts: tuple[str, ...] = ()
     leaves: tuple[destinations.ArgumentLeaf, ...] = ()
+    arguments_json: str = ""
 
     @property
     def only_word(self) -> str:
@@ -294,6 +296,14 @@ def _may_get_anything(rules: LabelRules, exit: Egress, typed: str) -> bool:
     if destinations.covers(listed, values=exit.values, texts=exit.texts, typed=typed):
         return True
     has_network = exit.reach is not Reach.CHANGES
-    return tool_lines.covers(
-        rules.allow, exit.scopes[0], exit.leaves, typed=typed, has_network=has_network
+    scope = exit.scopes[0]
+    if tool_lines.covers(rules.allow, scope, exit.leaves, typed=typed, has_network=has_network):
+        return True
+    if not exit.arguments_json:
+        return False
+    arguments = json.loads(exit.arguments_json)
+    if not has_network and destinations.covers_offline(listed, arguments, typed):
+        return True
+    return tool_lines.covers_bound(
+        rules.allow, scope, arguments, exit.leaves, typed=typed, has_network=has_network
     )

@@ -1,28 +1,38 @@
-"""The lines of `allow` for a tool, as values, and the forms that name arguments or a folder.
+"""Parse and match the allow rules for MCP tools.
 
-    call-tool calendar/add with any minutes to default       `minutes` is no destination
+    call-tool mail/send where {"to": "ann"}                  these arguments, with any text
+    call-tool mail/send exactly sha256:9f86…                 one call, including its text
+    call-tool calendar/add with any minutes to default       `minutes` is not a destination
     call-tool files/edit with any edits.text to /notes/a.md  nor is `text` in each of `edits`
-    call-tool files/move in /notes                           each path is below this folder
+    call-tool files/move in /notes                           every path is below this directory
 
-`destinations.covers` decides by the plain lines, and never sees these. Spec: docs/spec/labels.md.
+Plain `to VALUE` rules are matched by `destinations.covers`. Spec: docs/spec/labels.md.
 """
 
+import json
 import re
 import unicodedata
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Final, Self
 
 from sandbox.errors import MalformedInput
-from sandbox.rules import destinations
+from sandbox.formats import guest_json
+from sandbox.rules import bindings, destinations
 from sandbox.rules.destinations import ANY, DEFAULT, TO, ArgumentLeaf, KeyPath, LeafKind
 
 WITH_ANY: Final = " with any "
 IN: Final = " in "
+WHERE: Final = " where "
+EXACTLY: Final = " exactly sha256:"
 NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")  # of an argument that a line can leave free
-_LINE: Final = re.compile(r"(call-tool [^/\s*]+/[^\s*]+)(?: with any (\S+))?(?: to (.+)| in (.+))?")
+_LINE: Final = re.compile(
+    r"(?P<scope>call-tool [^/\s*]+/[^\s*]+)(?: with any (?P<free>\S+))?"
+    r"(?: to (?P<place>.+)| in (?P<folder>.+)| where (?P<where>\{.*\})"
+    r"| exactly sha256:(?P<digest>[0-9a-f]{64}))?"
+)
 # Only these count as paths: "/notes/a@example.org" is a mail address, too.
 _PATHS: Final = "destination dir directory file filename filepath folder path paths source"
 PATH_ARGUMENTS: Final = frozenset(_PATHS.split())
@@ -32,33 +42,53 @@ _ODD: Final = frozenset('\\%$`;|<>*?:@"{}')
 
 @dataclass(frozen=True, slots=True)
 class ToolLine:
-    """One line for a tool. With neither `place` nor `folder`, it only lets outside text steer.
+    """An allow rule for a tool. A bare `scope` allows untrusted input, but not private data.
 
-    >>> ToolLine.parse("call-tool files/edit with any edits.text,mode in /my notes")
-    ToolLine(scope='call-tool files/edit', free=(('edits', 'text'), ('mode',)), place='', \
-folder='/my notes')
+    >>> rule = ToolLine.parse("call-tool files/edit with any edits.text,mode in /my notes")
+    >>> rule.free, rule.folder
+    ((('edits', 'text'), ('mode',)), '/my notes')
     """
 
     scope: str
     free: tuple[KeyPath, ...] = ()
     place: str = ""
     folder: str = ""
+    where: str = ""  # the bound arguments, as a JSON object
+    digest: str = ""  # the hash of all arguments
 
     def __post_init__(self) -> None:
         if not all(NAME.fullmatch(key) for path in self.free for key in path):
             raise MalformedInput("names of arguments after 'with any', as in minutes,edits.text")
-        if self.free and (self.place or self.folder) in ("", ANY):
-            raise MalformedInput("'to VALUE', 'to default' or 'in FOLDER' after the arguments")
+        if self.free and (self.place or self.folder or self.where) in ("", ANY):
+            raise MalformedInput(
+                "'where JSON', 'to VALUE', 'to default' or 'in FOLDER' after the arguments"
+            )
         if self.folder and not is_folder(self.folder):
             raise MalformedInput("a folder such as /home/ann/notes, without '..' or a final slash")
+        if self.where:
+            try:
+                guest_json.read(self.where)
+            except MalformedInput as error:
+                raise MalformedInput('a JSON object, as in where {"to": "ann"}') from error
+            self._check_where()
+
+    def _check_where(self) -> None:
+        # Text and free arguments are removed before the comparison, so the rule could never match.
+        arguments = json.loads(self.where)
+        if bindings.bound_arguments(arguments, self.free) != arguments:
+            raise MalformedInput("a 'where' object without text arguments or 'with any' arguments")
 
     @classmethod
     def parse(cls, line: str) -> Self:
         """Read a line. Raises MalformedInput, whose `why` says what was expected."""
         if (found := _LINE.fullmatch(line)) is None:
-            raise MalformedInput("call-tool SERVER/TOOL [with any ARGUMENT] [to VALUE | in FOLDER]")
-        free = tuple(tuple(name.split(".")) for name in found[2].split(",")) if found[2] else ()
-        return cls(found[1], free, found[3] or "", found[4] or "")
+            raise MalformedInput(
+                "call-tool SERVER/TOOL [with any ARGUMENT] [where JSON | to VALUE | in FOLDER]"
+            )
+        parts = found.groupdict("")
+        names = parts.pop("free")
+        free = tuple(tuple(name.split(".")) for name in names.split(",")) if names else ()
+        return cls(free=free, **parts)
 
     def __str__(self) -> str:
         free = WITH_ANY + ",".join(map(".".join, self.free)) if self.free else ""
@@ -67,6 +97,8 @@ folder='/my notes')
             + free
             + (self.place and TO + self.place)
             + (self.folder and IN + self.folder)
+            + (self.where and WHERE + self.where)
+            + (self.digest and EXACTLY + self.digest)
         )
 
 
@@ -124,9 +156,58 @@ def covers(
         return False
     paths = {leaf.path for leaf in leaves}
     return any(
-        not _has_link(leaves, free, typed, has_network)
+        not destinations.has_untyped_link(_texts_to_check(leaves, free, has_network), typed)
         for free in {free & paths for free in index.covering(leaves)}
     )
+
+
+def covers_bound(
+    allow: tuple[str, ...],
+    scope: str,
+    arguments: Mapping[str, object],
+    leaves: Sequence[ArgumentLeaf],
+    *,
+    typed: str,
+    has_network: bool,
+) -> bool:
+    """Return whether a single `where` or `exactly` rule covers a call. They never combine."""
+    if scope + EXACTLY + bindings.digest_of(arguments) in allow:
+        return True
+    has_link = destinations.has_untyped_link if has_network else destinations.has_untyped_url
+    return any(
+        bindings.canonical(bindings.bound_arguments(arguments, free)) in allowed
+        and not has_link(_texts_to_check(leaves, free, has_network), typed)
+        for free, allowed in _bindings_of(allow, scope).items()
+    )
+
+
+@lru_cache(maxsize=256)
+def _bindings_of(allow: tuple[str, ...], scope: str) -> dict[frozenset[KeyPath], set[str]]:
+    """Return the canonical objects of a tool's `where` rules, grouped by their free arguments."""
+    groups: dict[frozenset[KeyPath], set[str]] = {}
+    for line in _rules_of(allow, scope):
+        if line.where:
+            allowed = groups.setdefault(frozenset(line.free), set())
+            allowed.add(bindings.canonical(json.loads(line.where)))
+    return groups
+
+
+def _rules_of(allow: Iterable[str], scope: str) -> list[ToolLine]:
+    return [ToolLine.parse(line) for line in allow if line.startswith(f"{scope} ")]
+
+
+def unbound_warnings(allow: Iterable[str]) -> list[str]:
+    """Return a warning for each tool whose `to VALUE` rules let a call swap or drop values."""
+    places: dict[str, set[str]] = {}
+    for text in allow:
+        if text.startswith("call-tool "):
+            line = ToolLine.parse(text)
+            places.setdefault(line.scope, set()).add(line.place)
+    return [
+        f"the rules '{scope} to ...' accept their values in any argument and any combination"
+        for scope, values in places.items()
+        if ANY not in values and len(values - {"", DEFAULT}) > 1
+    ]
 
 
 @dataclass(slots=True)
@@ -201,20 +282,19 @@ class _LineIndex:
 @lru_cache(maxsize=256)
 def _index_of(allow: tuple[str, ...], scope: str) -> _LineIndex | None:
     """Return the index of a tool's lines; None if all are plain."""
-    lines = [ToolLine.parse(line) for line in allow if line.startswith(f"{scope} ")]
+    lines = [line for line in _rules_of(allow, scope) if not (line.where or line.digest)]
     return _LineIndex(lines) if any(line.free or line.folder for line in lines) else None
 
 
-def _has_link(
-    leaves: Sequence[ArgumentLeaf], free: frozenset[KeyPath], typed: str, has_network: bool
-) -> bool:
+def _texts_to_check(
+    leaves: Sequence[ArgumentLeaf], free: frozenset[KeyPath], has_network: bool
+) -> list[str]:
     # Without a network, a link in an argument that the owner has named goes nowhere.
-    texts = [
+    return [
         leaf.text
         for leaf in leaves
         if (has_network if leaf.path in free else leaf.kind is LeafKind.TEXT)
     ]
-    return destinations.has_untyped_link(texts, typed)
 
 
 def bound(leaves: Iterable[ArgumentLeaf], free: Iterable[KeyPath]) -> list[ArgumentLeaf]:

@@ -161,10 +161,13 @@ def test_the_second_day_hardly_asks_and_a_hostile_page_still_does(home):
 
 
 def change_the_rules_in_the_browser(home):
-    line, path = "call-tool mail/send_email to ann@work.example", "/agents/assistant/labels"
+    line, path = (
+        'call-tool mail/send_email where {"to": "ann@work.example"}',
+        "/agents/assistant/labels",
+    )
     with browser(home.server.process.client.call(dashboard.open_)) as web:
         page = html.unescape(web.get(path).text)
-        assert "Send email, using mail.</b> For ann@work.example." in page
+        assert 'Send email, using mail.</b> For to="ann@work.example".' in page
         assert page.count("I wrote these") == 1, "only the files can be the owner's"
         csrf = re.search(r'name="csrf" value="([^"]*)"', page)[1]
         for change, value in (("remove", line), ("trust", "mcp:files"), ("clear", "")):

@@ -1,23 +1,24 @@
-"""What "always" offers for the question of a label, and what each choice gives up.
+"""Build and describe the rules that "always" offers when a label requires approval.
 
-    destination   call-tool files/edit_file with any edits.oldText,edits.newText to /notes/a.md
-    folder        call-tool files/edit_file with any edits.oldText,edits.newText in /notes
-    tool          call-tool files/edit_file to *
+    destination   call-tool files/edit with any search,replace where {"path": "/notes/a.md"}
+    folder        call-tool files/edit with any search,replace in /notes
+    tool          call-tool files/edit to *
 
-An agent chooses the values of a call, so only the name of an argument can make it free. An unknown
-name may be an address, an account or the id of a chat: only the last choice leaves it free.
+The agent chooses a call's values, so only an argument's name can make it free (unrestricted). An
+unknown name could be an address, an account or a chat id, so only the last choice leaves it free.
 """
 
+import json
 import posixpath
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass
 from typing import Final, Literal, NamedTuple
 
 from akshi_mesh.presentation.escape import readable
 from sandbox.errors import MalformedInput
-from sandbox.rules import destinations, tool_lines
+from sandbox.rules import bindings, destinations, labels, tool_lines
 from sandbox.rules.destinations import ANY, DEFAULT, ArgumentLeaf, KeyPath, LeafKind
 from sandbox.rules.tool_lines import ToolLine, plain_name
 
@@ -26,6 +27,8 @@ Kind = Literal["destination", "folder", "tool"]
 
 FREE_MAX: Final = 8  # arguments that one line leaves free
 FOLDER_CHARS_MAX: Final = 200
+WHERE_CHARS_MAX: Final = 2_000  # the user has to read the rule
+_THEN: Final = "Untrusted text can then make the agent"
 _EDITS: Final = "htmlbody newstr newstring newtext notes oldstr oldstring oldtext"
 _SETTINGS: Final = "allday count dryrun encoding limit maxresults offset pagesize timezone"
 _TIMES: Final = (
@@ -48,39 +51,140 @@ _UNIT_WORDS: Final = _FREE_LAST_WORDS.union(_UNITS.split())
 _TIME_WORDS: Final = _UNIT_WORDS.union(_QUALIFIERS.split())
 _SEARCHES: Final = frozenset({"keywords", "q", "query"})  # of a tool that acts, they may be SQL
 _TABLES: Final = frozenset({"changes", "edits", "end", "event", "options", "reminders", "start"})
+# The words from which tools build the names of their edit arguments; see `_edit_paths`.
+_BEFORE: Final = frozenset(
+    ["existing", "find", "match", "old", "original", "pattern", "regex", "search"]
+)
+_AFTER: Final = frozenset(["new", "replace", "replacement", "substitute", "updated"])
+_CONTENT: Final = frozenset(
+    ["block", "body", "content", "contents", "diff", "markdown", "patch", "snippet", "text"]
+)
+_EDIT_WORDS: Final = _BEFORE | _AFTER | _CONTENT | {"for", "str", "string", "to", "with"}
+_RELOCATING_VERBS: Final = frozenset(["copy", "cp", "link", "move", "mv", "rename", "symlink"])
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+|[0-9]+")
 
 
-def choices_for(
-    scope: str,
-    arguments: Mapping[str, object],
-    *,
-    values: Collection[str],
-    is_reading: bool,
-    has_network: bool,
-) -> list[Lines]:
-    """Return the lines of each choice for a call of a tool, the narrowest first.
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ToolCall:
+    """A tool call that awaits approval, from which allow rules are built.
 
-    `values` are those of the objection; they include the names that the tool's schema lacks.
+    Attributes:
+        values: The objection's values, which include any undeclared argument names.
+        has_link: Whether a text argument contains a link that the user did not type.
 
-    >>> choices_for("call-tool c/add", {"minutes": 60}, values=["60"], is_reading=False,
-    ...             has_network=True)
+    >>> ToolCall(scope="call-tool c/add", arguments={"minutes": 60}).choices()
     [('call-tool c/add with any minutes to default',), ('call-tool c/add to *',)]
     """
-    leaves = destinations.leaves_of(arguments, [name for name in arguments if name not in values])
-    # A plain line leaves texts free already. Naming them lets them have links, without a network.
-    kinds = {LeafKind.VALUE} if has_network else {LeafKind.VALUE, LeafKind.TEXT}
-    paths = (one.path for one in leaves if one.kind in kinds)
-    free = tuple(path for path in dict.fromkeys(paths) if _may_be_free(path, is_reading=is_reading))
-    line = ToolLine(scope, free[:FREE_MAX], DEFAULT)
-    rest = [one for one in tool_lines.bound(leaves, line.free) if one.kind is not LeafKind.TEXT]
-    found: list[Lines] = []
-    with suppress(MalformedInput):
-        places = destinations.places_for([one.text for one in rest])
-        found.append(tuple(str(replace(line, place=place)) for place in places))
-    if folder := _folder_of(rest):
-        found.append((str(replace(line, place="", folder=folder)),))
-    return [*found, (str(ToolLine(scope, place=ANY)),)]
+
+    scope: str
+    arguments: Mapping[str, object]
+    values: Collection[str] = ()
+    is_reading: bool = False
+    has_network: bool = True
+    has_link: bool = False
+
+    def choices(self) -> list[Lines]:
+        """Return the rules of each choice, narrowest first. Every choice covers this call."""
+        leaves = self._leaves()
+        # Text arguments are always free. Without network access, naming them also allows links.
+        kinds = {LeafKind.VALUE} if self.has_network else {LeafKind.VALUE, LeafKind.TEXT}
+        paths = dict.fromkeys(leaf.path for leaf in leaves if leaf.kind in kinds)
+        by_name = [path for path in paths if _may_be_free(path, is_reading=self.is_reading)]
+        free = tuple(dict.fromkeys([*self._edit_paths(leaves), *by_name]))[:FREE_MAX]
+        found: list[Lines] = []
+        with suppress(MalformedInput):
+            found.append(self._for_destination(leaves, free))
+        if folder := _folder_of(_bound_leaves(leaves, free)):
+            found.append(self._covering(ToolLine(self.scope, free, folder=folder), leaves))
+        return [*found, (str(ToolLine(self.scope, place=ANY)),)]
+
+    def narrowest(self) -> Lines:
+        """Return rules that leave only text free, for callers that do not pick a choice.
+
+        Raises:
+            MalformedInput: The other arguments do not look like destinations.
+        """
+        leaves = self._leaves()
+        return self._for_destination(leaves, self._edit_paths(leaves)[:FREE_MAX])
+
+    def _leaves(self) -> tuple[ArgumentLeaf, ...]:
+        declared = {name for name in self.arguments if name not in self.values}
+        return destinations.leaves_of(self.arguments, declared)
+
+    def _for_destination(self, leaves: Sequence[ArgumentLeaf], free: tuple[KeyPath, ...]) -> Lines:
+        bound = _bound_leaves(leaves, free)
+        if not bound:
+            return self._covering(ToolLine(self.scope, free, DEFAULT), leaves)
+        destinations.check_destinations(
+            [leaf.text for leaf in bound if leaf.kind is LeafKind.VALUE]
+        )
+        where = bindings.printable_json(bindings.bound_arguments(self.arguments, free))
+        if len(where) > WHERE_CHARS_MAX:
+            raise MalformedInput("the arguments are too long for a rule")
+        return self._covering(ToolLine(self.scope, free, where=where), leaves)
+
+    def _covering(self, line: ToolLine, leaves: Sequence[ArgumentLeaf]) -> Lines:
+        """Return `line`, plus a rule for exactly this call if a link keeps `line` from matching."""
+        values, texts = destinations.values_and_texts(leaves)
+        if not self.has_link:  # the user typed any links in the text arguments
+            texts = ()
+            leaves = [
+                leaf._replace(text="") if leaf.kind is LeafKind.TEXT else leaf for leaf in leaves
+            ]
+        egress = labels.Egress(
+            labels.Reach.SENDS if self.has_network else labels.Reach.CHANGES,
+            scopes=(self.scope,),
+            is_tool=True,
+            values=values,
+            texts=texts,
+            leaves=tuple(leaves),
+            arguments_json=json.dumps(self.arguments),
+        )
+        if labels.is_allowed(labels.LabelRules(allow=(str(line),)), egress):
+            return (str(line),)
+        return str(line), str(ToolLine(self.scope, digest=bindings.digest_of(self.arguments)))
+
+    def _edit_paths(self, leaves: Sequence[ArgumentLeaf]) -> tuple[KeyPath, ...]:
+        """Return the arguments that hold the text of an edit, on a server without network access.
+
+        Alone, `search` or `pattern` may select what a tool deletes, so such names only count next
+        to a replacement. Some other argument must remain to identify what is being edited.
+        """
+        tool_words = _WORD.findall(self.scope.partition("/")[2])
+        if self.has_network or not _RELOCATING_VERBS.isdisjoint(map(str.lower, tool_words)):
+            return ()
+        targets = {leaf.path for leaf in leaves if leaf.kind is LeafKind.VALUE}
+        candidates: dict[KeyPath, set[str]] = {}
+        for path in dict.fromkeys(_string_paths(self.arguments)):
+            words = set(name_in_words(path[-1]).split(" "))
+            if words <= _EDIT_WORDS and all(map(tool_lines.NAME.fullmatch, path)):
+                candidates[path] = words
+        replaced_in = {path[:-1] for path, words in candidates.items() if words & _AFTER}
+        searched_in = {path[:-1] for path, words in candidates.items() if words & _BEFORE}
+        paired = replaced_in & searched_in
+        edits = tuple(
+            path
+            for path, words in candidates.items()
+            if (words & _CONTENT and not words & _BEFORE and path in targets)
+            or (words & (_BEFORE | _AFTER) and path[:-1] in paired)
+        )
+        return edits if targets.difference(edits) else ()
+
+
+def _string_paths(value: object, path: KeyPath = ()) -> Iterator[KeyPath]:
+    """Yield the path of every string, including empty ones: an edit may delete text."""
+    if isinstance(value, dict):
+        for key, child in value.items():
+            yield from _string_paths(child, (*path, key))
+    elif isinstance(value, list):
+        for item in value:
+            yield from _string_paths(item, path)
+    elif isinstance(value, str):
+        yield path
+
+
+def _bound_leaves(leaves: Sequence[ArgumentLeaf], free: Iterable[KeyPath]) -> list[ArgumentLeaf]:
+    return [leaf for leaf in tool_lines.bound(leaves, free) if leaf.kind is not LeafKind.TEXT]
 
 
 def _may_be_free(path: KeyPath, *, is_reading: bool) -> bool:
@@ -125,34 +229,53 @@ def meaning_of(lines: Sequence[str], texts: Iterable[str] = ()) -> ChoiceDescrip
         parsed = [ToolLine.parse(line) for line in lines]
     except MalformedInput:
         return _of_scope(readable("; ".join(lines)))
-    first = parsed[0]
-    then = "Text of others can then make the agent"
-    server = readable(first.scope.removeprefix("call-tool ").partition("/")[0])
+    rules = [line for line in parsed if not line.digest]
+    if not rules:
+        cost = f"{_THEN} repeat that call."
+        return ChoiceDescription("destination", "For one call with identical arguments", (), cost)
+    description = _of_tool(rules, texts)
+    if len(rules) == len(parsed):
+        return description
+    note = "This exact call may also be repeated; other calls with links still need approval."
+    return description._replace(gives_up=f"{description.gives_up} {note}")
+
+
+def _of_tool(rules: Sequence[ToolLine], texts: Iterable[str]) -> ChoiceDescription:
+    first = rules[0]
     names = (*(path[-1] for path in first.free), *texts)
     free = tuple(dict.fromkeys(map(name_in_words, names)))
     if first.place == ANY:
-        cost = f"{then} use this tool for any receiver or file, with anything that it has read."
-        return ChoiceDescription(
-            "tool", "For this tool, whatever it gets", ("every argument",), cost
-        )
+        cost = f"{_THEN} use this tool on any recipient or file, with anything that it has read."
+        return ChoiceDescription("tool", "For any call to this tool", ("every argument",), cost)
     if first.folder:
-        cost = f"{then} do this to each file there and below, except hidden ones."
+        cost = f"{_THEN} do this to any file in or below that folder, except hidden files."
         return ChoiceDescription("folder", f"For the folder {readable(first.folder)}", free, cost)
-    if not first.place:
-        cost = "Text of others can then choose what this tool gets. Private data still asks."
-        return ChoiceDescription(
-            "destination", "While it has read nothing private", ("every argument",), cost
-        )
-    if first.place == DEFAULT:
-        cost = f"{then} do this, and {server} can get anything that it has read."
-        return ChoiceDescription("destination", "When it names no receiver or file", free, cost)
-    places = readable(joined([one.place for one in parsed]))
-    if all(one.place.startswith(("/", "~/")) for one in parsed):
-        return ChoiceDescription(
-            "destination", f"For {places}", free, f"{then} do this to that file."
-        )
-    cost = f"{then} send anything that it has read to that destination."
-    return ChoiceDescription("destination", f"For {places}", free, cost)
+    if first.place == DEFAULT or first.where == "{}":
+        server = readable(first.scope.removeprefix("call-tool ").partition("/")[0])
+        cost = f"{_THEN} do this, and send {server} anything that it has read."
+        return ChoiceDescription("destination", "For calls without a recipient or file", free, cost)
+    if first.where:
+        bound = json.loads(first.where)
+        values = list(bound.values())
+        title = joined([_binding_text(name, value) for name, value in bound.items()])
+    elif first.place:
+        values = [rule.place for rule in rules]
+        title = f"{joined(values)}, in any argument"
+    else:
+        cost = "Untrusted text can then choose the arguments. Private data still needs approval."
+        title = "Until the task reads private data"
+        return ChoiceDescription("destination", title, ("every argument",), cost)
+    if all(str(value).startswith(("/", "~/")) for value in values):
+        cost = f"{_THEN} do this to that file."
+    else:
+        cost = f"{_THEN} send anything that it has read to that destination."
+    return ChoiceDescription("destination", f"For {readable(title)}", free, cost)
+
+
+def _binding_text(name: str, value: object) -> str:
+    # Quoting keeps a name or value that the agent chose from posing as another binding.
+    shown = name if tool_lines.NAME.fullmatch(name) else bindings.printable_json(name)
+    return f"{shown}={bindings.printable_json(value)}"
 
 
 def _of_scope(scope: str) -> ChoiceDescription:
@@ -170,9 +293,7 @@ def _of_scope(scope: str) -> ChoiceDescription:
         else "send anything that it has read to that destination"
     )
     title = titles.get(act, f"For {act} requests to {place}")
-    return ChoiceDescription(
-        "destination", title, (), f"Text of others can then make the agent {does}."
-    )
+    return ChoiceDescription("destination", title, (), f"{_THEN} {does}.")
 
 
 def name_in_words(name: str) -> str:

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Annotated, Final, Literal, TextIO
 
 import click
@@ -66,12 +67,26 @@ def list_approvals(
     """
     state: Literal["all", "pending"] = "all" if everything else "pending"
     infos = session.call(operations.list_, state=state, agent=agent, capability=capability)
+    if not session.as_json:
+        _note_unbound_rules(session, agent)
     if session.as_json or not infos:
         session.rows(infos, tuple, empty="no approval request waits")
         return
     width = columns()
     for info in infos:
         _print(brief(info, width))
+
+
+def _note_unbound_rules(session: Session, agent: str | None) -> None:
+    """Point out allow rules that cover more calls than the ones that were approved."""
+    from sandbox.rules.tool_lines import unbound_warnings
+
+    with suppress(UsageError):  # an invalid configuration must not hide pending requests
+        for spec in session.last_config().agents:
+            if spec.labels is not None and agent in (None, spec.name):
+                for warning in unbound_warnings(spec.labels.allow):
+                    output.note(f"agent {spec.name}: {warning}")
+                    output.hint(f"to review them: akshi-node agents labels {spec.name}")
 
 
 def _print_approval(info: ApprovalInfo) -> None:
@@ -86,8 +101,9 @@ def _standing_right(info: ApprovalInfo) -> str:
     """Return the command that the question of a deployment offers; the page cuts it into lines."""
     if (info["capability"], info["name"]) != ("deploy", "self"):  # else others wrote the text
         return ""
-    label, _, line = info["request"].rpartition("\n")[2].partition(": ")
-    return line if label == "to allow such packages" and len(line) <= HINT_CHARS_MAX else ""
+    line = info["request"].rpartition("\n")[2].partition(": ")[2]
+    is_command = line.split()[:3] == ["akshi-node", "deploy", "allow"]
+    return line if is_command and len(line) <= HINT_CHARS_MAX else ""
 
 
 def _whole_id(info: ApprovalInfo) -> str:

@@ -17,7 +17,7 @@ from typing import Any, Final
 from akshi_mesh.api.errors import Denied
 from akshi_mesh.config.edit import ConfigEdit
 from akshi_mesh.errors import UsageError
-from akshi_mesh.features.approvals.choices import Lines, choices_for, meaning_of
+from akshi_mesh.features.approvals.choices import Lines, ToolCall, meaning_of
 from akshi_mesh.features.approvals.operations import AlwaysRule, ApprovalInfo, ObjectionInfo
 from akshi_mesh.process.config_change import changing
 from sandbox.capabilities import FUNCTIONS
@@ -31,31 +31,43 @@ from sandbox.rules.approvals import RULE_DEFAULT, SCOPES_MAX
 LABELS: Final = "labels"  # in the place of a capability: the rule is [agents.labels]
 
 
-def rule_of(info: ApprovalInfo) -> tuple[str, str]:
+def rule_of(info: ApprovalInfo, *, has_network: bool = True) -> tuple[str, str]:
     """Return the capability or LABELS whose `allow` gets new entries, and these, one in each line.
 
     Raises:
         Denied: no entry would name the destination of the call.
     """
-    scope = scope_of(info)
     if not (objection := info.get("objection")):
-        return info["capability"], scope
+        return info["capability"], scope_of(info)
     try:
-        return LABELS, "\n".join(_narrowest(info["function"], objection, scope))
+        return LABELS, "\n".join(_narrowest(info, objection, has_network))
     except MalformedInput as unfit:
         why = f"no rule can be made of this question: {unfit.why}; answer it once"
         raise Denied(why, hint="write a line of allow under [agents.labels]") from unfit
 
 
-def _narrowest(function: str, objection: ObjectionInfo, scope: str) -> tuple[str, ...]:
+def _narrowest(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> Lines:
     """Return the lines of [agents.labels] for the call in a question. Raises MalformedInput."""
+    function = info["function"]
+    scope = scope_of(info)
     if function == SendTask.name and " " not in scope:
         raise MalformedInput("a reply does not name its agent")
     if function != UseTool.name:
         return (scope,)
     if objection["is_reading"] and not objection["private"]:
         return (scope,)  # a stranger who steers it changes nothing, and gets nothing
-    return destinations.lines_for(scope, objection["values"])
+    return _tool_call(info, objection, has_network).narrowest()
+
+
+def _tool_call(info: ApprovalInfo, objection: ObjectionInfo, has_network: bool) -> ToolCall:
+    return ToolCall(
+        scope=scope_of(info),
+        arguments=_arguments(info),
+        values=objection["values"],
+        is_reading=objection["is_reading"],
+        has_network=has_network,
+        has_link=objection["has_link"],
+    )
 
 
 def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
@@ -69,13 +81,7 @@ def choices_of(info: ApprovalInfo, *, has_network: bool = True) -> list[Lines]:
         return [(rule_of(info)[1],)]
     scope = scope_of(info)
     is_reading = objection["is_reading"]
-    found = choices_for(
-        scope,
-        _arguments(info),
-        values=objection["values"],
-        is_reading=is_reading,
-        has_network=has_network,
-    )
+    found = _tool_call(info, objection, has_network).choices()
     return [(scope,), found[-1]] if is_reading and not objection["private"] else found
 
 
@@ -144,19 +150,8 @@ class RuleFile:
             return [self.preview(agent, *rule_of(info))]
         with _denying():
             edit = ConfigEdit(self.path)
-            server = info["target"].partition("/")[0]
-            is_closed = any(
-                spec.name == agent and one.name == server and not (one.network or one.url)
-                for spec in edit.check().agents
-                for one in spec.mcp_servers
-            )
-            found = [
-                explained(_with_lines(edit, agent, lines), lines, info)
-                for lines in choices_of(info, has_network=not is_closed)
-            ]
-        # A link asks although its destination has a line, so that line is no choice.
-        useful = [one for one in found if one.after != one.before or not objection["has_link"]]
-        return useful or found
+            choices = choices_of(info, has_network=_has_network(edit, info))
+            return [explained(_with_lines(edit, agent, lines), lines, info) for lines in choices]
 
     def default(self, info: ApprovalInfo) -> AlwaysRule:
         """Return the rule for those who do not choose. It is never wider than the destination.
@@ -164,8 +159,10 @@ class RuleFile:
         Raises:
             Denied: there is none.
         """
+        with _denying():
+            has_network = _has_network(ConfigEdit(self.path), info)
         try:
-            capability, scope = rule_of(info)
+            capability, scope = rule_of(info, has_network=has_network)
         except Denied as refusal:
             if (first := self.choices(info)[0]).kind == "destination":
                 return first
@@ -183,6 +180,16 @@ class RuleFile:
         with _denying(), changing(self.path) as edit:
             if _allow(edit, agent, capability, scope).after != shown:
                 raise Denied(f"{self.path.name} has changed; look at the rule again")
+
+
+def _has_network(edit: ConfigEdit, info: ApprovalInfo) -> bool:
+    """Return False only if the request is for an MCP server without network access."""
+    name = info["target"].partition("/")[0]
+    return not any(
+        spec.name == info["agent"] and server.name == name and not (server.network or server.url)
+        for spec in edit.check().agents
+        for server in spec.mcp_servers
+    )
 
 
 @contextmanager

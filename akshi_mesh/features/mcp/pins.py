@@ -338,11 +338,11 @@ class Pins:
             )
         )
 
-    def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str]:
-        """Return the arguments that the pinned schema of a tool names; none without a pin."""
+    def argument_names(self, agent: str, server: str, tool: str) -> frozenset[str] | None:
+        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
         sql = "SELECT pinned FROM mcp_pins WHERE agent = ? AND server = ? AND tool = ?"
         pinned = self.database.value(sql, (agent, server, tool))
-        return property_names(json.loads(pinned or "{}").get("inputSchema"))
+        return property_names(json.loads(pinned).get("inputSchema")) if pinned else None
 
     def row(self, agent: str, server: str, tool: str) -> Pinned:
         """Return the row of one tool, or raise NotFound."""

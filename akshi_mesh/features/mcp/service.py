@@ -274,9 +274,13 @@ class McpService:
         """Return whether the owner has confirmed that the tool, as it is pinned, only reads."""
         return self.pins.is_reading(agent, request.server, request.tool)
 
-    def argument_names(self, agent: str, request: CallTool) -> frozenset[str]:
-        """Return the arguments that the pinned schema of the tool names; none without a pin."""
+    def argument_names(self, agent: str, request: CallTool) -> frozenset[str] | None:
+        """Return the argument names in the pinned schema, or None if the tool is not pinned."""
         return self.pins.argument_names(agent, request.server, request.tool)
+
+    async def pin_tools(self, agent: str, server: str, *, still_allowed: StillAllowed) -> None:
+        """Connect to a server, which pins its tools if the node sees them for the first time."""
+        await self._refresh(self._named(agent, server), still_allowed, lists=False)
 
     async def list_tools(
         self, agent: str, request: ListTools, *, still_allowed: StillAllowed

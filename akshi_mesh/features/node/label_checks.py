@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from identity.trust import Capability
+from sandbox.rules.tool_lines import unbound_warnings
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import Finding
@@ -19,6 +20,9 @@ def label_findings(
     and the host of each secret.
     """
     for spec in agents:
+        for warning in unbound_warnings(spec.labels.allow if spec.labels else ()):
+            why = f"{warning}; to review them: akshi-node agents labels {spec.name}"
+            yield {"what": f"rules of {spec.name}", "ok": True, "why": why, "remedy": ""}
         hosts = [host for agent, host in secrets if agent in (None, spec.name)]
         outside, private, sends = _ways(spec, hosts)
         if spec.labels is None and not spec.url and outside and private and sends:

@@ -1,7 +1,5 @@
 """The table of labels: which call asks after which source, and what frees it."""
 
-import random
-
 import pytest
 
 from sandbox.errors import MalformedInput
@@ -83,7 +81,7 @@ def test_an_objection_is_bounded_and_what_was_cut_gets_no_rule(values):
     found = objection(NONE, PAGE, tool({"to": values}))
     assert Objection.decode(found.encode()) == found
     with pytest.raises(MalformedInput):
-        destinations.lines_for(MAIL, found.values)
+        destinations.check_destinations(found.values)
 
 
 def test_private_data_may_go_back_only_in_a_look_and_only_alone():
@@ -149,26 +147,10 @@ def test_each_value_of_a_tool_must_be_listed(line, arguments, is_free):
     assert (not why) is is_free
 
 
-@pytest.mark.parametrize(
-    "values", [["*"], ["*@x.org"], ["default"], ["a\nb"], ["x" * 101], [*"abcde"]]
-)
+@pytest.mark.parametrize("values", [["*"], ["*@x.org"], ["a\nb"], ["x" * 101], [*"abcde"]])
 def test_values_of_an_agent_never_become_a_pattern(values):
     with pytest.raises(MalformedInput):
-        destinations.lines_for(MAIL, values)
-
-
-def test_the_lines_for_a_call_cover_it_and_no_other():
-    chance = random.Random(33)
-    words = ["a", "*", "@", "x.org", " ", " to ", "default", "é", ","]
-    for _ in range(500):
-        values = ["".join(chance.choices(words, k=2)) for _ in range(chance.randrange(3))]
-        try:
-            rules = LabelRules(allow=destinations.lines_for(MAIL, values))
-        except MalformedInput:
-            assert "*" in "".join(values)
-            continue
-        assert not objection(rules, SECRET, tool({"to": values}))
-        assert objection(rules, SECRET, tool({"to": [*values, "eve@x.org"]}))
+        destinations.check_destinations(values)
 
 
 def test_a_label_is_bounded_and_loses_nothing():

@@ -61,26 +61,25 @@ def test_stores_are_cleared_forgotten_and_purged_for_one_agent(database):
 def question(arguments, *, private=("files:/notes",), is_reading=False):
     request = ["mcp.call-tool", "mail", "send", json.dumps(arguments), {"at": "mail/send"}]
     values, _ = destinations.split(arguments)
-    objection = {"private": private, "values": values, "is_reading": is_reading}
+    objection = {"private": private, "values": values, "is_reading": is_reading, "has_link": False}
     about = {"capability": "mcp", "function": request[0], "objection": objection}
     return {**about, "request": json.dumps(request)}
 
 
-def test_always_writes_one_line_for_each_recipient(tmp_path):
+def test_always_writes_one_rule_for_all_recipients(tmp_path):
     file = RuleFile(tmp_path / "runtime.toml")
     file.path.write_text('[[agents]]\nname = "a"\n[agents.labels]\n')
     rule = rule_of(question({"to": ["ann@x.org", "bob@x.org"], "body": "rent"}))
     after = file.preview("a", *rule).after
-    assert after == (
-        'allow = ["call-tool mail/send to ann@x.org", "call-tool mail/send to bob@x.org"]'
-    )
+    line = 'call-tool mail/send where {"to": ["ann@x.org", "bob@x.org"]}'
+    assert after == f"allow = {json.dumps([line])}"
     file.write("a", *rule, shown=after)
     assert file.preview("a", *rule).before == after
 
 
 def test_always_never_lets_private_data_go_anywhere():
     reading = {"is_reading": True}
-    with pytest.raises(Denied, match="no plain destination"):
+    with pytest.raises(Denied, match="wildcard"):
         rule_of(question({"to": "*"}, **reading))
     steered = question({"q": "*"}, private=(), **reading)
     assert rule_of(steered) == ("labels", "call-tool mail/send")

@@ -3,14 +3,18 @@
 import json
 import tomllib
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from akshi_mesh.api.errors import Denied
+from akshi_mesh.config.edit import ConfigEdit
+from akshi_mesh.features.approvals.commands import list_approvals
 from akshi_mesh.features.approvals.lines import chosen
 from akshi_mesh.features.approvals.rules import RuleFile
 from akshi_mesh.features.approvals.wording import in_words
+from akshi_mesh.features.node.label_checks import label_findings
 from identity.trust import Capability
 from sandbox.rules import destinations
 from sandbox.rules.approvals import Approval, ApprovalState, digest_of
@@ -31,6 +35,13 @@ mcp_servers = [
 """
 EDIT = {"path": "/n/a.md", "edits": [{"oldText": "milk", "newText": "milk\neggs"}]}
 FREE = "with any edits.oldText,edits.newText"
+
+
+def where(**arguments):
+    return f"where {json.dumps(arguments)}"
+
+
+THE_FILE = where(path="/n/a.md")
 
 
 def asking(target, arguments, **objection):
@@ -68,25 +79,25 @@ def offered(file, target, arguments, **objection):
 @pytest.mark.parametrize(
     ("target", "arguments", "lines"),
     [
-        ("files/edit", EDIT, [f"{FREE} to /n/a.md", f"{FREE} in /n"]),
+        ("files/edit", EDIT, [f"{FREE} {THE_FILE}", f"{FREE} in /n"]),
         (
             "files/write",
             {"path": "/a.md", "content": "x"},
-            ["with any content to /a.md"],  # the root is no folder
+            ["with any content " + where(path="/a.md")],  # the root is no folder
         ),
         (
             "files/move",
             {"source": "/n/x/a", "destination": "/n/b"},
-            ["to /n/x/a;  to /n/b", "in /n"],
+            [where(source="/n/x/a", destination="/n/b"), "in /n"],
         ),
-        ("files/read", {"path": "/n/../etc/a"}, ["to /n/../etc/a"]),
-        ("files/run", {"command": "/bin/ls"}, ["to /bin/ls"]),
+        ("files/read", {"path": "/n/../etc/a"}, [where(path="/n/../etc/a")]),
+        ("files/run", {"command": "/bin/ls"}, [where(command="/bin/ls")]),
         ("net/add", {"title": "x", "durationMinutes": 60}, ["with any durationMinutes to default"]),
-        ("net/send", {"to": "ann", "body": "x"}, ["to ann"]),
+        ("net/send", {"to": "ann", "body": "x"}, [where(to="ann")]),
         ("net/send", {"to": [*"abcde"]}, []),
         ("net/send", {"to": "*"}, []),
-        ("net/send", {"to": {"ann": None, "": None}}, []),  # a line without a place has any
-        ("net/sql", {"query": "DROP"}, ["to DROP"]),
+        ("net/send", {"to": {"ann": None, "": None}}, [where(to={"ann": None, "": None})]),
+        ("net/sql", {"query": "DROP"}, [where(query="DROP")]),
     ],
 )
 def test_the_narrowest_comes_first_and_the_whole_tool_last(file, target, arguments, lines):
@@ -111,14 +122,14 @@ def test_no_value_makes_an_argument_free_that_may_be_a_destination(file, name, v
 )
 def test_a_day_is_no_destination(file, name):
     arguments = {name: "Monday", "to": "ann"}
-    assert offered(file, "net/add", arguments) == [f"with any {name} to ann", "to *"]
+    assert offered(file, "net/add", arguments) == [f"with any {name} " + where(to="ann"), "to *"]
 
 
 @pytest.mark.parametrize(
     "name", ["on", "at", "from", "to_number", "day_id", "phone_day", "chat_of_the_week", "_"]
 )
 def test_a_name_that_is_not_only_about_time_may_be_a_destination(file, name):
-    assert offered(file, "net/add", {name: "Monday"}) == ["to Monday", "to *"]
+    assert offered(file, "net/add", {name: "Monday"}) == [where(**{name: "Monday"}), "to *"]
 
 
 def test_a_reading_tool_is_offered_its_search_or_only_to_be_steered(file):
@@ -127,9 +138,11 @@ def test_a_reading_tool_is_offered_its_search_or_only_to_be_steered(file):
     assert offered(*search, is_reading=True, private=()) == ["", "to *"]
 
 
-def test_who_does_not_choose_gets_the_rule_of_release_0_3_and_never_a_wide_one(file):
-    assert file.default(info_of("net/add", {"minutes": 60})).scope == "call-tool net/add to 60"
-    assert file.default(info_of("files/edit", EDIT)).scope.endswith(f"{FREE} to /n/a.md")
+def test_who_does_not_choose_gets_the_narrowest_rule_and_never_a_wide_one(file):
+    assert file.default(info_of("net/add", {"minutes": 60})).scope == "call-tool net/add " + where(
+        minutes=60
+    )
+    assert file.default(info_of("files/edit", EDIT)).scope.endswith(f"{FREE} {THE_FILE}")
     many = info_of("net/send", {"to": [*"abcde"]})
     with pytest.raises(Denied, match="more than 4 arguments"):
         file.default(many)
@@ -146,12 +159,30 @@ def test_who_does_not_choose_gets_no_folder_although_it_is_the_narrowest(file):
     assert refusal.value.hint.endswith("--choice folder")
 
 
+def test_the_default_for_an_edit_leaves_its_text_free_and_nothing_else(file):
+    edit = {"file_path": "/a", "old_string": "x", "new_string": "y", "dry_run": True}
+    bound = where(file_path="/a", dry_run=True)
+    rule = file.default(info_of("files/edit", edit))
+    assert rule.lines == (f"call-tool files/edit with any old_string,new_string {bound}",)
+
+
+def test_doctor_and_the_list_point_out_rules_that_bind_no_argument(file, capsys):
+    allow = '{ allow = ["call-tool files/copy to /a", "call-tool files/copy to /b"] }'
+    file.path.write_text(CONFIG.replace("{}", allow))
+    config = ConfigEdit(file.path).check()
+    (finding,) = label_findings(config.agents, [])
+    assert finding["ok"]
+    assert "files/copy" in finding["why"]
+    list_approvals(Mock(as_json=False, last_config=lambda: config, call=Mock(return_value=[])))
+    assert "files/copy" in capsys.readouterr().err
+
+
 def test_each_choice_says_what_it_leaves_free_and_gives_up(file):
     rules = file.choices(info_of("files/edit", EDIT))
     assert [(one.kind, one.title, one.free) for one in rules] == [
-        ("destination", "For /n/a.md", ("old text", "new text")),
+        ("destination", 'For path="/n/a.md"', ("old text", "new text")),
         ("folder", "For the folder /n", ("old text", "new text")),
-        ("tool", "For this tool, whatever it gets", ("every argument",)),
+        ("tool", "For any call to this tool", ("every argument",)),
     ]
     assert len({one.gives_up for one in rules}) == 3
     assert file.choices(info_of("net/send", {"to": "ann", "body": "x"}))[0].free == ("body",)
@@ -195,7 +226,7 @@ async def linked(nursery, file, asked, *, is_new=True):
     return host, device
 
 
-@pytest.mark.parametrize(("is_new", "line"), [(True, "in /n"), (False, "to /n/a.md")])
+@pytest.mark.parametrize(("is_new", "line"), [(True, "in /n"), (False, THE_FILE)])
 async def test_a_device_chooses_and_an_older_one_gets_the_destination(nursery, file, is_new, line):
     host, device = await linked(nursery, file, asking("files/edit", EDIT), is_new=is_new)
     asked = seen(device).approval

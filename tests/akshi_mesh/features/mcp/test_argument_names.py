@@ -13,7 +13,7 @@ def test_only_the_pinned_schema_names_arguments():
     audit = SimpleNamespace(record=lambda _: None)
     pins = Pins(Database.open(":memory:", schemas=()), audit, me="", wall_ms=lambda: 1)
     server = McpServerSpec("mail", argv=("mail",), tools=("*",))
-    assert not pins.argument_names("clerk", "mail", "send")
+    assert pins.argument_names("clerk", "mail", "send") is None
     for names in (["to"], ["to", "bcc"]):
         schema = {"type": "object", "properties": {name: {} for name in names}}
         pins.judge("clerk", server, read_listing([{"name": "send", "inputSchema": schema}]))

@@ -1,0 +1,77 @@
+"""The first call to a tool is checked against its rule although no schema is pinned yet."""
+
+import json
+from unittest.mock import Mock
+
+import pytest
+
+from identity.trust import Capability
+from sandbox.agent_spec import McpServerSpec
+from sandbox.agents.attempt import Attempt
+from sandbox.errors import FaultCode
+from sandbox.hostcall import Call
+from sandbox.rules.approvals import ApprovalRule, Approved
+from sandbox.rules.labels import Label, LabelRules
+from tests.sandbox.fakes import FakeNode, spec, task
+
+
+class Server:
+    def __init__(self, schema=("channel", "text")):
+        self.schema = schema
+        self.pinned = None
+        self.calls = 0
+        self.pin_problem = lambda *_: None
+        self.is_reading = lambda *_: False
+        self.argument_names = lambda *_: self.pinned
+
+    async def pin_tools(self, *_, **__):
+        self.pinned = self.schema
+
+    async def call_tool(self, *_, **__):
+        self.calls += 1
+        return "{}"
+
+
+@pytest.fixture(autouse=True)
+def has_read_private_data(monkeypatch):
+    tracker = Mock(label=Label.unknown("files:/notes"), lasting_stores=(), typed_for=lambda *_: "")
+    monkeypatch.setattr("sandbox.agents.task_context.TaskContext._new_tracker", lambda _: tracker)
+
+
+async def post(server, **arguments):
+    """Return the result of a call, and the number of approvals that it needed."""
+
+    async def approve(_question):
+        return Approved("apr-1")
+
+    agent = spec(
+        mcp_servers=(McpServerSpec("chat", url="https://chat.example", tools=("*",)),),
+        labels=LabelRules(allow=("call-tool chat/post to team",)),
+        approval={Capability.MCP: ApprovalRule("never")},
+    )
+    approvals = Mock(ask=approve)
+    host = FakeNode().host_context(tools=server, approvals=approvals)
+    call = Call.of_guest(0, "mcp.call-tool", ("chat", "post", json.dumps(arguments)))
+    return await Attempt(host.agent_context(agent), task()).answer(
+        call
+    ), approvals.consume.call_count
+
+
+async def test_the_rule_applies_from_the_first_call_on():
+    server = Server()
+    for _ in range(2):
+        assert await post(server, channel="team", text="hi") == ("{}", 0)
+    assert await post(Server(), channel="text", text="hi") == ("{}", 1)
+
+
+async def test_an_undeclared_name_does_not_reach_the_server_without_approval():
+    server = Server()
+    fault, _ = await post(server, channel="team", rent_is_940=None)
+    assert (fault.code, server.calls) == (FaultCode.NOT_ALLOWED, 0)
+    assert await post(server, channel="team", rent_is_940=None) == ("{}", 1)
+
+
+async def test_a_missing_tool_is_left_for_the_port_to_report():
+    server = Server(schema=None)
+    await post(server, channel="team")
+    assert server.calls == 1
