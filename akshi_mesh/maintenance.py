@@ -1,9 +1,7 @@
-"""Run the regular upkeep of a node: database checkpoints and the attestations of its agents.
+"""Periodic maintenance: WAL checkpoints, agent attestations and clock monitoring.
 
-Each job is short or runs in a thread, so no message waits for it.
-
-`ClockSteps` only reports that the machine's wall clock was changed. Other code compares times at
-each use (`sync/clock.py`).
+Each job is short or runs in a thread, so it does not delay messages. `ClockSteps` only reports wall
+clock jumps; code that depends on time guards itself (see `sync/clock.py`).
 """
 
 import time
@@ -28,13 +26,13 @@ from sync.storage.database import WAL_BYTES_KEPT
 
 log = structlog.get_logger()
 TICK_S = 1.0
-BUSY_TICK_S = 0.5  # while the node writes, so that the log of its database stays short
-COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of log, if they are small
+BUSY_TICK_S = 0.5  # used while the node is writing, to keep the WAL short
+COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of WAL for small commits
 ATTESTED_MS = 365 * DAY_MS  # peers accept an agent's entries this long after the last attestation
 
 
 class Maintenance:
-    """The service that does this work; the constructor adds it to the node."""
+    """Checkpoints the database and attests agents. The constructor registers it with the node."""
 
     def __init__(self, node: NodeContext, journal_search: JournalSearch) -> None:
         self._node = node
@@ -67,7 +65,7 @@ class Maintenance:
         self._is_attested = False
 
     async def attest_new(self, spec: AgentSpec) -> None:
-        """Attest a new agent now: the node may end before the next tick, as after `agents dev`."""
+        """Attest a new agent immediately, because the node may stop before the next tick."""
         try:
             await self._attest(spec)
         except StorageUnavailable:  # the next tick tries again, and reports it
@@ -115,11 +113,11 @@ class Maintenance:
 
 
 class ClockSteps:
-    """The service that watches the clock; start it with ``await nursery.start(steps.run)``.
+    """Detects and reports jumps of the wall clock. Start it with ``nursery.start(steps.run)``.
 
     Args:
-        stored_ms: the highest wall clock time that earlier runs have stored.
-        on_step: called after each step.
+        stored_ms: The latest wall clock time that an earlier run stored.
+        on_step: Called after each jump.
     """
 
     def __init__(self, *, stored_ms: int, on_step: Callable[[], None]) -> None:
@@ -142,14 +140,14 @@ class ClockSteps:
                 way = "ahead" if by_ms < 0 else "behind"
                 why = f"the clock was {_duration(abs(by_ms) // 1_000)} {way} until {at}"
                 log.warning("clock.stepped", by_s=by_ms // 1_000, why=why)
-                check = "; check the ends of trust given before: akshi-node trust list"
+                check = "; check the expiry times of trust granted earlier: akshi-node trust list"
                 self.warnings = [why + check if by_ms < 0 else why]
                 self._on_step()
             await wait_tick()
 
 
 def watch_clock(node: NodeContext, *, on_step: Callable[[], None]) -> None:
-    """Let a running node report the steps of its clock."""
+    """Register a service that warns about wall clock jumps and calls `on_step` after each."""
 
     def stepped() -> None:
         node.mesh.clock_stepped()

@@ -1,8 +1,8 @@
-"""Put a running node together: its engine, its links, and its features in order.
+"""Assemble a running node from its engine, links and features.
 
-Each feature constructs its own service (`node_context.py`). This file gives the core features what
-they need of each other, so it is the only one that imports several features. Where two need each
-other, the earlier one gets a function that looks the later one up.
+Each feature constructs its own service (see `context/node_context.py`). This module wires the core
+features together, so it is the only one that imports several of them. If two features need each
+other, the first receives a callback that looks up the second later.
 """
 
 import secrets
@@ -126,7 +126,7 @@ class NodeServices(NodeContext):
         )
 
     def connect(self) -> list[Run]:
-        """Tell the services of each other's events, and return those to run, in order."""
+        """Wire up the services' callbacks, and return their `run` functions in start order."""
         self.router.connect(self.mesh, self.links, self._agent_host.attempts)
         self.router.observe_links(*self.observers)
         self.mesh.request_flush.fill(self.flusher.request)
@@ -273,6 +273,6 @@ class NodeServices(NodeContext):
         )
 
     def _is_useful(self, peer: bytes) -> bool:
-        """Return whether `peer` has any right here, or ever got a task from this node."""
+        """Return whether `peer` has any permission here, or has ever been sent a task."""
         trusted = self.trust.lookup(peer)
         return bool(trusted and trusted.rights) or self.tasks.peer(peer).sent > 0

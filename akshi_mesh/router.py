@@ -1,27 +1,26 @@
-"""Carry messages between the links to peers and the sync engine.
+"""Route messages between peer links and the sync engine.
 
     Links ──LinkSink──▶ MessageRouter ─▶ SyncEngine      messages from peers
     Links ◀── send ──── MessageRouter ◀─ EngineOutput    messages to peers, after a commit
-                             └─▶ handlers                envelopes of other services
+                             └─▶ handlers                envelopes for other services
 
-The trio task that reads a message also hands it to the engine. Receipts, checkpoints and messages
-to this node itself are collected first. `run` flushes them as soon as no other trio task is ready,
-so a burst of messages shares one signature and a single message does not wait.
+The trio task that reads a message also passes it to the engine. Receipts, checkpoints and messages
+to this node itself are batched, and `run` flushes them as soon as no other task is ready. A burst
+of messages therefore shares one signature, while a single message is not delayed.
 
-While the node cannot write to its disk, messages wait in the links, which slows the peers down and
-loses nothing. Events of links are queued and handed to the engine later, in order.
+While the disk is not writable, messages stay in the links, which applies backpressure to peers and
+loses nothing. Link events are queued and delivered later, in order.
 
-Changes that come within 2 ms share one commit, in the router's `CommitWindow`:
+`CommitWindow` implements group commit. Changes that arrive within 2 ms share a transaction:
 
-    API, links, agents ── commit(change) ──▶ WINDOW_S ──▶ one transaction ──▶ all go on
+    API, links, agents ── commit(change) ──▶ WINDOW_S ──▶ one transaction ──▶ callers resume
 
-A change is a function without `await`. The changes of a window run one after another in one turn of
-the event loop, and their callers go on after the commit. So nobody can read, answer or send what is
-not committed.
+A change is a synchronous function. The changes in a transaction run in a single event loop step,
+and their callers resume only after the commit, so uncommitted state is never read or sent.
 
-If a change fails, or the commit does, everything is rolled back, and each change runs again in a
-transaction of its own. So a change may run twice, and must have no effects but those of its
-transaction. Only its own failure is raised to its caller.
+If a change or the commit fails, the transaction is rolled back and each change is retried in its
+own transaction. A change can therefore run twice, and must have no side effects outside the
+transaction. Each caller sees only the failure of its own change.
 """
 
 import time
@@ -52,11 +51,11 @@ from sync.tasks.events import StartAttempt
 
 log = structlog.get_logger()
 
-LOCAL_MESSAGES_MAX = 1_024  # waiting messages to this node itself; the engine offers others later
-# Work on messages or changes in one turn of the loop. The cost of sync messages grows with the
-# journals, and an agent may send its own node any number of large tasks.
+LOCAL_MESSAGES_MAX = 1_024  # queued messages to this node itself; the engine retries the rest
+# Time budget per event loop step. Sync messages get more expensive as journals grow, and an agent
+# can send its own node any number of large tasks.
 TURN_S = 0.005
-WINDOW_S = 0.002  # measured: beyond it, fewer commits save less than the waiting costs
+WINDOW_S = 0.002  # Measured: a longer window adds more latency than it saves in commits.
 FORGERIES_MAX = 3  # bad signatures of one peer before it is banned
 BAN_S = 600.0  # the first ban; each further one lasts twice as long
 BAN_S_MAX = 24 * 3600.0
@@ -73,7 +72,7 @@ class TaskRunner(Protocol):
 
     @property
     def ongoing(self) -> int:
-        """The number of tasks that have started and not ended."""
+        """The number of tasks in progress."""
 
     def start(self, attempt: StartAttempt) -> None: ...
 
@@ -87,14 +86,14 @@ class LinkObserver(Protocol):
         """Handle a new link to `peer`."""
 
     def link_room(self, peer: bytes) -> None:
-        """Continue to send to `peer`, whose link was full and has room again."""
+        """Resume sending to `peer`, whose send buffer has space again."""
 
     def link_down(self, peer: bytes) -> None:
         """Handle the end of the link to `peer`."""
 
 
-# Called with the peer and its envelope. Returns the reason of a refusal, or None. Raises an
-# IdentityError if a correct peer would never send this envelope.
+# Receives the peer and its envelope, and returns a rejection reason or None. Raises IdentityError
+# for an envelope that a correct peer would never send.
 EnvelopeHandler = Callable[[bytes, Envelope], str | None]
 
 
@@ -141,11 +140,11 @@ class MessageRouter:
         self.window = CommitWindow(engine, is_busy=self._is_busy)
 
     def _is_busy(self) -> bool:
-        """Return whether more than one task is under way, for others here or for peers."""
+        """Return whether more than one task is running here or being waited for."""
         return len(self._waiting) > 1 or self._attempts.ongoing > 1
 
     async def commit(self, change: Callable[[], ResultT]) -> ResultT:
-        """Make a change of the engine; it may share its commit. See `CommitWindow.commit`."""
+        """Apply `change` to the engine in a group commit. See `CommitWindow.commit`."""
         return await self.window.commit(change)
 
     def handle(self, *kinds: Kind, by: EnvelopeHandler) -> None:
@@ -180,7 +179,8 @@ class MessageRouter:
         if trio.current_time() >= self._engine.deadline:
             self._engine.wake()
         if self._local:
-            until_s = time.perf_counter() + TURN_S / 2  # to verify them; the rest takes as long
+            # Half for verifying signatures, half for applying.
+            until_s = time.perf_counter() + TURN_S / 2
             bodies = [(ENVELOPE, body) for body in self._local]
             handled = self._engine.messages(
                 self._me, bodies, is_late=lambda: time.perf_counter() >= until_s
@@ -242,7 +242,7 @@ class MessageRouter:
         self._deliver_or_defer(peer, partial(self._engine.link_down, peer))
 
     def link_room(self, peer: bytes) -> None:
-        # Who comes first fills the room, so journals and the others take turns.
+        # Whoever sends first fills the buffer, so the engine and the observers alternate.
         self._engine_goes_first ^= {peer}
         if peer in self._engine_goes_first:
             self._engine.send_waiting(peer)
@@ -263,7 +263,8 @@ class MessageRouter:
                 if Feature.WINDOWS.wire_name in hello.features:
                     is_wide = Feature.WIDE_CIRCUITS.wire_name in hello.features
                     self._links.widen(peer, has_wide_circuits=is_wide)
-        # The engine does not time the handlers of `on_message`, so such a message ends the turn.
+        # The engine does not time `on_message` handlers, so end the batch at the first such
+        # message.
         ends = (at for at, (kind, _) in enumerate(messages, 1) if kind in self.on_message)
         turn = messages[: next(ends, None)] if messages[0][0] >= SYNC else messages
         handled = 0
@@ -288,7 +289,7 @@ class MessageRouter:
         def is_late() -> bool:
             return time.perf_counter() >= until_s
 
-        # Messages about journals may take long, so they have their turn for themselves.
+        # Journal messages can be slow to process, so they are kept out of group commits.
         if messages[0][0] != ENVELOPE or not self.window.is_shared:
             return self._engine.messages(peer, messages, is_late=is_late)
         read = self._engine.read(peer, messages, is_late=is_late)
@@ -297,7 +298,7 @@ class MessageRouter:
             began_s = time.thread_time()
             try:
                 return self._engine.take(read, is_late=bool)
-            finally:  # the link itself measures its work only until it waits
+            finally:  # The link only measures CPU time up to its next await.
                 self._links.charge(peer, 1_000 * (time.thread_time() - began_s))
 
         taken = await self.commit(take)
@@ -308,11 +309,13 @@ class MessageRouter:
     def _pass_on(self, peer: bytes, message_type: int, body: bytes) -> None:
         try:
             self.on_message[message_type](peer, body)
-        except IdentityError as refusal:  # it may be of a newer node, so the link stays
+        except IdentityError as refusal:  # The peer may run a newer release, so keep the link.
             self.refused(peer, str(refusal))
 
     def link_bug(self, peer: bytes | None, bug: Exception) -> None:
-        """Count and log `bug`; raise it if the state of the node may be wrong now (ADR 0032)."""
+        """Count and log `bug`, and re-raise it if the node's state may be inconsistent (ADR
+        0032).
+        """
 
         def is_fatal(one: Exception) -> bool:
             is_of_disk = isinstance(one, DatabaseDamaged | StoreUnreadable)
@@ -356,16 +359,16 @@ class MessageRouter:
         """
         event = trio.Event()
         subjects = set(subjects)
-        for one in subjects:
-            self._waiting.setdefault(one, set()).add(event)
+        for subject in subjects:
+            self._waiting.setdefault(subject, set()).add(event)
         try:
             await event.wait()
         finally:
-            for one in subjects:
-                if waiting := self._waiting.get(one):
+            for subject in subjects:
+                if waiting := self._waiting.get(subject):
                     waiting.discard(event)
                     if not waiting:
-                        del self._waiting[one]
+                        del self._waiting[subject]
 
     def grew(self, journal: str) -> None:
         log.debug("journal.grew", journal=journal)
@@ -385,7 +388,7 @@ class MessageRouter:
         self._links.ban(peer, for_s=ban_s, why=why)
 
     def refused(self, peer: bytes, why: str) -> None:
-        """Count the refusal, and log it unless this peer has caused too many lines."""
+        """Count a rejected envelope, and log it subject to a per-peer rate limit."""
         self._count(why)
         if self._may_log(peer):
             log.warning("envelope.refused", did=str(Did(peer)), why=why)
@@ -406,7 +409,7 @@ class MessageRouter:
 
     def revoked(self, author: bytes, revocation: bytes) -> None:
         if not self.on_revocation(author, revocation):
-            self._count("a revocation of a key that nobody here knows")
+            self._count("revocation of an unknown key")
 
     def for_people(self, peer: bytes, opened: Envelope) -> None:
         why = self._handlers[opened.kind](peer, opened)
@@ -429,13 +432,13 @@ class MessageRouter:
 
 
 class SharedCommit(Protocol):
-    """Makes a change, and returns its result once it is committed: `CommitWindow.commit`."""
+    """The signature of `CommitWindow.commit`: apply a change and return once it is committed."""
 
     async def __call__(self, make: Callable[[], ResultT], /) -> ResultT: ...
 
 
 class Change:
-    """A change that waits for its commit; then it has a result or a failure."""
+    """A database change in a group commit, with its eventual result or exception."""
 
     __slots__ = ("failure", "make", "result", "used_s")
 
@@ -449,7 +452,7 @@ class Change:
 def commit_together(
     engine: SyncEngine, waiting: Sequence[Change], *, is_late: Callable[[], bool]
 ) -> int:
-    """Commit the changes until `is_late` returns true, and return their number."""
+    """Commit changes in one transaction until `is_late` is true. Return how many were handled."""
     made = 0
     commits = engine.commits
     try:
@@ -461,10 +464,10 @@ def commit_together(
                 change.used_s = time.perf_counter() - began_s
                 if is_late():
                     break
-    except Exception as failure:  # also a bug: it belongs to one caller, and not to all
-        # After the commit, only a bug in its effects can fail. Then nothing may run again.
+    except Exception as failure:  # Even a bug must reach only the caller whose change raised it.
+        # An error after the commit comes from its effects, so the changes must not be retried.
         is_committed = engine.commits != commits
-        made = max(made, 1)  # the transaction may fail before the first change, and every time
+        made = max(made, 1)  # Make progress even if the transaction fails before the first change.
         for change in waiting[:made]:
             if made == 1 or is_committed:
                 change.failure = failure
@@ -486,12 +489,12 @@ def _go_on_waiting(_raise_cancel: object) -> trio.lowlevel.Abort:
 
 
 class CommitWindow:
-    """The shared transactions of one node; start it with ``await nursery.start(window.run)``.
+    """Batches database changes into group commits. Start it with ``nursery.start(window.run)``.
 
     Args:
-        engine: commits the changes, and then performs their effects.
-        is_busy: returns whether more than one task is under way. Otherwise a change is committed at
-            once, since it would wait for nobody.
+        engine: Commits the changes and then performs their effects.
+        is_busy: Returns whether several tasks are in progress. If not, there is nothing to batch,
+            and a change is committed immediately.
     """
 
     def __init__(self, engine: SyncEngine, *, is_busy: Callable[[], bool]) -> None:
@@ -503,14 +506,11 @@ class CommitWindow:
 
     @property
     def is_shared(self) -> bool:
-        """Return whether a change that comes now waits for others."""
+        """Whether a new change would be batched instead of committed immediately."""
         return self._is_running and (bool(self._waiting) or self._is_busy())
 
     async def commit(self, make: Callable[[], ResultT]) -> ResultT:
-        """Make a change, and return its result once it is committed.
-
-        Cancelling this has no effect on the change, as if it had been committed at once.
-        """
+        """Apply a change, and return its result once it is committed. This cannot be cancelled."""
         if not self.is_shared:
             with self._engine.transaction():
                 return make()
@@ -527,10 +527,10 @@ class CommitWindow:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Commit the changes of each window until cancelled; later ones are committed at once.
+        """Commit batches until cancelled. After that, changes are committed immediately.
 
-        This task commits for all callers, so that none is charged for the work of others, and the
-        attempts that begin after a commit inherit nobody's context.
+        A dedicated task does the commits so that no caller is charged for other callers' work, and
+        so that task attempts started by a commit do not inherit a caller's context variables.
         """
         self._is_running = True
         task_status.started()
@@ -551,7 +551,7 @@ class CommitWindow:
                 self._commit_some()
 
     def _commit_some(self) -> int:
-        """Commit as many changes as one turn has time for, and return their number."""
+        """Commit as many changes as fit in one event loop step, and return their count."""
         late_s = time.perf_counter() + TURN_S
         changes = [change for change, _ in self._waiting]
         made = commit_together(self._engine, changes, is_late=lambda: time.perf_counter() >= late_s)

@@ -1,6 +1,6 @@
-"""HTTP for the node, in both directions. Begin with `client.py` or `server.py`.
+"""The node's HTTP client and server. Start with `client.py` or `server.py`.
 
-`client.py` is the node's only way to web servers: `dial.py` checks each address, and no redirect is
-followed unasked. `fetcher.py` sends the requests of agents through it, and `challenge.py`
-reads demands for payment. `server.py` serves ASGI applications, with the framing of `messages.py`.
+All outbound HTTP goes through `client.py`, which never follows redirects and uses `dial.py` to
+check every address. `fetcher.py` sends agents' requests through that client, and `challenge.py`
+parses payment challenges. `server.py` serves ASGI applications, using the framing in `messages.py`.
 """

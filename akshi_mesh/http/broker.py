@@ -1,4 +1,4 @@
-"""Find the way to a broker: its proxy, and its login from the vault."""
+"""Look up the proxy and the stored credentials for a broker connection."""
 
 from functools import cache
 from typing import Final
@@ -17,7 +17,7 @@ _tls: Final = cache(node_tls)
 
 
 def broker_access(secrets: SecretsPort, url: BrokerUrl) -> BrokerAccess:
-    """Return the way to `url`. A login is used only at the place for which it was stored."""
+    """Return the connection settings for `url`, using only credentials bound to its origin."""
     try:
         place = Url.parse(url.origin)
         proxy = proxy_for(place)

@@ -23,8 +23,8 @@ from sandbox.rules.budget import PAYEE_CHARS_MAX, Money, check_rail
 
 PAYMENT_REQUIRED = 402
 OPAQUE_CHARS_MAX = 8_192  # a macaroon with its caveats, an x402 requirement
-ECHO_CHARS_MAX = 49_152  # the resource and extensions of x402: in base64, all headers of an answer
-PROOF_CHARS_MAX = 32_768  # of a rail, which need not repeat those
+ECHO_CHARS_MAX = 49_152  # x402's resource and extensions; in base64 they fill the header limit
+PROOF_CHARS_MAX = 32_768  # a payment rail's proof, which need not repeat the echoed fields
 OFFERS_MAX = 16  # payment options that are read
 
 L402: Final = "l402"
@@ -67,24 +67,24 @@ class Challenge:
 
     def __post_init__(self) -> None:
         if not self.payee or len(self.payee) > PAYEE_CHARS_MAX or not self.payee.isprintable():
-            raise MalformedInput("no payee that can be shown")
+            raise MalformedInput("the payee is missing, too long or not printable")
         if (
             len(self.terms) > OPAQUE_CHARS_MAX
             or len(self.opaque) > OPAQUE_CHARS_MAX + ECHO_CHARS_MAX
         ):
-            raise MalformedInput(f"over {OPAQUE_CHARS_MAX} characters")
+            raise MalformedInput(f"the payment challenge exceeds {OPAQUE_CHARS_MAX} characters")
         if self.amount.micro == 0:
-            raise MalformedInput("asks for nothing")
+            raise MalformedInput("the payment amount is zero")
         check_rail(self.rail)
 
     @property
     def terms(self) -> str:
-        """The first line of `opaque`."""
+        """The offer's payment terms, without the echoed x402 fields."""
         return self.opaque.partition("\n")[0]
 
     @property
     def echoed(self) -> dict[str, Any]:
-        """The resource and the extensions of x402, as far as the server has sent them."""
+        """The x402 `resource` and `extensions` fields that the server sent, if any."""
         return _object(json.loads(self.opaque.partition("\n")[2] or "{}"))
 
     @property
@@ -126,7 +126,7 @@ def read_all(status: int, headers: Iterable[tuple[str, str]], body: bytes) -> li
         return []
     for offer in _offers(headers, body):
         with suppress(MalformedInput):
-            return sorted(offer(), key=lambda one: one.amount.currency.startswith(TEST))
+            return sorted(offer(), key=lambda option: option.amount.currency.startswith(TEST))
     return []
 
 
@@ -201,14 +201,14 @@ def _x402(scheme: str, text: str) -> list[Challenge]:
                 payee, opaque = str(offer.get("payTo", "")), guest_json.write(offer) + echo
                 found.append(Challenge(scheme, X402, amount, payee, opaque))
     if not found:
-        raise MalformedInput("nothing that can be paid exactly in a known coin")
+        raise MalformedInput("no offer uses the exact scheme with a known currency")
     return found
 
 
 def _payment(given: Mapping[str, str]) -> Challenge:
     names = ("id", "realm", "method", "intent", "request")
     if any(name not in given for name in names) or given["intent"] != "charge":
-        raise MalformedInput("not a complete challenge to charge")
+        raise MalformedInput("the Payment challenge is incomplete or is not a charge")
     request = _terms(guest_json.read(_decoded(given["request"])))
     currency = str(request.get("currency", "")).lower()
     units = _base_units(request.get("amount"))
@@ -219,7 +219,7 @@ def _payment(given: Mapping[str, str]) -> Challenge:
     elif currency in _BASE_UNITS:
         amount = Money(units * _BASE_UNITS[currency], currency.upper())
     else:
-        raise MalformedInput("a currency nobody here knows")
+        raise MalformedInput("the currency is not supported")
     kept = {name: given[name] for name in (*names, "expires", "opaque") if name in given}
     payee = str(request.get("recipient", given["realm"]))
     return Challenge(PAYMENT, given["method"], amount, payee, guest_json.write(kept))
@@ -227,7 +227,7 @@ def _payment(given: Mapping[str, str]) -> Challenge:
 
 def _base_units(digits: object) -> int:
     if not isinstance(digits, str) or not re.fullmatch(r"[0-9]{1,28}", digits):
-        raise MalformedInput("an amount is a text of at most 28 digits")
+        raise MalformedInput("the amount must be a string of at most 28 digits")
     return int(digits)
 
 
@@ -238,13 +238,13 @@ def _object(value: object) -> dict[str, Any]:
 
 
 def _terms(value: object) -> dict[str, Any]:
-    """Return the terms of a payment, if the rail that gets them cannot read others in them.
+    """Return the payment terms, rejecting keys that differ from a known key only in case.
 
-    Many JSON readers ignore case: for them, `PAYTO` replaces the `payTo` that a person has seen.
+    Many JSON parsers ignore case, so `PAYTO` could override the `payTo` that the user approved.
     """
     table = _object(value)
     if any(_SPELLED.get(key.casefold(), key) != key for key in table):
-        raise MalformedInput("a term in another spelling")
+        raise MalformedInput("a payment term has nonstandard capitalization")
     return table
 
 
@@ -258,12 +258,12 @@ def _decoded(text: str) -> str:
 
 
 def _echoing(challenge: Challenge, proof: str) -> str:
-    """Return an x402 payload with what the rail has not repeated. The signature covers neither."""
+    """Add any missing `resource` and `extensions` to an x402 proof. They are not signed."""
     try:
         payload = _object(guest_json.read(_decoded(proof)))
     except MalformedInput:
         return proof
-    missing = {name: one for name, one in challenge.echoed.items() if not payload.get(name)}
+    missing = {name: value for name, value in challenge.echoed.items() if not payload.get(name)}
     if not missing:
         return proof
     return base64.b64encode(guest_json.write(payload | missing).encode()).decode()
@@ -276,15 +276,15 @@ def proof_header(challenge: Challenge, proof: str) -> tuple[str, str]:
         MalformedInput: the proof is invalid for this scheme.
     """
     if len(proof) > PROOF_CHARS_MAX:
-        raise MalformedInput("a proof that is too long")
+        raise MalformedInput("the payment proof is too long")
     match challenge.scheme:
         case "l402":
             if not _PREIMAGE.fullmatch(proof):
-                raise MalformedInput("a preimage is 64 hexadecimal digits")
+                raise MalformedInput("the preimage must be 64 hexadecimal digits")
             return "Authorization", f"{challenge.opaque}:{proof}"
         case "x402" | "x402-2":
             if not _TOKEN.fullmatch(proof):
-                raise MalformedInput("a payload is base64")
+                raise MalformedInput("the payment payload must be base64")
             is_new = challenge.scheme == X402_2
             return ("PAYMENT-SIGNATURE" if is_new else "X-PAYMENT"), _echoing(challenge, proof)
         case _:

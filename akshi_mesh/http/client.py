@@ -1,16 +1,17 @@
-"""The HTTP client of the node, for requests of agents and for services of the operator.
+"""The node's HTTP client, used for agents' requests and for services that the owner configures.
 
-    name ── resolve once ──▶ all its addresses ── any not public? ──▶ refused
-                                   │ no, or a rule of the owner says `private`
+    host ── resolve once ──▶ all addresses ── any non-public? ──▶ refused
+                                   │ no, or the owner's rule says `private`
                                    ▼
-      connect to one of exactly these ─▶ TLS ─▶ still allowed? ─▶ send ─▶ read within limits
+      connect to one of those ─▶ TLS ─▶ still allowed? ─▶ send ─▶ read within limits
 
-With a proxy (`proxy.py`), the connection is a tunnel to one of these addresses. The proxy gets a
-name only where every address is allowed, or where the owner has left the check to it.
+Resolving only once defeats DNS rebinding. With a proxy (`proxy.py`), the connection is a tunnel to
+one of the checked addresses. The proxy receives a hostname only if every address is allowed, or if
+the owner has delegated the check to it.
 
-h11 writes and parses messages, trio connects and encrypts; docs/adr/0016 explains why no larger
-library is used. The client ignores all settings of the environment, and follows no redirects. Error
-messages never contain text of the server, which could echo a secret.
+h11 handles the protocol and trio the sockets and TLS; docs/adr/0016 explains why no larger library
+is used. The client ignores environment settings and does not follow redirects. Error messages never
+include text from the server, which could echo a secret.
 """
 
 import ssl
@@ -40,19 +41,20 @@ from sandbox.pacing.rate import LoopShare, settle
 from sandbox.rules.endpoint import Address, Url
 
 USER_AGENT: Final = "akshi-mesh"
-KEPT_S: Final = 4.0  # servers close idle ones after 5 to 75 s; a request that meets that is lost
-KEPT_MAX: Final = 8  # idle connections; an agent has no more workers
-PIECE_BYTES: Final = 65_536  # a piece of a body with this size is returned immediately
+# Idle timeout. Servers close after 5 to 75 s, and a request that races with that is lost.
+KEPT_S: Final = 4.0
+KEPT_MAX: Final = 8  # idle connections, which matches an agent's maximum number of workers
+PIECE_BYTES: Final = 65_536  # A body chunk is returned as soon as it reaches this size.
 READ_BYTES: Final = 16_384  # one TLS record
-# Limit for the head of an answer, and for the trailer of a chunked body; Node.js has the same
-# limit. h11 parses it in one step, together with the bytes of one read: 16 ms at worst.
+# Limit for response headers and chunked trailers, as in Node.js. h11 parses them in one step, which
+# takes at most 16 ms.
 HEAD_BYTES_MAX: Final = 65_536  # an x402 challenge has the schemas of its resource in a header
 HEADERS_MAX: Final = 256  # each is searched for secrets
-HINTS_MAX: Final = 8  # 1xx answers before the final one
+HINTS_MAX: Final = 8  # informational (1xx) responses before the final one
 TUNNEL_S: Final = 2 * CONNECT_S  # a proxy looks the name up, and connects
-MEMBERS_MAX: Final = 256  # of a gzip body; each costs a copy of the piece in which it ends
+MEMBERS_MAX: Final = 256  # gzip members per body; each one costs a copy of its last chunk
 
-_NO_ANSWER = "the answer is not HTTP, or incomplete"
+_NO_ANSWER = "the response is not HTTP, or incomplete"
 _FRAMING = frozenset(
     {"accept-encoding", "connection", "content-length", "host", "transfer-encoding"}
 )
@@ -62,7 +64,7 @@ Headers = Sequence[tuple[str, str]]
 
 
 class _NoTunnel(RequestFailed):
-    """A proxy does not connect to one place; it may to another."""
+    """The proxy could not connect to one address. Another address may still work."""
 
 
 class RequestContext:
@@ -91,14 +93,13 @@ class RequestContext:
 
 
 class HttpClient:
-    """Connections to web servers, kept for a while and reused only for the same checked origin.
+    """An HTTP client that pools connections per checked origin. Close it when done.
 
-    Each agent has its own client, because a server could link requests on one connection. Close the
-    client at the end.
+    Each agent has its own client, because a server could correlate requests on one connection.
 
     Args:
-        tls: returns the context that authenticates servers.
-        lookup: returns the addresses of a name; the system's resolver if None.
+        tls: Returns the TLS context that verifies servers.
+        lookup: Resolves a hostname. Defaults to the system resolver.
     """
 
     def __init__(
@@ -107,21 +108,21 @@ class HttpClient:
         self._tls = tls or node_tls
         self._lookup = lookup or Resolver()
         self._idle: dict[tuple[str, bool, Proxy | None], list[HttpConnection]] = {}
-        self.share = LoopShare()  # of the event loop, for data from servers
+        self.share = LoopShare()  # event loop budget for processing responses
 
     @asynccontextmanager
     async def connection(
         self, url: Url, *, is_private: bool, timeout_s: float | None = None
     ) -> AsyncIterator["HttpConnection"]:
-        """Lend a connection to the origin of `url` for one request.
+        """Borrow a connection to the origin of `url` for one request.
 
         Args:
-            url: the URL; its addresses are checked when the connection is made.
-            is_private: whether addresses that are not public are allowed, too.
-            timeout_s: limit for the connection.
+            url: The target. Its addresses are checked when a connection is opened.
+            is_private: Whether non-public addresses are allowed.
+            timeout_s: The connect timeout.
 
         Raises:
-            RequestFailed: no connection is possible, and nothing was sent.
+            RequestFailed: No connection could be made, and nothing was sent.
         """
         proxy = proxy_for(url)
         place = (url.origin, is_private, proxy)
@@ -148,7 +149,7 @@ class HttpClient:
             addresses = await addresses_of(url.host, lookup=self._lookup, is_private=is_private)
             return await self._open(url, addresses)
         *others, last = await self._tunnel_ends(url, is_private, proxy)
-        for end in others:  # the proxy may lack a route to some, as to those of IPv6
+        for end in others:  # The proxy may have no route to some addresses, such as IPv6 ones.
             with suppress(_NoTunnel):
                 return await self._tunnel(url, end, proxy)
         return await self._tunnel(url, last, proxy)
@@ -158,7 +159,7 @@ class HttpClient:
         return await HttpConnection(ChargedStream(connected), connected).secured(url, self._tls)
 
     async def _tunnel_ends(self, url: Url, is_private: bool, proxy: Proxy) -> list[Url]:
-        """Return the places to which `proxy` may connect for `url`: its name, or its addresses."""
+        """Return the CONNECT targets to try for `url`: its hostname, or its checked addresses."""
         if is_private:
             return [url]
         try:
@@ -166,11 +167,14 @@ class HttpClient:
         except NameUnresolved as failure:
             if proxy.resolves:
                 return [url]
-            remedy = "if only the proxy knows names, write resolves = true under [proxy]"
+            remedy = "if only the proxy can resolve names, write resolves = true under [proxy]"
             raise RequestFailed(f"{failure.why}; {remedy}") from failure
         if proxy.resolves:
             return [url]
-        return [replace(url, host=str(one)) for one in sorted(addresses, key=lambda a: a.version)]
+        return [
+            replace(url, host=str(address))
+            for address in sorted(addresses, key=lambda a: a.version)
+        ]
 
     async def _tunnel(self, url: Url, end: Url, proxy: Proxy) -> "HttpConnection":
         try:
@@ -219,7 +223,7 @@ class HttpConnection:
         self._timeout_s: float | None = None
 
     async def secured(self, url: Url, tls: Callable[[], ssl.SSLContext]) -> "HttpConnection":
-        """Return a connection to `url` over the stream of this one, with TLS if `url` says so."""
+        """Return a connection to `url` over this connection's stream, adding TLS for https."""
         if url.scheme == "http":
             return HttpConnection(self._stream, self._socket)
         try:
@@ -244,11 +248,13 @@ class HttpConnection:
         ]
         try:
             with _failures(TUNNEL_S):
-                await self._stream.send_all(b"".join(self._h11.send(one) or b"" for one in message))
+                await self._stream.send_all(
+                    b"".join(self._h11.send(event) or b"" for event in message)
+                )
                 response = await self._response()
         except RequestFailed as failure:
             raise _NoTunnel(f"the proxy: {failure.why}") from failure
-        # The client speaks first in a tunnel, so these bytes are not those of the server.
+        # The client speaks first in a tunnel, so these bytes cannot be from the server.
         if self._h11.their_state is h11.SWITCHED_PROTOCOL and self._h11.trailing_data[0]:
             raise RequestFailed(f"the proxy: {_NO_ANSWER}")
         return response.status_code
@@ -265,20 +271,20 @@ class HttpConnection:
         inflates: bool = False,
         timeout_s: float | None = None,
     ) -> "HttpResponse":
-        """Send a request, and return the answer as soon as its head has arrived.
+        """Send a request, and return the response as soon as its headers have arrived.
 
         Args:
-            method: of the request.
-            url: the URL, at the origin of this connection.
-            headers: of the request; headers for framing are added here.
-            body: of the request.
-            context: can stop the request, and records whether it was sent.
-            bytes_max: of the body of the answer.
-            inflates: whether a compressed answer is accepted.
-            timeout_s: limit for each read and each write.
+            method: The HTTP method.
+            url: A URL at this connection's origin.
+            headers: The request headers. Framing headers are added automatically.
+            body: The request body.
+            context: Can abort the request, and records whether it was sent.
+            bytes_max: The size limit for the response body.
+            inflates: Whether a compressed response is accepted.
+            timeout_s: The timeout for each read and write.
 
         Raises:
-            RequestFailed: `context` tells whether the request may have been sent.
+            RequestFailed: `context` records whether the request may have been sent.
         """
         self._context = context
         self._timeout_s = timeout_s
@@ -333,7 +339,7 @@ class HttpConnection:
         return bytes(found)
 
     def _event(self) -> object:
-        """Return the next event of the answer, or NEED_DATA if it is incomplete."""
+        """Return the next h11 event, or NEED_DATA if more input is required."""
         try:
             return self._h11.next_event()
         except h11.ProtocolError as failure:
@@ -348,7 +354,7 @@ class HttpConnection:
     def is_reusable(self) -> bool:
         """Prepare for another request; return False if the connection cannot be reused."""
         is_whole = self._h11.our_state is self._h11.their_state is h11.DONE
-        # Data after the answer would be read as the next answer.
+        # Trailing data would be parsed as the next response.
         if not is_whole or self._h11.trailing_data[0]:
             return False
         self._h11.start_next_cycle()
@@ -366,7 +372,7 @@ class HttpConnection:
 
 
 class HttpResponse:
-    """An answer. Iterate over it to get its body in pieces."""
+    """An HTTP response. Iterate over it asynchronously to read the body in chunks."""
 
     def __init__(
         self,
@@ -382,13 +388,13 @@ class HttpResponse:
         self._inflate = inflate
         self.bytes_max = bytes_max
         self._received_bytes = 0
-        self._returned_bytes = 0  # more, if the answer was compressed
+        self._returned_bytes = 0  # after decompression
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> bytes:
-        """Return the next piece. Raises `RequestFailed`."""
+        """Return the next chunk of the body. Raises `RequestFailed`."""
         piece = await self._connection.piece()
         if not piece:
             if self._inflate is not None:
@@ -417,12 +423,12 @@ async def post(
     context: RequestContext | None = None,
     share: LoopShare | None = None,
 ) -> tuple[int, bytes]:
-    """Send one request over a connection of its own, and return the status and the answer.
+    """Send a POST request on a new connection, and return the response status and body.
 
-    `share` pays for the time on the loop; without one, the request has a share of its own.
+    Event loop time is charged to `share`, or to a new share if none is given.
 
     Raises:
-        RequestFailed: as `HttpClient.connection` and `HttpConnection.ask`.
+        RequestFailed: The connection or the request failed.
     """
     context = context or RequestContext()
     with closing(HttpClient()) as client, (share or client.share).charged():
@@ -434,7 +440,7 @@ async def post(
 
 
 class Inflate:
-    """Decompresses the body of an answer; a decompression bomb stops at the limit."""
+    """Decompresses a response body with an output limit, which stops decompression bombs."""
 
     def __init__(self, encoding: str) -> None:
         self._encoding = encoding
@@ -449,7 +455,7 @@ class Inflate:
             try:
                 plain += self._stream.decompress(data, bytes_max - len(plain))
             except zlib.error as failure:
-                raise unusable(f"not what {self._encoding} gives") from failure
+                raise unusable(f"not valid {self._encoding} data") from failure
             data = self._stream.unused_data
         return plain
 
@@ -461,7 +467,7 @@ class Inflate:
         self._members += 1
         if self._members > MEMBERS_MAX:
             raise unusable(f"compressed in over {MEMBERS_MAX} parts")
-        # By RFC 1950 §2.2, deflate has a header, which contains the 8, but many servers omit it.
+        # RFC 1950 §2.2 requires a zlib header with method 8, but many servers send raw deflate.
         is_bare = is_deflate and first_byte & 0x0F != 8
         return zlib.decompressobj(-zlib.MAX_WBITS if is_bare else 32 + zlib.MAX_WBITS)
 
@@ -471,8 +477,8 @@ class Inflate:
 
 
 def unusable(why: str) -> RequestFailed:
-    """Return the error for an answer that arrived but must not be used."""
-    return RequestFailed(f"the answer is {why}", code=FaultCode.UNKNOWN)
+    """Return the error for a response that arrived but must not be used."""
+    return RequestFailed(f"the response is {why}", code=FaultCode.UNKNOWN)
 
 
 def _framed(method: str, url: Url, headers: Headers, length: int) -> list[tuple[str, str]]:
@@ -491,10 +497,10 @@ def _framed(method: str, url: Url, headers: Headers, length: int) -> list[tuple[
 
 
 def _inflate_of(headers: Headers, *, is_allowed: bool) -> Inflate | None:
-    """Return the decompressor for an answer with these headers; None if it is uncompressed."""
+    """Return a decompressor for a response with these headers, or None if it is uncompressed."""
     names = {name.lower() for name, _ in headers}
     if {"transfer-encoding", "content-length"} <= names:
-        # With two lengths, a proxy could split the answer in another way. RFC 9112 §6.3.
+        # With two lengths, a proxy could frame the response differently. RFC 9112 §6.3.
         raise unusable("framed in two ways")
     encodings = [value for name, value in headers if name.lower() == "content-encoding"]
     encoding = ",".join(encodings).strip().lower()
@@ -502,7 +508,7 @@ def _inflate_of(headers: Headers, *, is_allowed: bool) -> Inflate | None:
         return None
     if not is_allowed or encoding not in {"gzip", "x-gzip", "deflate"}:
         # Do not repeat its name: the server chose it and may echo a secret there.
-        raise unusable("compressed in a way that nobody asked for")
+        raise unusable("compressed with an encoding that was not requested")
     return Inflate(encoding)
 
 
@@ -532,8 +538,8 @@ class ChargedStream(trio.abc.Stream):
 def _refusal_of_proxy(status: int, url: Url, end: Url) -> RequestFailed:
     if status in {401, 407}:  # tinyproxy answers a wrong password with 401
         return RequestFailed(
-            f"the proxy wants a user and a password that it knows ({status}):"
-            ' write secret = "proxy" under [proxy], then: akshi-node secrets set proxy'
+            f"the proxy requires a valid user name and password ({status}): write secret = "
+            '"proxy" under [proxy], then: akshi-node secrets set proxy'
         )
     why = f"the proxy answers {status} for {end.netloc_host} port {end.port}"
     if status == 403 and end.host != url.host:
@@ -554,7 +560,7 @@ def _failures(timeout_s: float | None) -> Iterator[None]:
         with nullcontext() if timeout_s is None else trio.fail_after(timeout_s):
             yield
     except trio.TooSlowError as failure:
-        raise RequestFailed("no answer in time") from failure
+        raise RequestFailed("the request timed out") from failure
     except h11.ProtocolError as failure:
         raise RequestFailed(_NO_ANSWER) from failure
     except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as failure:

@@ -1,7 +1,7 @@
-"""The coins in which servers ask for payment, each by its network and its contract.
+"""The stablecoins that servers can request payment in, identified by network and contract.
 
-A server's own name for a coin is ignored. One contract can be money on one network and worthless on
-another, so a coin of a test network has a currency of its own, which begins with `TEST`.
+A server's own name for a coin is ignored. The same contract address can be valuable on one network
+and worthless on another, so testnet coins have separate currency codes that start with `TEST`.
 Sources: the default assets of the x402 SDK 2.25, and Circle's list of USDC contracts.
 """
 
@@ -60,7 +60,7 @@ class Coin(NamedTuple):
     contract: str
 
     def amount(self, units: int) -> Money:
-        """Return so many of its smallest units, rounded up to a millionth."""
+        """Convert an amount in the coin's base units to `Money`, rounding up to a millionth."""
         return Money(-(-units * MICRO // 10**self.decimals), self.currency)
 
 

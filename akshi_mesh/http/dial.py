@@ -1,4 +1,4 @@
-"""Resolve a name, check that its addresses may be reached, and connect to one of exactly these."""
+"""Resolve a hostname, check its addresses, and connect only to those checked addresses."""
 
 import socket
 import ssl
@@ -21,7 +21,7 @@ Lookup = Callable[[str], Awaitable[Sequence[str]]]
 
 
 class NameUnresolved(RequestFailed):
-    """A name has no address."""
+    """A hostname could not be resolved."""
 
 
 class Resolver:
@@ -59,22 +59,22 @@ async def addresses_of(host: str, *, lookup: Lookup, is_private: bool) -> Sequen
         try:
             address = ip_address(text)
         except ValueError as malformed:
-            raise _not_public(host, "no address at all") from malformed
+            raise _not_public(host, "the resolver returned an invalid address") from malformed
         # A single forbidden address is an attack or a mistake, so refuse the whole name.
         why = "bound to an interface" if "%" in text else why_not_public(address)
         if why is not None and not (is_private and "%" not in text):
             raise _not_public(host, f"{text} is {why}")
         addresses.append(address)
-        if len(addresses) % ADDRESSES_MAX == 0:  # a name server can answer with thousands
+        if len(addresses) % ADDRESSES_MAX == 0:  # A DNS server can return thousands of addresses.
             await trio.lowlevel.checkpoint()
     return _alternating(addresses)[:ADDRESSES_MAX]
 
 
 def _alternating(addresses: Sequence[Address]) -> list[Address]:
-    """Return `addresses` with IPv4 and IPv6 in turns, and the same first one. RFC 8305 §4."""
-    first = [one for one in addresses if one.version == addresses[0].version]
-    second = [one for one in addresses if one.version != addresses[0].version]
-    return [one for one in chain(*zip_longest(first, second)) if one is not None]
+    """Interleave IPv4 and IPv6 addresses, keeping the first one first (RFC 8305 §4)."""
+    first = [address for address in addresses if address.version == addresses[0].version]
+    second = [address for address in addresses if address.version != addresses[0].version]
+    return [address for address in chain(*zip_longest(first, second)) if address is not None]
 
 
 async def _looked_up(host: str, lookup: Lookup) -> Sequence[str]:
@@ -90,8 +90,8 @@ async def _looked_up(host: str, lookup: Lookup) -> Sequence[str]:
 
 def _not_public(host: str, why: str) -> RequestFailed:
     return RequestFailed(
-        f"{host} leads to an address that is not public: {why};"
-        f" to allow it, its line in [agents.endpoints] allowed begins with 'private'",
+        f"{host} resolves to an address that is not public: {why}; to allow it, prefix its "
+        "entry in [agents.endpoints] allowed with 'private'",
         code=FaultCode.NOT_ALLOWED,
     )
 
@@ -99,18 +99,18 @@ def _not_public(host: str, why: str) -> RequestFailed:
 async def first_connected(url: Url, addresses: Sequence[Address]) -> trio.socket.SocketType:
     """Race `addresses`, and return the first connection. Happy Eyeballs, RFC 8305 §5."""
     connected: list[trio.socket.SocketType] = []
-    whys = ["no address"]
+    errors = ["no address"]
 
     async def attempt(address: Address, failed: trio.Event) -> None:
         try:
             connected.append(await _connected(address, url.port))
         except (OSError, trio.TooSlowError) as failure:
-            whys.append(_why(failure))
+            errors.append(_why(failure))
             failed.set()
         else:
             nursery.cancel_scope.cancel()
 
-    if len(addresses) == 1:  # a race of one would cost more than its connection
+    if len(addresses) == 1:  # Skip the nursery, which costs more than the connection.
         try:
             return await _connected(addresses[0], url.port)
         except (OSError, trio.TooSlowError) as failure:
@@ -122,7 +122,7 @@ async def first_connected(url: Url, addresses: Sequence[Address]) -> trio.socket
                 with trio.move_on_after(NEXT_ADDRESS_S):
                     await failed.wait()
         if not connected:
-            raise RequestFailed(f"{url.host} port {url.port}: {whys[-1]}")
+            raise RequestFailed(f"{url.host} port {url.port}: {errors[-1]}")
         return connected.pop(0)
     finally:
         for loser in connected:
@@ -146,11 +146,11 @@ async def _connected(address: Address, port: int) -> trio.socket.SocketType:
 
 
 def cause_of(failure: Exception) -> str:
-    """Return the system's description of a failure, without any text of the server."""
+    """Describe a connection failure without including any text from the server."""
     cause = failure if isinstance(failure, OSError) else failure.__cause__
     match cause:
         case ssl.SSLCertVerificationError():
-            return f"the certificate is not good: {cause.verify_message}"
+            return f"certificate verification failed: {cause.verify_message}"
         case ssl.SSLError():
             return f"TLS failed: {cause.reason or 'no agreement'}"
         case OSError():

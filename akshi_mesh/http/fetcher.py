@@ -1,12 +1,12 @@
-"""Send the allowed requests of agents, each at most once, and return the answers.
+"""Send agents' allowed HTTP requests, each at most once, and return the responses.
 
-    leaks? ─▶ connect ─▶ secrets injected ─▶ still allowed? ─▶ send ─▶ read within limits
-                                                                        │
-      guest ◀── JSON ◀── secrets removed ◀── decompressed ◀─────────┘
+    leak check ─▶ connect ─▶ inject secrets ─▶ still allowed? ─▶ send ─▶ read within limits
+                                                                           │
+                 guest ◀── JSON ◀── redact secrets ◀── decompress ◀────────┘
 
-If a request fails before its first byte is sent, nothing has happened, and the error says so. A
-later failure has the code `unknown`: the server may have processed the request, so it is not
-repeated. Error messages never contain text of the server, which could echo a secret.
+A request that fails before its first byte is sent had no effect. A later failure has the code
+`unknown`: the server may have processed the request, so it is not retried. Error messages never
+include text from the server, which could echo a secret.
 """
 
 import json
@@ -69,7 +69,7 @@ class _Sending:
 
 @dataclass(frozen=True, slots=True)
 class _Answer:
-    """A complete answer. `raw` is internal; the guest gets nothing before secrets are removed."""
+    """A complete, unredacted response. The guest must not see it until secrets are removed."""
 
     status: int
     raw: Headers
@@ -78,14 +78,14 @@ class _Answer:
 
 
 class Fetcher:
-    """Fetches for agents: an `HttpPort`, and a service that closes idle connections.
+    """The `HttpPort` that sends agents' requests. Its `run` method closes idle connections.
 
     Args:
-        secrets: the secrets to inject, and to search for in requests and answers.
-        payments: proofs of payment and challenges, or None if payments are off.
-        tls: returns the context that authenticates servers; the node's if None.
-        lookup: returns the addresses of a name. If None, the system's resolver, with threads of its
-            own for each agent: names whose servers never answer delay no other agent.
+        secrets: The secrets to inject, and to scan requests and responses for.
+        payments: Handles payment challenges and proofs, or None if payments are disabled.
+        tls: Returns the TLS context that verifies servers. Defaults to the node's.
+        lookup: Resolves a hostname. The default is the system resolver with separate threads per
+            agent, so that one agent's hanging lookups do not delay another agent.
     """
 
     def __init__(
@@ -121,10 +121,10 @@ class Fetcher:
             client.close()
 
     async def fetch(self, request: OutboundRequest) -> str:
-        """Send `request`; return the answer as JSON for the guest.
+        """Send `request`, and return the response as JSON for the guest.
 
         Raises:
-            PortRefused: with the code `unknown`, bytes may have been sent; with others, none were.
+            PortRefused: The request may have been sent only if the code is `unknown`.
         """
         client = self._clients.get(request.agent)
         if client is None:
@@ -149,7 +149,8 @@ class Fetcher:
         rule = request.rule_for(request.url, request.method)
         if rule is None:
             raise ActFailed(
-                FaultCode.NOT_ALLOWED, f"{request.url.origin} is in no rule of the agent"
+                FaultCode.NOT_ALLOWED,
+                f"{request.url.origin} is not in the agent's allowed endpoints",
             )
         await self._refuse_leaks(request)
         self._refuse_parts(request)
@@ -163,17 +164,17 @@ class Fetcher:
             if following is None:
                 return await self._redacted_response(request, sending.url, answer)
             sending = following
-        raise unusable(f"one more redirect after {HOPS_MAX}")
+        raise unusable(f"a redirect beyond the limit of {HOPS_MAX}")
 
     async def _refuse_leaks(self, request: OutboundRequest) -> None:
         texts = [str(request.url), *(f"{name}: {value}" for name, value in request.headers)]
         sent = (*(text.encode() for text in texts), request.body)
         found = await self._secrets.leaks(request.agent, *sent)
         if found is not None:
-            raise ActFailed(FaultCode.NOT_ALLOWED, f"the request holds the secret {found}")
+            raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
     def _refuse_parts(self, request: OutboundRequest) -> None:
-        """Raise ActFailed if the request asks for a partial answer, which could not be searched."""
+        """Reject requests for partial content, which could read a secret in unredactable pieces."""
         header = cutting_header(request.headers)
         if header is not None and self._may_show_a_credential(request, request.url):
             why = f"a request to a server that gets a credential may not have the header {header}"
@@ -183,7 +184,7 @@ class Fetcher:
         self, request: OutboundRequest, url: Url, status: int, raw: Headers
     ) -> None:
         if self._may_show_a_credential(request, url) and not is_searchable(status, raw):
-            raise unusable("it may contain a credential in a form that no search finds")
+            raise unusable("in a form that cannot be scanned for credentials")
 
     def _may_show_a_credential(self, request: OutboundRequest, url: Url) -> bool:
         """Return whether the server knows a credential that the guest must not read."""
@@ -220,7 +221,7 @@ class Fetcher:
     async def _pass(
         self, request: OutboundRequest, url: Url, response: HttpResponse, limit: trio.CancelScope
     ) -> int:
-        """Give `response` to the sink of `request`, without secrets; return its body's size."""
+        """Stream the redacted `response` to the request's sink, and return the body's size."""
         sink = request.sink
         size = 0
         assert sink is not None
@@ -249,7 +250,7 @@ class Fetcher:
 
     def _proof(self, request: OutboundRequest, payment: str) -> tuple[str, str]:
         if self.payments is None:
-            raise ActFailed(FaultCode.INVALID, "nothing can be paid on this node")
+            raise ActFailed(FaultCode.INVALID, "payments are not enabled on this node")
         return self.payments.proof(request.agent, payment, request.url.origin)
 
     async def _redacted_response(self, request: OutboundRequest, url: Url, answer: _Answer) -> str:
@@ -265,7 +266,8 @@ class Fetcher:
             redactor.text(str(url)),
             payment_required=offers[0]["charge"] if offers else None,
         )
-        if offers:  # beside it: agents pass all of `payment_required` to `spend.charge`
+        # A separate key, because agents pass all of `payment_required` to `spend.charge`.
+        if offers:
             shown = {**shown, "payment_offers": offers}
         try:
             return await long_json.write(shown, bytes_max=ANSWER_BYTES_MAX)
@@ -275,7 +277,7 @@ class Fetcher:
     def _offers(
         self, request: OutboundRequest, url: Url, answer: _Answer, redactor: Redactor
     ) -> list[dict[str, object]]:
-        """Store the ways to pay a server; return each with the arguments for `spend.charge`."""
+        """Store the server's payment offers, and return each with its `spend.charge` arguments."""
         if self.payments is None or not self.payments.may_pay(request.agent):
             return []
         return [
@@ -290,7 +292,7 @@ class Fetcher:
                 },
             }
             for asked in challenge.read_all(answer.status, answer.raw, b"".join(answer.body))
-            # This text would be paid to, shown to a person and recorded.
+            # Skip a payee that contains a secret, since it would be displayed and recorded.
             if redactor.text(asked.payee) == asked.payee
         ]
 
@@ -315,7 +317,7 @@ async def without_secrets(redactor: Redactor, data: bytes) -> bytes:
 async def _next(
     request: OutboundRequest, sending: _Sending, answer: _Answer, secrets: SecretsPort
 ) -> _Sending | None:
-    """Return the request for a redirect, or None if the rules do not allow to follow it."""
+    """Return the request that follows a redirect, or None if there is none to follow."""
     if answer.status not in _REDIRECTS or not sending.rule.follows or request.hop is None:
         return None
     location = next((value for name, value in answer.raw if name.lower() == "location"), None)

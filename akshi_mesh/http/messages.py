@@ -20,12 +20,12 @@ Headers = Sequence[tuple[bytes, bytes]]
 
 HEAD_BYTES_MAX: Final = 65_536  # also of trailers, and of the extensions of a chunk
 HEADERS_MAX: Final = 256  # browsers send 20
-_PIECE_BYTES: Final = 8_192  # parsed at once: at most 400 messages, which take a millisecond
+_PIECE_BYTES: Final = 8_192  # Bytes parsed per step: at most 400 messages, or about a millisecond.
 _VERSIONS: Final = ("1.1", "1.0")
 
 
 class MalformedHttp(Exception):
-    """The bytes are not a valid message; nothing more can be read. Answer with `status`."""
+    """The input is not valid HTTP and cannot be read further. Respond with `status`."""
 
     def __init__(self, why: str, status: int = HTTPStatus.BAD_REQUEST) -> None:
         super().__init__(why)
@@ -80,7 +80,7 @@ class MessageReader:
 
     @property
     def unparsed_bytes(self) -> int:
-        """Return the number of bytes that wait behind the events."""
+        """The number of buffered bytes that have not been parsed yet."""
         return len(self._unparsed)
 
     @property
@@ -109,7 +109,7 @@ class MessageReader:
         return self._events.popleft()
 
     def whole_body(self) -> bytes | None:
-        """Take the rest of the body with its END, if all of it is parsed; else return None."""
+        """Consume and return the rest of the body if it is fully parsed, or return None."""
         events = self._events
         if events and events[0] is END:
             events.popleft()
@@ -137,13 +137,13 @@ class MessageReader:
             self._failure = _too_large(f"more than {HEAD_BYTES_MAX} bytes of headers")
 
     def _decline_upgrade(self, rest: bytes) -> None:
-        """Read the request again without its `Upgrade`, since llhttp has skipped its body.
+        """Parse the request again without its `Upgrade` header, because llhttp skipped its body.
 
-        Java and `curl --http2` offer HTTP/2 in this way, and go on without it.
+        Java and `curl --http2` offer HTTP/2 this way, and fall back to HTTP/1.1.
         """
         head = self._upgrade
         self._upgrade = None
-        assert head is not None, "llhttp stops behind such a head"
+        assert head is not None, "llhttp stops only after the headers of an upgrade request"
         line = b"%s %s HTTP/%s" % (head.method, head.target, head.version.encode())
         kept = [header for header in head.headers if header[0] != b"upgrade"]
         self._parser = self._parser_class(self)
@@ -185,7 +185,7 @@ class MessageReader:
         elif method:
             self._upgrade = head
         else:
-            raise MalformedHttp("an upgrade that nobody asked for")
+            raise MalformedHttp("unsolicited protocol upgrade")
 
     def on_body(self, part: bytes) -> None:
         self._body.append(part)
@@ -202,10 +202,10 @@ def _check_request(method: bytes, target: bytes, version: str, headers: Headers)
     if method == b"CONNECT":
         raise MalformedHttp("this server is not a proxy", HTTPStatus.NOT_IMPLEMENTED)
     if not target.isascii():
-        raise MalformedHttp("a target that is not ascii")
+        raise MalformedHttp("the request target is not ASCII")
     hosts = [name for name, _ in headers].count(b"host")
     if hosts > 1 or (not hosts and version == "1.1"):
-        raise MalformedHttp("expected exactly one host")
+        raise MalformedHttp("expected exactly one Host header")
 
 
 def _too_large(why: str) -> MalformedHttp:

@@ -14,7 +14,7 @@ from sandbox.rules.endpoint import EndpointRule, Url
 
 @dataclass(frozen=True, slots=True)
 class DirectHosts:
-    """Hosts that are reached without the proxy: a name, the names below one, or a network.
+    """Hosts that bypass the proxy: a hostname, its subdomains, or an IP network.
 
     >>> DirectHosts.parse("*.corp.example").covers(Url.parse("https://wiki.corp.example"))
     True
@@ -43,7 +43,7 @@ class DirectHosts:
         return str(self.hosts)
 
     def covers(self, url: Url) -> bool:
-        """Return whether the host of `url` is among these. A network covers no names."""
+        """Return whether the host of `url` matches. An IP network never matches a hostname."""
         if isinstance(self.hosts, EndpointRule):
             return self.hosts.covers_host(url.host)
         return url.address is not None and url.address in self.hosts
@@ -54,12 +54,12 @@ _LOOPBACK = tuple(map(DirectHosts.parse, ("localhost", "*.localhost", "127.0.0.0
 
 @dataclass(frozen=True, slots=True)
 class Proxy:
-    """An HTTP proxy that opens tunnels.
+    """An HTTP proxy that supports CONNECT.
 
     Attributes:
-        direct: the hosts that are reached without it, besides loopback.
-        resolves: the owner trusts it to keep a name from leading to an address that is not public.
-        credentials: returns the value of Proxy-Authorization, or None. May raise `PortRefused`.
+        direct: Hosts that bypass the proxy, in addition to loopback.
+        resolves: Whether the owner trusts the proxy to resolve names and block private addresses.
+        credentials: Returns the Proxy-Authorization value, or None. May raise `PortRefused`.
     """
 
     url: Url

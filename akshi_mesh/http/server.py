@@ -1,8 +1,8 @@
-"""Serve any ASGI application on any listening socket, also with TLS.
+"""A minimal ASGI server with TLS and keep-alive.
 
-A busy event loop makes a request wait once for each turn of the loop that the request needs. A
-general server needs 18 turns for a request. This server needs two, or three if the request arrives
-in two parts. A client may send its next request over the same connection.
+On a busy event loop, a request's latency grows with the number of scheduler steps that it needs. A
+general-purpose server needs 18 steps per request. This server needs two, or three if the request
+arrives in two parts.
 """
 
 import os
@@ -45,17 +45,19 @@ READ_BYTES: Final = 65_536
 BACKLOG: Final = 100
 FULL_PAUSE_S: Final = 0.1  # before the next attempt if no file descriptor is free
 HEAD_S: Final = 10.0  # the time for a client to send the head of its request
-IDLE_S: Final = 75.0  # the time until its next one; longer than clients keep a connection
+IDLE_S: Final = 75.0  # keep-alive timeout; longer than that of common clients
 CONNECTIONS_MAX: Final = 512  # each needs a file descriptor, and so do the links to peers
-REST_S: Final = 2.0  # the time to refuse a request, and to read its rest
-TAKEN_S: Final = 3.0  # for an answer to a stranger, which is short, to leave the node
+REST_S: Final = 2.0  # timeout for sending a rejection, and for draining the request
+TAKEN_S: Final = 3.0  # timeout for sending a short response to an unauthenticated client
 WHOLE_BODY: Final = "akshi.body"  # the key of the body in a scope, if it came with the head
 _WAITING: Final = (
     "akshi.waiting"  # the key of `_ConnectionSlots.waiting` for the connection of a scope
 )
 _PROCESSING: Final = "akshi.processing"  # the key of `_Connection.say_processing` in a scope
 _BY_PROXIES: Final = ("forwarded", "via", "x-forwarded-for", "x-forwarded-proto", "x-real-ip")
-_STATUS_LINES: Final = {one: f"HTTP/1.1 {one.value} {one.phrase}".encode() for one in HTTPStatus}
+_STATUS_LINES: Final = {
+    status: f"HTTP/1.1 {status.value} {status.phrase}".encode() for status in HTTPStatus
+}
 _WITHOUT_BODY: Final = frozenset({HTTPStatus.NO_CONTENT, HTTPStatus.NOT_MODIFIED})
 log = structlog.get_logger()
 
@@ -63,7 +65,7 @@ log = structlog.get_logger()
 async def serve(
     app: ASGIApp, path: Path, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> NoReturn:
-    """Answer requests with `app` until cancelled. A file that lies at `path` is replaced."""
+    """Serve `app` on a Unix socket until cancelled, replacing any file at `path`."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
         _bind(listener, path)
         task_status.started()
@@ -78,15 +80,15 @@ async def answer_requests(
     connections_max: int,
     share: LoopShare | None = None,
 ) -> NoReturn:
-    """Answer the requests that arrive at `listener` with `app` until cancelled.
+    """Serve `app` on `listener` until cancelled.
 
     Args:
-        app: the ASGI application.
-        listener: a socket that listens and does not block.
-        tls: if given, clients must use TLS.
-        connections_max: while so many are open, a further client ends the one that has been silent
-            for longest, or waits if none is.
-        share: the share of the event loop for all clients together; by default without a limit.
+        app: The ASGI application.
+        listener: A non-blocking listening socket.
+        tls: If given, clients must use TLS.
+        connections_max: At this limit, a new client evicts the connection that has been idle the
+            longest, or waits if none is idle.
+        share: The event loop budget for all clients together. Unlimited by default.
     """
     slots = _ConnectionSlots(connections_max)
     connection: Callable[[socket.socket], _Connection] = _Connection
@@ -103,7 +105,7 @@ async def answer_requests(
                 continue
             except OSError as full:
                 slots.release()
-                log.error("api.error", message=f"no connection taken: {full}")
+                log.error("api.error", message=f"could not accept a connection: {full}")
                 await trio.sleep(FULL_PAUSE_S)
                 continue
             with share.charged() if share else nullcontext():
@@ -111,24 +113,25 @@ async def answer_requests(
 
 
 async def answer_stranger(response: Response, request: Request, send: Send) -> None:
-    """Send a short answer to a client without rights. If it does not read, it loses its place."""
+    """Send a short response to an unauthenticated client, giving up if it does not read."""
     waiting = request.scope.get(_WAITING, trio.move_on_after)  # another ASGI server has no slots
     with waiting(TAKEN_S):
         await response(request.scope, request.receive, send)
 
 
 class _ConnectionSlots:
-    """The slots for connections. Clients that are silent cannot keep others out.
+    """Limits concurrent connections in a way that stops idle clients from locking others out.
 
-    A client is silent once everything that it has sent is read. So a flood of connections ends none
-    whose request has arrived and waits for its turn. A client that always sends ahead is never
-    silent; it makes room after an answer. A stranger is also silent if it does not read its answer.
+    A client is idle once all of its input has been read, so a connection flood never evicts a
+    request that is waiting to be handled. A client that keeps pipelining is never idle, and is
+    evicted after a response instead. An unauthenticated client also counts as idle while it does
+    not read its response.
     """
 
     def __init__(self, most: int) -> None:
         self._free = trio.Semaphore(most)
-        self._silent: dict[trio.CancelScope, None] = {}  # the longest one first
-        self._is_wanted = False  # a client waits for a slot, and none was silent
+        self._silent: dict[trio.CancelScope, None] = {}  # longest idle first
+        self._is_wanted = False  # a client is waiting for a slot, and no connection was idle
 
     async def acquire(self) -> None:
         try:
@@ -139,7 +142,7 @@ class _ConnectionSlots:
             self._is_wanted = False
 
     def _make_room(self) -> None:
-        """End the client that has been silent for longest, or else the next one that can go."""
+        """Evict the connection that has been idle the longest, or else the next eligible one."""
         if self._silent:
             next(iter(self._silent)).cancel()
         else:
@@ -150,7 +153,7 @@ class _ConnectionSlots:
 
     @contextmanager
     def waiting(self, connection: "_Connection", seconds: float) -> Iterator[None]:
-        """Wait in this block for the client: for `seconds`, or until it is evicted as silent."""
+        """Cancel the block after `seconds`, or when the connection is evicted for being idle."""
         with trio.move_on_after(seconds) as scope:
             connection.falls_silent = partial(self._fall_silent, scope)
             try:
@@ -158,7 +161,8 @@ class _ConnectionSlots:
             finally:
                 connection.falls_silent = _ignore_silence
                 self._silent.pop(scope, None)
-        has_escaped = scope.cancel_called and not scope.cancelled_caught  # it spoke just in time
+        # Data arrived just before the eviction.
+        has_escaped = scope.cancel_called and not scope.cancelled_caught
         if has_escaped and self._free.statistics().tasks_waiting:
             self._make_room()
 
@@ -168,14 +172,14 @@ class _ConnectionSlots:
             scope.cancel()
 
     def take_eviction(self) -> bool:
-        """Return True, once, if a client waits for a slot; the caller then gives up its own."""
+        """Claim a pending eviction. If this returns True, the caller must close its connection."""
         is_wanted = self._is_wanted
         self._is_wanted = False
         return is_wanted
 
 
 def _ignore_silence() -> None:
-    """Do nothing: a client whose request is answered may be silent."""
+    """Do nothing. A client cannot be evicted while its request is being handled."""
 
 
 def _bind(listener: socket.socket, path: Path) -> None:
@@ -198,11 +202,11 @@ async def _answer(
     try:
         with connected:
             connected.setblocking(False)
-            # Else the second piece of an answer waits 40 ms for the client's delayed ACK.
+            # Otherwise the second segment of a response waits 40 ms for the client's delayed ACK.
             with suppress(OSError):  # a unix socket
                 connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, True)
             await _serve_connection(app, connected, connection(connected), slots)
-    except Exception:  # it ends only this connection (ADR 0032)
+    except Exception:  # A bug closes only this connection (ADR 0032).
         log.exception("api.bug", message="outside of a request")
     finally:
         slots.release()
@@ -285,8 +289,8 @@ class _ResponseWriter:
         return self._left is None
 
     def head(self, status: int, headers: Headers) -> bytes:
-        """Return the bytes of the head."""
-        assert not self.has_begun, "a response has one head"
+        """Serialize the status line and headers, and choose the body's framing."""
+        assert not self.has_begun, "the response has already started"
         headers = list(headers)
         length = dict(headers).get(b"content-length")
         if status in _WITHOUT_BODY:
@@ -323,14 +327,14 @@ class _Connection:
         self.is_over = False  # True once the client sends nothing more
         self.is_in_body = False  # True while the end of a request has not been read
         self.falls_silent: Callable[[], None] = (
-            _ignore_silence  # called when the server must wait for it
+            _ignore_silence  # called whenever the server waits for the client
         )
         self._socket = connected
         self._reader = MessageReader(requests=True)
         self._writer = _ResponseWriter(None)
-        self._body: bytes | None = None  # the whole one, until `receive` returns it
+        self._body: bytes | None = None  # a fully buffered body, until `receive` returns it
         self._awaits_continue = False
-        self._head = b""  # of an answer, until its body follows
+        self._head = b""  # response headers, buffered until the body follows
 
     @property
     def may_go_on(self) -> bool:
@@ -374,9 +378,11 @@ class _Connection:
         return {"type": "http.disconnect"}
 
     async def send(self, message: Mapping[str, Any]) -> None:
-        """Send a part of the answer. A body of known length leaves in one piece with its head.
+        """Handle an ASGI send event.
 
-        If the client has gone, `receive` reports that.
+        A body of known length is written together with its headers.
+
+        A disconnect is reported by `receive`, not here.
         """
         writer = self._writer
         if message["type"] == "http.response.start":
@@ -390,18 +396,19 @@ class _Connection:
         head = self._head
         self._head = b""
         await self._write(head + writer.part(message.get("body", b""), is_last=is_last))
-        writer.is_complete = is_last  # only now: an answer that was cut must not count as sent
+        # Set last, so that an interrupted write does not count as sent.
+        writer.is_complete = is_last
 
     async def say_processing(self) -> None:
-        """Send an interim response, which says that the answer will come."""
+        """Send a 102 Processing interim response."""
         await self._write(write_head(_STATUS_LINES[HTTPStatus.PROCESSING], ()))
 
     async def refuse(self, status: int) -> None:
-        """Answer with `status` alone, unless an answer has begun."""
+        """Send an empty response with `status`, unless a response has already started."""
         if not self._writer.has_begun:
             headers = [(b"content-length", b"0")]
             start = {"type": "http.response.start", "status": status, "headers": headers}
-            with trio.move_on_after(REST_S):  # else a client that reads nothing keeps its place
+            with trio.move_on_after(REST_S):  # A client that never reads must not keep its slot.
                 await self.send(start)
                 await self.send({"type": "http.response.body"})
 
@@ -459,7 +466,7 @@ def _expects_continue(request: Head) -> bool:
 
 
 class _Handshakes:
-    """The queue of TLS handshakes. Each source has one place in it: an address, or an IPv6 /48."""
+    """A fair queue for TLS handshakes, with one slot per IPv4 address or IPv6 /48."""
 
     def __init__(self) -> None:
         self.lock = trio.Lock()
@@ -473,10 +480,10 @@ class _Handshakes:
 
 
 class _TlsConnection(_Connection):
-    """The same over TLS. The handshake is part of the time for the head of the request.
+    """An HTTPS connection. The handshake counts against the request header timeout.
 
-    Anybody can begin a handshake, and its signature takes milliseconds. So a thread does that, one
-    at a time, and all handshakes together take a quarter of one processor.
+    Anyone can start a handshake, and its signature takes milliseconds. Handshakes therefore run in
+    a thread, one at a time, and are throttled to a quarter of one CPU.
     """
 
     def __init__(
@@ -508,13 +515,15 @@ class _TlsConnection(_Connection):
         return b""
 
     async def _go_on_with_handshake(self) -> None:
-        if self._source.locked():  # else one source could keep all slots with its queue
+        # Stay evictable, or one source could fill all slots with queued handshakes.
+        if self._source.locked():
             self.falls_silent()
         async with self._source, self._handshakes:
             began_s = time.perf_counter()
             try:
                 await trio.to_thread.run_sync(self._tls.do_handshake)
             finally:
+                # Hold the lock for three times the work's duration, which gives a 25% duty cycle.
                 await trio.sleep(3 * (time.perf_counter() - began_s))
 
     async def _write(self, data: bytes) -> None:
@@ -525,23 +534,23 @@ class _TlsConnection(_Connection):
 
 
 class LateStream(Response):
-    """A stream that begins with its first piece or sign of life; until then, its status is open.
+    """A streaming response that delays its HTTP status until the first chunk or keepalive.
 
     Args:
-        work: writes the pieces. It is cancelled if the client leaves.
-        media_type: of the whole body.
-        quiet: the sign of life, which readers skip; empty if the format has none.
+        work: Writes the chunks. It is cancelled if the client disconnects.
+        media_type: The Content-Type of the body.
+        quiet: Keepalive bytes that readers ignore, or empty if the format has none.
 
     Attributes:
-        late_headers: returns further headers when the stream begins.
-        holds_status: only a piece begins the stream, and no sign of life does.
+        late_headers: Returns extra headers when the stream starts.
+        holds_status: If true, no keepalive is sent before the first chunk.
     """
 
     def __init__(self, work: StreamWork[Response], media_type: str, *, quiet: bytes) -> None:
         super().__init__(headers={"cache-control": "no-store"}, media_type=media_type)
         del self.headers["content-length"]
         if quiet:
-            self.headers["x-accel-buffering"] = "no"  # else nginx holds the signs back
+            self.headers["x-accel-buffering"] = "no"  # Stop nginx from buffering the keepalives.
         self.late_headers: Callable[[], dict[str, str]] = dict
         self.holds_status = False
         self._work = work
@@ -572,10 +581,10 @@ class LateStream(Response):
 
 
 class Stream(LateStream):
-    """A stream that begins at once, and whose body are the `pieces`.
+    """A streaming response that starts immediately and sends the chunks from a generator.
 
-    If the client disconnects, Starlette's own streaming response leaves the generator to the
-    garbage collector. This class closes the generator at once.
+    If the client disconnects, the generator is closed right away. Starlette's streaming response
+    would leave it to the garbage collector.
     """
 
     def __init__(
@@ -595,12 +604,12 @@ async def _write_all(pieces: AsyncGenerator[bytes, None], write: Write) -> None:
 async def while_connected(
     request: Request, *, says_processing: bool = False
 ) -> AsyncGenerator[None, None]:
-    """Cancel the block if the client leaves. The body of `request` was read before.
+    """Cancel the block if the client disconnects. The request body must already be read.
 
-    With `says_processing`, a client that is known to skip interim responses gets them meanwhile.
+    With `says_processing`, clients that are known to handle 102 responses get them as keepalives.
 
     Raises:
-        ClientDisconnect: it has left.
+        ClientDisconnect: The client disconnected.
     """
     failure: Exception | None = ClientDisconnect()
     async with trio.open_nursery() as nursery:
@@ -610,7 +619,8 @@ async def while_connected(
         try:
             yield
             failure = None
-        except Exception as error:  # a nursery would wrap it, and nobody would catch it by name
+        # Re-raised below, so that the nursery does not wrap it in an ExceptionGroup.
+        except Exception as error:
             failure = error
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -618,9 +628,9 @@ async def while_connected(
 
 
 def _skips_interim_responses(request: Request) -> bool:
-    """Return True for the Python packages of OpenAI and Anthropic, without a proxy between.
+    """Return whether the client is OpenAI's or Anthropic's Python SDK, connected without a proxy.
 
-    Others, such as `http.client`, take an interim response for the answer.
+    Other clients, such as `http.client`, mistake an interim response for the final one.
     """
     headers = request.headers
     is_direct = request.scope["http_version"] == "1.1" and not any(map(headers.get, _BY_PROXIES))

@@ -1,8 +1,8 @@
-"""Prepare the patch in an agent's answer for people, in the terminal and on the page.
+"""Parse an agent's patch for review in the terminal and the dashboard.
 
-The agent has written it, and `git am` applies a diff wherever it stands in the file. So no line is
-left out, except the ids of objects and the coded bytes of binary files. The agent can make git take
-any file for binary, so each of these gets a warning.
+The patch is untrusted, and `git am` applies a diff wherever it appears in the file. Every line is
+therefore displayed, except for object ids and encoded binary data. An agent can make git treat any
+file as binary, so each binary file causes a warning.
 """
 
 import re
@@ -15,7 +15,7 @@ from identity.blobs import kind_of
 from sandbox.formats.plain_text import truncate
 
 MEDIA_TYPE: Final = "text/x-diff"
-BYTES_MAX: Final = 192 << 10  # that are read; nobody reviews more in a chat
+BYTES_MAX: Final = 192 << 10  # more than anyone would review in a chat
 NAMES_MAX: Final = 20  # in one warning
 NAME_CHARS_MAX: Final = 200
 _GIT: Final = "diff --git "
@@ -26,7 +26,7 @@ _HUNK: Final = re.compile(r"@@ -[0-9]{1,9}(?:,([0-9]{1,9}))? \+[0-9]{1,9}(?:,([0
 
 
 class DiffLine(NamedTuple):
-    """One line as it is in the patch, with its sign."""
+    """One line of a patch, including its leading + or -."""
 
     kind: Literal["added", "removed", "file", "other"]
     text: str
@@ -34,7 +34,7 @@ class DiffLine(NamedTuple):
 
 @dataclass(slots=True)
 class DiffFile:
-    """The change of one file; without a `name`, lines between files, such as a commit message."""
+    """The changes to one file. If `name` is empty, text between files, such as a commit message."""
 
     name: str
     lines: list[DiffLine] = field(default_factory=list)
@@ -50,18 +50,18 @@ class DiffFile:
 
     @property
     def subject(self) -> str:
-        """The subject of the commit whose message this is, or nothing."""
+        """The commit subject if these lines are a commit message, or an empty string."""
         found = (text for _, text in self.lines if text.startswith("Subject: "))
         return next(found, "").partition("] ")[2]
 
 
 @dataclass(frozen=True, slots=True)
 class Diff:
-    """The lines of a patch, or the first ones if it `is_cut`.
+    """A parsed patch, truncated if `is_cut` is true.
 
     Attributes:
-        files: the same lines by file, without those that only repeat its name.
-        later: the first files that were found behind the cut.
+        files: The lines grouped by file, without headers that only repeat the file name.
+        later: The names of the first few files after the point of truncation.
     """
 
     lines: tuple[DiffLine, ...]
@@ -71,12 +71,12 @@ class Diff:
 
     @property
     def warnings(self) -> list[str]:
-        """Sentences that name each change that is not shown."""
+        """Warnings about binary or truncated changes, which are not displayed."""
         found = []
-        if binary := _listed(one.name or "a file" for one in self.files if one.is_binary):
+        if binary := _listed(file.name or "a file" for file in self.files if file.is_binary):
             found.append(f"the patch changes {binary} in binary form, which is not shown")
         if self.is_cut:
-            later = f", also those of {_listed(self.later)}" if self.later else ""
+            later = f", including changes to {_listed(self.later)}" if self.later else ""
             found.append(f"this is only the beginning; the file has all changes{later}")
         return found
 
@@ -109,17 +109,17 @@ def read_diff(data: bytes, *, lines_max: int) -> Diff:
     is_cut = len(data) > BYTES_MAX or at < len(data)
     headers = islice(_HEADER.finditer(data, at), 10 * NAMES_MAX) if is_cut else ()
     later = tuple(_name_in(found[0].decode(errors="replace")) for found in headers)
-    files = tuple(one for one in reader.files if one.name or any(text for _, text in one.lines))
+    files = tuple(file for file in reader.files if file.name or any(text for _, text in file.lines))
     return Diff(tuple(reader.lines), is_cut, files, later)
 
 
 class _Reader:
-    """Takes the lines of a patch one by one."""
+    """Parses a patch line by line."""
 
     def __init__(self) -> None:
         self.lines: list[DiffLine] = []
         self.files = [DiffFile("")]
-        self._old = self._new = 0  # lines that are left of the hunk
+        self._old = self._new = 0  # lines remaining in the current hunk
         self._is_coded = False
         self._is_in_header = False  # between `diff --git` and its first change
 
@@ -168,7 +168,9 @@ class _Reader:
         return True
 
     def _name_file(self) -> None:
-        """Begin a file at a hunk that stands outside of one: `git am` applies that, too."""
+        """Start a new file for a hunk without a `diff --git` header, which `git am` also
+        applies.
+        """
         before = self.files[-1]
         if not before.name:
             names = [text[4:] for _, text in before.lines[-2:] if text[:4] in ("--- ", "+++ ")]
@@ -181,7 +183,7 @@ def _plain_name(names: Sequence[str]) -> str:
 
 
 def _name_in(header: str) -> str:
-    """Return the file in a line `diff --git`; both of its names if they differ.
+    """Return the file name in a `diff --git` header, or both names if they differ.
 
     >>> _name_in("diff --git a/a b/c b/a b/c"), _name_in("diff --git a/x b/y")
     ('a b/c', 'a/x b/y')

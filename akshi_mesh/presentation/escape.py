@@ -26,14 +26,15 @@ _HARMFUL = ("Cc", "Cf", "Cn", "Co", "Cs", "Zl", "Zp")
 COLUMNS_DEFAULT: Final = 80  # if the output is not a terminal
 COLUMNS_MIN: Final = 2  # the width of one Chinese character
 MARK: Final = "  | "  # begins each continuation line
-TRACEBACK: Final = "Traceback (most recent call last):"  # begins a text whose lines are kept
+# Starts text whose line breaks are preserved.
+TRACEBACK: Final = "Traceback (most recent call last):"
 MARKS_MAX: Final = 4  # combining marks per letter; Tibetan needs 4, more would cover other lines
 _BLANK_LETTERS: Final = "\u115f\u1160\u2800\u3164\uffa0"  # letters that look like a space
 # Joiners and variation selectors are invisible, and can spell any text.
 _UNSEEN: Final = re.compile(
     r"[\u034f\u17b4\u17b5\u180b-\u180f\u200c\u200d\ufe00-\ufe0f\U000e0100-\U000e01ef]+"
 )
-# Scripts and emoji need one selector of presentation and one joiner, and none behind ASCII.
+# Real scripts and emoji need at most one presentation selector and one joiner, never after ASCII.
 _NEEDED: Final = re.compile(r"(?<=[^\x00-\x7f])[\ufe0e\ufe0f]?[\u200c\u200d]?")
 _DISPUTED: Final = frozenset({"So", "Sk", "No", "Cn", "Co"})
 _COMMAND: Final = re.compile(r"akshi-node(?: [^ ;,()\"]+)+")
@@ -80,9 +81,11 @@ def columns(stream: TextIO | None = None) -> int:
     If `stream` is a pipe to a pager, the terminal of another standard stream counts. The variable
     COLUMNS is ignored, because it may be out of date.
     """
-    for one in (stream, sys.__stdout__, sys.__stderr__, sys.__stdin__):
+    for candidate in (stream, sys.__stdout__, sys.__stderr__, sys.__stdin__):
         try:
-            if one is not None and (width := os.get_terminal_size(one.fileno()).columns):
+            if candidate is not None and (
+                width := os.get_terminal_size(candidate.fileno()).columns
+            ):
                 return width
         except (OSError, ValueError):  # no terminal, or closed
             continue
@@ -101,7 +104,7 @@ def lines_for(stream: TextIO, line: str) -> Iterator[str]:
 
 
 def readable(text: str) -> str:
-    """Return `text` with escapes for characters that are invisible or shown in another place."""
+    """Escape the characters in `text` that are invisible or that could displace other text."""
     shown: list[str] = []
     marks = 0
     for character in unhidden(escape_text(text)):

@@ -1,4 +1,4 @@
-"""Tell the tasks of `task checkout` and `task push` from what a person has said to an agent."""
+"""Distinguish the tasks sent by `task checkout` and `task push` from the user's messages."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

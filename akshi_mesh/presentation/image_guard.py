@@ -1,21 +1,22 @@
-"""Turn the Markdown images in an agent's text into links, and leave all other text as it is.
+"""Turn Markdown images in an agent's output into links, leaving all other text unchanged.
 
-A chat program loads an image by itself, and its address can carry what the agent has read. Readers
-disagree on where code ends and which brackets match, so no single parser can say what is an image.
-But each needs `![`, and then in the same paragraph `](` or a label that some `[label]:` defines.
+Chat clients load images automatically, so an image URL can exfiltrate whatever the agent has read.
+Markdown renderers disagree on where code ends and which brackets match, so no single parser can
+identify every image. However, all of them require `![`, followed in the same paragraph by `](` or
+by a label that a `[label]:` definition matches.
 
-The guard puts a blank into such a `![`, or into the `]:` of a definition that comes later. A blank
-keeps code valid, and no backslash undoes it.
+The guard inserts a space into such a `![`, or into the `]:` of a later definition. A space keeps
+source code valid and cannot be undone with a backslash.
 """
 
 import re
 from bisect import bisect_left, bisect_right
 from typing import Final
 
-# Paragraphs, brackets and backticks that one call examines; each takes a few µs. Beyond that, every
-# `![` gets a blank.
+# Budget of paragraphs, brackets and backticks per call, at a few µs each. Once it is exceeded,
+# every `![` gets a space.
 COST_MAX: Final = 20_000
-PLAIN_CHARS_MAX: Final = 1_000  # between the brackets of a `![…]` whose end is beyond doubt
+PLAIN_CHARS_MAX: Final = 1_000  # longest `![…]` whose closing bracket is treated as unambiguous
 _BLANK_LINE: Final = re.compile(r"\n[ \t\r]*\n")
 _IMAGE: Final = re.compile(r"!\[")
 _IMAGE_OR_DEFINITION: Final = re.compile(r"!\[|\]:")
@@ -27,7 +28,7 @@ _NOT_IN_LABELS: Final = re.compile(r"[\W_]+")
 
 
 def without_images(text: str) -> str:
-    """Return a whole text with links in place of its images.
+    """Return a complete Markdown document with its images turned into links.
 
     >>> without_images("![a](https://x.example/940)"), without_images("let v = vec![1, 2];")
     ('! [a](https://x.example/940)', 'let v = vec![1, 2];')
@@ -37,17 +38,17 @@ def without_images(text: str) -> str:
 
 
 def unguarded(text: str) -> str:
-    """Return `text` in a form that is the same with and without the blanks of a guard."""
+    """Remove the spaces that `ImageGuard` inserts, so that text can be compared to its original."""
     return text.replace("! [", "![").replace("] :", "]:")
 
 
 class ImageGuard:
-    """Guards one document that arrives in pieces. From a `![` on, it holds the paragraph back."""
+    """Disables images in streamed Markdown by buffering from each `![` to the paragraph's end."""
 
     def __init__(self) -> None:
-        self._shown: list[str] = []  # of this paragraph
+        self._shown: list[str] = []  # already emitted text of the current paragraph
         self._held: list[str] = []
-        self._last = ""  # character of the paragraph; a newline if only blanks follow one
+        self._last = ""  # last character; a newline if only whitespace follows one
         self._used: set[str] = set()  # labels that a definition would make an image
         self._defined: set[str] = set()
         self._must_end = False  # the paragraph has shown a `![`, which more text could complete
@@ -74,7 +75,7 @@ class ImageGuard:
         return "".join([*safe, self._add(text[start:])])
 
     def flush(self) -> str:
-        """Return what is held back, at the end or before a pause. The document may go on."""
+        """Return the buffered text, at the end of the stream or before a pause."""
         if not self._held:
             return ""
         safe = self._release()
@@ -82,7 +83,9 @@ class ImageGuard:
         return safe
 
     def _add(self, text: str) -> str:
-        """Add to the paragraph, and return the part before the first place for a blank."""
+        """Append to the paragraph, and return the text before the first possible insertion
+        point.
+        """
         before = self._last
         joined = self._last + text
         self._last = "\n" if joined.rstrip(" \t\r").endswith("\n") else joined[-1:]
@@ -98,7 +101,7 @@ class ImageGuard:
         return text[:end]
 
     def _release(self) -> str:
-        """Examine the paragraph, and return its held part with the blanks that it needs."""
+        """Analyze the paragraph, and return its buffered text with spaces inserted."""
         shown = "".join(self._shown)
         held = "".join(self._held)
         text = shown + held
@@ -116,7 +119,7 @@ class ImageGuard:
         return held
 
     def _blanks(self, paragraph: "_Paragraph") -> list[int]:
-        """Return the offsets at which `paragraph` needs a blank, and note its labels."""
+        """Return the offsets at which `paragraph` needs a space, and record its labels."""
         text = paragraph.text
         ends = paragraph.ends
         labels = paragraph.labels
@@ -145,12 +148,12 @@ class ImageGuard:
 
 
 class _Paragraph:
-    """The brackets of a paragraph.
+    """An index of the brackets in one Markdown paragraph.
 
     Attributes:
-        ends: the offset of each `]`.
-        labels: for each of these, the letters and digits since the bracket before. Labels that any
-            reader takes for the same are equal in this form.
+        ends: The offset of each `]`.
+        labels: For each `]`, the letters and digits since the previous bracket. Labels that any
+            renderer considers equal are also equal in this form.
     """
 
     def __init__(self, text: str) -> None:
@@ -174,14 +177,14 @@ class _Paragraph:
         self._code_edges = [edge for span in code for edge in span.span()] if is_plain else []
 
     def next_of(self, end: int) -> tuple[str, int]:
-        """Return the `(` or `[` that follows the `]` at `end`, and its offset; else nothing."""
+        """Return the `(` or `[` after the `]` at `end` and its offset, or ("", end)."""
         found = _NEXT.match(self.text, end + 1)
         return (found[1], found.start(1)) if found else ("", end)
 
     def reach_of(self, start: int) -> int:
-        """Return the offset of the last `]` that a reader may join with the `![` at `start`.
+        """Return the offset of the last `]` that any renderer could pair with the `![` at `start`.
 
-        Outside code, some readers take any later one.
+        Outside code spans, some renderers accept any later bracket.
         """
         end = self._end_of.get(start)
         if end is not None and self.next_of(end)[0] == "[":

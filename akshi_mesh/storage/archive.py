@@ -1,4 +1,4 @@
-"""Write evidence for other people into a new .tar.gz: audit bundles, and proofs of forks."""
+"""Export audit bundles and fork proofs as .tar.gz archives."""
 
 import gzip
 import io
@@ -34,4 +34,6 @@ def pack(path: Path, files: Iterable[tuple[str, bytes]], *, at_s: int) -> int:
 
 def file_exists(path: Path) -> UsageError:
     """Return the error for an archive that would replace a file."""
-    return UsageError(f"{path}: exists already, and is not an export", hint="name another place")
+    return UsageError(
+        f"{path}: already exists, and is not an export", hint="choose a different output path"
+    )

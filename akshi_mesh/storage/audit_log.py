@@ -25,7 +25,7 @@ from sync.errors import (
 from sync.merkle import leaf_hash, root
 from sync.storage.database import Database
 
-if TYPE_CHECKING:  # commands without a node write no log
+if TYPE_CHECKING:
     from akshi_mesh.process.disk_reserve import DiskReserve
 
 SCHEMA = (
@@ -97,7 +97,7 @@ def refuse_without_storage(code: FaultCode = FaultCode.UNAVAILABLE) -> Iterator[
     try:
         yield
     except (StorageUnavailable, StoreUnreadable) as error:
-        import structlog  # with all that it loads: commands need only the log
+        import structlog  # imported lazily, to keep commands fast
 
         structlog.get_logger().error("store.trouble", why=str(error), hint=error.hint)
         raise PortRefused(code, "the node cannot write to its disk") from error
@@ -124,20 +124,20 @@ class AuditLog:
         agent: str = "",
         facts: Iterable[tuple[str, str]] = (),
     ) -> None:
-        """Append a record of a change to trust, secrets, money, approvals or agents.
+        """Append a record of a change to trust, secrets, spending, approvals or agents.
 
-        Call `note` before the change, in the same transaction if the change has one.
+        Call this before making the change, in the same transaction if there is one.
 
         Args:
-            event: the kind of change.
-            subject: the changed thing: a DID, the id of an approval, the name of a secret.
-            code: the result, such as `added`; docs/spec/audit.md lists the codes of each `event`.
-            detail: an explanation for people, cut at 256 characters.
-            agent: the name of the agent, if the change concerns one.
-            facts: further names and values; never the value of a secret, never a body.
+            event: The kind of change.
+            subject: What changed, such as a DID, an approval id or a secret's name.
+            code: The outcome, such as `added`. docs/spec/audit.md lists the codes for each event.
+            detail: A human-readable explanation, truncated to 256 characters.
+            agent: The name of the affected agent, if any.
+            facts: Extra key-value pairs. Never include a secret's value or a message body.
 
         Raises:
-            AuditUnavailable: it could not be stored; what it announces must not happen.
+            AuditUnavailable: The record could not be stored, so the change must not be made.
         """
         self.record(
             AuditRecord.of_change(
@@ -151,10 +151,10 @@ class AuditLog:
         )
 
     def record(self, *records: AuditRecord) -> None:
-        """Append all of `records` or none, in the open transaction if there is one.
+        """Append `records` atomically, joining the open transaction if there is one.
 
         Raises:
-            AuditUnavailable: they could not be stored; what they announce must not happen.
+            AuditUnavailable: The records could not be stored, so their actions must not happen.
         """
         values: list[bytes] = []
         fsync = False
@@ -168,7 +168,7 @@ class AuditLog:
                 if records:
                     self._append(values, fsync=fsync)
             except StoreFull:
-                reserve, is_urgent = self.reserve, all(one.event in URGENT for one in records)
+                reserve, is_urgent = self.reserve, all(record.event in URGENT for record in records)
                 if reserve is None or not is_urgent or self.database.in_transaction:
                     raise
                 with reserve.lent():
@@ -179,13 +179,15 @@ class AuditLog:
             raise AuditUnavailable(why=str(failure)) from failure
 
     def _append(self, values: list[bytes], *, fsync: bool) -> None:
-        """Insert the rows with these values, three for each, in one statement."""
+        """Insert audit rows from a flat list of (leaf, salt, record) values."""
         count = len(values) // 3
         marks = ", ".join(["(?, ?, ?)"] * count)
         with self.database.joined(fsync=fsync):
             self.database.execute(f"INSERT INTO audit (leaf, salt, record) VALUES {marks}", values)  # noqa: S608
             seq = self.database.last_row
-            # If this fails and the rows stay, the next call of `_grow` writes the missing hash.
+            # `seq` is the last of the `count` new rows. If its offset in the tile is below `count`,
+            # this batch completed a tile, which needs its hash. If that fails, the next `_grow`
+            # catches up.
             if seq & (TILE_WIDTH - 1) < count:
                 with self.database.transaction():
                     self._grow(seq)

@@ -1,4 +1,4 @@
-"""List the tables of a node's database. A start creates them, and a repair copies them."""
+"""All tables of node.db, for creating them at startup and copying them during a repair."""
 
 from akshi_mesh.feature import each
 from akshi_mesh.transport.authenticator import SCHEMA as TIMESTAMPS

@@ -296,11 +296,11 @@ def test_many_tasks_are_asked_over_few_connections(
         async with connect(**place) as node:
             for text in ("a", "b"):
                 await ask(text)
-            assert len(node._requests._kept) == 1
+            assert len(node._requests._idle) == 1
             async with anyio.create_task_group() as tasks:
                 for number in range(16):
                     tasks.start_soon(ask, str(number))
-            assert len(node._requests._kept) <= 4
+            assert len(node._requests._idle) <= 4
         assert len(answers) == 18
         assert all(text == answer for text, answer in answers)
 

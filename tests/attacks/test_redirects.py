@@ -88,7 +88,7 @@ async def test_redirect_in_a_circle(agent_for: AgentFor) -> None:
     async with serving(saying(moved("/again"))) as server:
         agent = agent_for(f"private redirects {server.url}")
         fault = await agent.refused(server.url)
-        assert "one more redirect after 5" in fault.why
+        assert "beyond the limit of 5" in fault.why
         assert len(server.requests) == 6
 
 

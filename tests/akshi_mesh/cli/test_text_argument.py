@@ -10,7 +10,7 @@ from akshi_mesh.errors import UsageError
 
 @pytest.mark.parametrize(
     ("data", "words"),
-    [(b"ab\xff", "not utf-8: byte 3"), (b"a" * (STDIN_BYTES_MAX + 1), "more than 1048576 bytes")],
+    [(b"ab\xff", "not utf-8: byte 3"), (b"a" * (STDIN_BYTES_MAX + 1), "larger than 1048576 bytes")],
 )
 def test_invalid_utf8_is_refused(data: bytes, words: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))

@@ -46,7 +46,7 @@ def test_approval_table_without_when_asks_always() -> None:
     [
         ('http_fetch = "yes"', "'http_fetch' expects true or false"),
         ("http_fetch = { when = 'sometimes' }", "'when' expects"),
-        ("http_fetch = { quorum = 2 }", "expects 1 to 1: this node alone answers"),
+        ("http_fetch = { quorum = 2 }", "expects 1 to 1: this node is the only approver"),
         ("http_fetch = { quorum = 0 }", "expects 1 to 1"),
         ("http_fetch = { timeout_s = 0 }", "'timeout_s' expects 1 to 2592000"),
         ("http_fetch = { timeout_secs = 3 }", "write timeout_s here"),
@@ -165,7 +165,7 @@ allowed = [{{host = "api.example.com", path = "/v1", secret_env_var = "WEATHER_K
         ('[{host = "a.example", port = "80"}]', "whole number"),
         ('[{host = "a.example", path = "v1"}]', "%-encoding"),
         ('[{host = "a.example", path = "/../v1"}]', "segment"),
-        ('[{host = "a.example/v1", path = "/v2"}]', "a path already"),
+        ('[{host = "a.example/v1", path = "/v2"}]', "already specifies the path"),
         ('[{host = "private a.example"}]', "only a host name"),
         ('[{host = "a.example", methods = []}]', "leave it out"),
         ('[{host = "a.example", methods = ["TRACE"]}]', "expected methods"),
@@ -277,7 +277,7 @@ def test_a_native_program_has_a_folder_and_other_limits() -> None:
         ("tier = true", "'tier' expects 1 or 2 or 3"),
         ('tier = "2"', "'tier' expects 1 or 2 or 3"),
         ('tier = 2\ncommand = [""]', "the name of the program is empty"),
-        ('tier = 2\ncommand = ["python"]\nwasm_path = "x.wasm"', "write one of them"),
+        ('tier = 2\ncommand = ["python"]\nwasm_path = "x.wasm"', "mutually exclusive"),
         ("[agents.limits]\nmemory_mb = 512", "expected 1 to 64"),
     ],
 )

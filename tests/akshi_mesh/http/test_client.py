@@ -265,7 +265,7 @@ async def test_answer_before_a_close_is_read() -> None:
 )
 async def test_invalid_response_head_is_refused(said: tuple[bytes, ...]) -> None:
     async with connected_to(*said) as connection:
-        with pytest.raises(RequestFailed, match="the answer is not HTTP"):
+        with pytest.raises(RequestFailed, match="the response is not HTTP"):
             await get(connection)
 
 

@@ -84,7 +84,7 @@ async def test_a_proxy_cannot_stand_in_for_the_server(tmp_path: Path) -> None:
     tls = server_tls(tmp_path, ["proxy.example"])
     async with serving(saying(OK), tls=tls) as server, proxy_to(server) as proxy:
         use_proxy(Proxy(Url.parse(proxy.url)))
-        with pytest.raises(RequestFailed, match="certificate is not good"):
+        with pytest.raises(RequestFailed, match="certificate verification failed"):
             await get(f"https://{HOST}", ca=tmp_path / "ca.pem")
     assert not server.requests
 
@@ -115,8 +115,8 @@ async def test_an_unchecked_name_goes_to_the_proxy_only_if_the_owner_says_so() -
     [
         (b"HTTP/1.1 407 ECHO\r\n\r\n", "secrets set proxy"),
         (b"HTTP/1.1 403 ECHO\r\n\r\n", "answers 403 .* only names"),
-        (b"HTTP/1.1 200 OK\r\n\r\n" + OK, "the proxy: the answer is not HTTP"),
-        (b"ECHO\r\n\r\n", "the proxy: the answer is not HTTP"),
+        (b"HTTP/1.1 200 OK\r\n\r\n" + OK, "the proxy: the response is not HTTP"),
+        (b"ECHO\r\n\r\n", "the proxy: the response is not HTTP"),
     ],
 )
 async def test_a_failure_of_the_proxy_is_named_without_its_text(said: bytes, why: str) -> None:

@@ -73,6 +73,6 @@ def test_a_text_file_that_passes_as_binary_is_named(change):
 def test_the_files_behind_the_cut_are_named():
     data = f"{HUNK} same\n-old\n+new\ndiff --git a/late b/late\n{BINARY}".encode()
     assert read_diff(data, lines_max=5).warnings == [
-        "this is only the beginning; the file has all changes, also those of late"
+        "this is only the beginning; the file has all changes, including changes to late"
     ]
     assert read_diff(HUNK.encode(), lines_max=5).warnings == []

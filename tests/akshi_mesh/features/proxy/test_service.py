@@ -43,7 +43,7 @@ async def test_an_agent_fetches_through_a_proxy_with_a_password(tmp_path: Path) 
         def use_it() -> None:
             node.wait_ready()
             ask = partial(node.client.ask, "self/reader", "")
-            with pytest.raises(NotCompleted, match="wants a user and a password"):
+            with pytest.raises(NotCompleted, match="requires a valid user name and password"):
                 ask()
             node.config.write_text(f'{AGENT}{section}secret = "proxy"\n')
             node.client.call(node_operations.reload)
