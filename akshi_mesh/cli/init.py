@@ -90,7 +90,7 @@ def wasm_only(
     *,
     yes: Annotated[bool, Option("--yes", help="Skip the confirmation prompt.")] = False,
 ) -> None:
-    """On macOS, allow agents to run with WebAssembly as their only isolation.
+    """On macOS, run agents with only WebAssembly isolation.
 
     Example: akshi-node wasm-only
     """

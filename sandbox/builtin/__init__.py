@@ -1,8 +1,8 @@
-"""The agents that come with the node: `builtin = "NAME"` in runtime.toml.
+"""The built-in agents, selected with `builtin = "NAME"` in runtime.toml.
 
-Each is a folder here with an `agent.py`. It runs in the sandbox like any Python agent, and the node
-never imports it. Its code is that of the installed package, so it changes with an upgrade, and
-nobody approves it.
+Each agent is a package with an `agent.py`, which runs in the sandbox like any other Python agent
+and is never imported by the node. The code is part of the installed release, so it changes with
+upgrades and does not need the owner's approval.
 """
 
 from collections.abc import Mapping
@@ -15,16 +15,17 @@ from identity.trust import Capability
 FOLDER: Final = Path(__file__).parent
 ASSISTANT: Final = "assistant"
 PYTHON: Final = "python"
-PYTHON_ADDRESS: Final = f"self/{PYTHON}"  # an assistant that may ask it has the tool `run_python`
+# An assistant that may call this agent gets the `run_python` tool.
+PYTHON_ADDRESS: Final = f"self/{PYTHON}"
 
 
 @dataclass(frozen=True, slots=True)
 class Builtin:
-    """What the node must know about one of its own agents.
+    """The metadata of a built-in agent.
 
     Attributes:
-        needs: the capabilities without which it cannot work, each with what it does with it.
-        limits: its defaults for [agents.limits], where they differ from those of other agents.
+        needs: The required capabilities, each with a description of what it is used for.
+        limits: Overrides of the default [agents.limits].
     """
 
     description: str
@@ -44,13 +45,13 @@ BUILTINS: Final[Mapping[str, Builtin]] = {
             Capability.DATABASE: "keep an index of them",
             Capability.INFERENCE: "show passages to your model",
         },
-        # It reads for up to ten minutes, and reports its progress only between two pages.
+        # Indexing runs for up to ten minutes, and reports progress only between pages.
         limits=(("fuel", 10**13), ("wall_clock_s", 300.0), ("database_mb", 2_048)),
     ),
     PYTHON: Builtin(
         "Runs the Python that you send, without any right, and returns what it prints.",
         {},
-        # Its code is a model's, so a loop that makes host calls must end, too.
+        # A model writes the code, so even a loop that keeps making host calls must time out.
         limits=(("renews_fuel", False), ("renews_clock", False)),
     ),
 }

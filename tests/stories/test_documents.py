@@ -75,7 +75,7 @@ def test_it_reads_by_itself_answers_several_at_once_and_forgets_a_denied_folder(
 
         with world.running(node):
             node.must("agents", "add", "documents", "--allow", f"filesystem:{folder}")
-            wait_reading(f"{NOTES + 3} of {NOTES + 3} files read, 1 not or not whole")
+            wait_reading(f"{NOTES + 3} of {NOTES + 3} files read, 1 unreadable or incomplete")
             assert "\n\nNot read:\n- My Papers/locked.pdf: " in ask("status")
             assert "My Papers/manual.pdf, page 2:\n> Descale the boiler." in ask("descaling")
             (folder / "year 17" / "note 77.md").unlink()

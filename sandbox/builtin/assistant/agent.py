@@ -4,7 +4,7 @@ import akshi
 
 from sandbox.builtin.assistant import settings
 
-PYTHON_MS = 300_000  # for one run, with its wait for a place and for the first start
+PYTHON_MS = 300_000  # timeout for one run, including queueing and the first start
 
 
 def run_python(code: str) -> str:
@@ -12,7 +12,7 @@ def run_python(code: str) -> str:
 
     It has only the standard library, no files and no network, and keeps nothing between calls.
     """
-    # The code runs in another agent: here it would have the rights of the assistant.
+    # The code runs in a separate agent so that it does not get the assistant's permissions.
     sent = akshi.a2a.send(settings.PYTHON, code)
     ended = akshi.a2a.wait([sent], PYTHON_MS)
     if ended is None or ended.question is not None:
@@ -23,14 +23,14 @@ def run_python(code: str) -> str:
 
 def answer(task: akshi.Task) -> str:
     try:
-        servers = [one["name"] for one in akshi.mcp.list_tools("*")[0]]
+        servers = [server["name"] for server in akshi.mcp.list_tools("*")[0]]
     except akshi.Fault:  # the sender may not use tools here
         servers = []
     tools, notes = [run_python] if settings.PYTHON else [], ""
     for name in servers:
         try:
             tools += akshi.mcp.tools(name).tools()
-        except akshi.Fault as fault:  # it is down, or not for this sender
+        except akshi.Fault as fault:  # The server is down, or this sender may not use it.
             if fault.code == "cancelled":
                 raise
             notes += f"\n\nWithout the tools of {name}: {fault.why}"

@@ -1,4 +1,4 @@
-"""The settings of one assistant. The node appends those of runtime.toml to this text."""
+"""Default assistant settings. The node appends overrides from runtime.toml to this module."""
 
 INSTRUCTIONS = "You are a helpful assistant. Answer briefly, in the language of the user."
 MODEL: str | None = None  # the name of a route

@@ -1,11 +1,12 @@
-"""The assistant for documents. It runs only in the sandbox.
+"""The built-in agent that answers questions from documents (RAG). Start with `agent.py`.
 
-    the node's task ─▶ folders: what has changed? ─▶ passages ─▶ index, meaning      (reading.py)
-    a question ─▶ query ─▶ ranking of the index's passages ─▶ model                  (search.py)
+    indexing task ─▶ find changed files ─▶ passages ─▶ index and embeddings     (reading.py)
+    question ─▶ query ─▶ rank the indexed passages ─▶ model                     (search.py)
 
-The agent searches, and the model only words the answer. So a small model without tools will do, and
-the sources are those that the agent found, not those that a model claims.
+The agent does the retrieval, and the model only phrases the answer. A small model without tool use
+is therefore enough, and the cited sources are the ones that were actually retrieved.
 
-A question never writes, since a task that has written blocks all other writers until its model has
-answered. It reads changed files into its memory, and leaves the index to the node's next task.
+Questions never write to the index, because a writing task would block all other writers until its
+model responds. A question reads changed files into memory, and leaves indexing to the node's next
+background task.
 """

@@ -16,13 +16,14 @@ from sandbox.builtin.documents.query import asks_for_files, is_greeting, subject
 from sandbox.builtin.documents.reading import IndexUpdate
 from sandbox.builtin.documents.search import search
 
-STATUS_S, READ_ON_S = 10.0, 600.0  # of reading, before the answer
-WRITER_WAIT_S = 5.0  # for which the node lets a task wait for another one that writes
-FIRST_WAIT_S = 60.0  # for the first task that reads
-EXCHANGES_MAX = 3  # that the model is reminded of
-EARLIER_CHARS_MAX = 1_000  # of each of their messages
-FIRST_TOKENS_MAX = 600  # of an answer; it goes on only if the model does not repeat itself
-REPEATED_CHARS, REPETITIONS_MIN = 100, 3  # the end of a text that repeats itself, and how often
+STATUS_S, READ_ON_S = 10.0, 600.0  # indexing time for the `status` and `read on` commands
+WRITER_WAIT_S = 5.0  # how long the node lets a task wait for the write lock
+FIRST_WAIT_S = 60.0  # how long to wait for the initial indexing task
+EXCHANGES_MAX = 3  # earlier exchanges included in the prompt
+EARLIER_CHARS_MAX = 1_000  # per earlier message
+FIRST_TOKENS_MAX = 600  # The answer continues past this only if the model is not looping.
+# A model is looping if the last REPEATED_CHARS of its output occur this many times.
+REPEATED_CHARS, REPETITIONS_MIN = 100, 3
 REPEATS = "\n\nThe model repeats itself, so I have stopped it. A larger one may do better."
 GO_ON = "Go on exactly where you have stopped. Repeat nothing."
 INSTRUCTIONS = (
@@ -53,7 +54,7 @@ def answer(task: akshi.Task) -> str | akshi.Parts:
 
 
 def _read_for_node(order: akshi.Json) -> akshi.Parts:
-    """Read for some seconds, and tell the node whether it should ask again."""
+    """Index for a few seconds, and tell the node whether another task is needed."""
     names = allowed_folders() if order["has_folders"] else []
     if not changes.begin():
         return [{"text": "another task reads"}, {"data": {"has_more": True}}]
@@ -68,7 +69,7 @@ def _read_for_node(order: akshi.Json) -> akshi.Parts:
 
 
 def _status(names: Sequence[str], *, reads_on: bool) -> str:
-    """Read what has changed, and report. While the node's task reads, only `reads_on` waits."""
+    """Index changed files and return a report. Only `reads_on` waits for background indexing."""
     index = Index(names)
     if reads_on or not index.counts.waiting:
         wait_s = READ_ON_S if reads_on else WRITER_WAIT_S if index.exists else FIRST_WAIT_S
@@ -86,7 +87,7 @@ def _answer(question: str, names: Sequence[str], history: Sequence[akshi.Message
     passages, absent = search(corpus, question, [asked for asked, _ in earlier])
     if not passages:
         return NOTHING + reports.unread(corpus, (), is_whole=True)
-    unread = reports.unread(corpus, {one.path for one in passages}, is_whole=not history)
+    unread = reports.unread(corpus, {passage.path for passage in passages}, is_whole=not history)
     if absent:
         unread = f"\n\nIn no document: {', '.join(absent[: reports.NAMED_MAX])}{unread}"
     try:
@@ -101,18 +102,18 @@ def _answer(question: str, names: Sequence[str], history: Sequence[akshi.Message
 
 
 def _answer_with_files(task: akshi.Task, question: str, names: Sequence[str]) -> str:
-    """Answer a further question, which may be about an attached file or about the folders."""
+    """Answer a follow-up question from both the attachments and the indexed documents."""
     corpus = Documents(names, subjects_of(question))
     passages, _ = search(corpus, question, [])
     text = attached.answer(task, passages)
-    places = dict.fromkeys(one.place for one in passages)
+    places = dict.fromkeys(passage.place for passage in passages)
     rest = reports.listed("Closest passages", list(places)) if places else ""
     akshi.task.write(rest)
     return text + rest
 
 
 def _exchanges(history: Sequence[akshi.Message]) -> list[Exchange]:
-    """Return the last questions with their answers, as the model gave them."""
+    """Return the latest question and answer pairs, without the appended source lists."""
     return [
         (asked.text[:EARLIER_CHARS_MAX], _APPENDIX.split(said.text)[0][:EARLIER_CHARS_MAX])
         for asked, said in pairwise(history)
@@ -125,12 +126,12 @@ def _exchanges(history: Sequence[akshi.Message]) -> list[Exchange]:
 def _worded(
     question: str, passages: Sequence[Passage], earlier: Sequence[Exchange]
 ) -> tuple[str, Sequence[Passage]]:
-    """Return the model's answer and the passages that it saw. Raises Fault.
+    """Return the model's answer and the passages that it was given. Raises Fault.
 
-    A prompt that is refused as invalid is most often too long, so it is tried again with less.
+    A prompt that is rejected as invalid is usually too long, so it is retried with less context.
     """
     while True:
-        shown = "\n\n".join(f"From {one.place}:\n{one.text}" for one in passages)
+        shown = "\n\n".join(f"From {passage.place}:\n{passage.text}" for passage in passages)
         messages = [("system", INSTRUCTIONS)]
         for asked, said in earlier:
             messages += [("user", asked), ("assistant", said)]
@@ -154,10 +155,11 @@ def _reply(messages: Sequence[tuple[str, str]]) -> akshi.Reply:
     except akshi.Fault as fault:
         if fault.code != "invalid":
             raise
-        return akshi.inference.prompt(messages, stream=True)  # its effort may need a higher limit
+        # The reasoning effort may require a higher token limit.
+        return akshi.inference.prompt(messages, stream=True)
     if first.finish not in ("length", "max_tokens"):
         return first
-    if not first.text.strip():  # it has used the limit for thinking
+    if not first.text.strip():  # All tokens were spent on reasoning.
         return akshi.inference.prompt(messages, stream=True)
     if first.text.count(first.text[-REPEATED_CHARS:]) >= REPETITIONS_MIN:
         rest = REPEATS
@@ -174,13 +176,13 @@ def _reply(messages: Sequence[tuple[str, str]]) -> akshi.Reply:
 
 
 def _sources(question: str, text: str, passages: Sequence[Passage]) -> str:
-    """Name the passages from which the answer has a word that the question lacks."""
+    """List the passages that contributed a word to the answer that was not in the question."""
     new = subjects_of(text) - subjects_of(question)
-    used = [one for one in passages if new & subjects_of(one.text)]
-    places = dict.fromkeys(one.place for one in used or passages)
+    used = [passage for passage in passages if new & subjects_of(passage.text)]
+    places = dict.fromkeys(passage.place for passage in used or passages)
     return reports.listed("Sources" if used else "Closest passages", list(places))
 
 
 def _quoted(fault: akshi.Fault, passages: Sequence[Passage]) -> str:
-    quotes = (f"{one.place}:\n> " + one.text.replace("\n", "\n> ") for one in passages)
+    quotes = (f"{passage.place}:\n> " + passage.text.replace("\n", "\n> ") for passage in passages)
     return "\n\n".join([f"No model answered: {fault.why}", "These passages fit best.", *quotes])

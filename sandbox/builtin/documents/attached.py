@@ -16,18 +16,18 @@ INSTRUCTIONS = (
 
 def has_new(task: akshi.Task) -> bool:
     """Return whether the question comes with a file, or with a link to one."""
-    return bool(task.files) or any(one.get("url", "").startswith("http") for one in task.parts)
+    return bool(task.files) or any(part.get("url", "").startswith("http") for part in task.parts)
 
 
 def has_earlier(task: akshi.Task) -> bool:
     """Return whether the user has attached a document to an earlier question."""
-    asked = [task, *(one for one in task.history if one.role == "user")]
-    files = (part for one in asked for part in one.parts if "raw" in part or "url" in part)
-    return any(not one.get("mediaType", "").startswith("image/") for one in files)
+    asked = [task, *(message for message in task.history if message.role == "user")]
+    files = (part for message in asked for part in message.parts if "raw" in part or "url" in part)
+    return any(not file.get("mediaType", "").startswith("image/") for file in files)
 
 
 def answer(task: akshi.Task, passages: Sequence[Passage] = ()) -> str:
-    """Return the model's answer from the files and `passages`, and what it has not seen."""
-    shown = [{"text": f"From {one.place}:\n{one.text}\n"} for one in passages]
+    """Answer from the task's attachments and `passages`, noting any files that were not read."""
+    shown = [{"text": f"From {passage.place}:\n{passage.text}\n"} for passage in passages]
     assistant = akshi.Assistant(INSTRUCTIONS, stream=True, history=True)
     return str(assistant.run(replace(task, parts=[*shown, *task.parts])))

@@ -1,6 +1,6 @@
-"""Change the index. A task that uses this has the database for itself until it ends."""
+"""Write to the index. A task that writes holds the database's write lock until it finishes."""
 
-# ruff: noqa: S608 - only constants and numbers are written into SQL; texts are parameters
+# ruff: noqa: S608 - only constants and numbers are interpolated; strings are parameters
 
 import json
 from collections.abc import Iterable, Sequence
@@ -14,24 +14,25 @@ from sandbox.builtin.documents.folders import DirectoryListing, ListedName, Stat
 from sandbox.builtin.documents.index import FOLDER_SHIFT, TABLES, Settings, rows
 from sandbox.builtin.documents.passages import Passage
 
-_PARAMETERS_MAX = 240  # of a statement, which also has at most 1 MiB of them
+_PARAMETERS_MAX = 240  # per statement, with a total size of at most 1 MiB
 _STATEMENT_BYTES_MAX = 900_000
-_DELETED_AT_ONCE = 2_000  # a statement has 5 s
+_DELETED_AT_ONCE = 2_000  # keeps each statement within its 5 s limit
 _MERGED_PAGES = 500
-_ROOM_FACTOR = 3  # a text needs room for its terms, too, and pages are not full
-_ROOM_BYTES_KEPT = 256 << 10  # FTS5 needs it to merge, and to delete
+_ROOM_FACTOR = 3  # allows for the full-text terms and partly filled pages
+_ROOM_BYTES_KEPT = 256 << 10  # headroom that FTS5 needs for merges and deletions
 _GIVEN = "(SELECT value FROM json_each(?))"
 execute = akshi.database.execute
 
 
 class IndexFull(Exception):
-    """The database has no room for a change. Nothing of it was written."""
+    """The database has no space for a change, and none of the change was written."""
 
 
 def begin() -> bool:
-    """Become the only writer, and create the tables; return False if another task writes."""
+    """Acquire the write lock and create the tables. Return False if another task has the lock."""
     try:
-        execute("DROP TABLE IF EXISTS passages")  # with `files`, the index of release 0.2
+        # This table and `files` are the index of release 0.2.
+        execute("DROP TABLE IF EXISTS passages")
     except akshi.Fault as fault:
         if fault.code == "unavailable" and fault.why.startswith("another task"):
             return False
@@ -43,7 +44,7 @@ def begin() -> bool:
 
 
 def end(settings: Settings) -> None:
-    """Store the settings, and count anew what each folder has."""
+    """Store the settings and recompute each folder's counts."""
     execute(
         "UPDATE settings SET (model, baseline, trouble, is_full) = (?,?,?,?)", *astuple(settings)
     )
@@ -61,7 +62,7 @@ def _within(folder: int | str, id: str = "id") -> str:
 
 
 def set_folders(names: Sequence[str], *, are_all: bool) -> None:
-    """Add new folders. If `names` are all that the agent may read, delete the others."""
+    """Add new folders to the index. If `are_all`, also delete the folders not in `names`."""
     given = json.dumps(names)
     execute(f"INSERT OR IGNORE INTO folders (name) SELECT * FROM {_GIVEN}", given)
     others = rows(f"SELECT id FROM folders WHERE name NOT IN {_GIVEN}", given) if are_all else []
@@ -93,7 +94,7 @@ def remove(entries: Iterable[int]) -> None:
 
 
 def forget_problems(folders: Iterable[int]) -> None:
-    """Let each file that has a problem be read again."""
+    """Remove the entries of files that had read errors, so that they are indexed again."""
     these = f"FROM entries WHERE folder IN {_GIVEN} AND problem <> '' AND state = {State.READ:d}"
     given = json.dumps(list(folders))
     execute(f"UPDATE directories SET digest = 0 WHERE path IN (SELECT directory {these})", given)
@@ -116,7 +117,7 @@ def add_entries(folder: int, listing: DirectoryListing, entries: Sequence[Listed
 
 
 def _insert_json(sql: str, first: str, values: Sequence[Sequence[Any]]) -> None:
-    """Run `sql` for parts of `values` that are small enough, and hold no secret of the node."""
+    """Run `sql` on JSON batches of `values`, splitting large batches and skipping secrets."""
     text = json.dumps(values) if len(values) <= _DELETED_AT_ONCE else ""
     is_small = 0 < len(text) < 100_000
     if values and not (is_small and _unless_secret(sql, first, text)) and len(values) > 1:
@@ -125,7 +126,7 @@ def _insert_json(sql: str, first: str, values: Sequence[Sequence[Any]]) -> None:
 
 
 def note_read(files: Sequence[tuple[int, int, str, str, int]]) -> None:
-    """Store id, state, problem, the place to go on, and the number of new passages of files."""
+    """Update files from (id, state, problem, resume cursor, new passage count) tuples."""
     _insert_json(
         "UPDATE entries SET state = value ->> 1, problem = value ->> 2, after = value ->> 3,"
         " passages = passages + (value ->> 4) FROM json_each(?2)"
@@ -140,12 +141,12 @@ def add_passages(folder: int, passages: Sequence[tuple[int, Passage]]) -> None:
     _require_room(sum(len(passage.text.encode()) for _, passage in passages))
     last = rows(f"SELECT max(id) FROM texts WHERE {_within(folder)}")[0][0]
     numbered = list(enumerate(passages, (last or folder << FOLDER_SHIFT) + 1))
-    _insert("texts", [(f"{id},{entry},{one.page}", one.text) for id, (entry, one) in numbered])
-    _insert("terms (rowid, stems)", [(str(id), one.terms) for id, (_, one) in numbered])
+    _insert("texts", [(f"{id},{entry},{item.page}", item.text) for id, (entry, item) in numbered])
+    _insert("terms (rowid, stems)", [(str(id), item.terms) for id, (_, item) in numbered])
 
 
 def without_vectors(folder: int, most: int) -> list[tuple[int, str]]:
-    """Return the next passages of a folder that have no vector, with their ids."""
+    """Return the ids and text of up to `most` passages in a folder that have no embedding."""
     done = (
         f"SELECT coalesce(max(id), {folder << FOLDER_SHIFT}) FROM vectors WHERE {_within(folder)}"
     )
@@ -155,7 +156,7 @@ def without_vectors(folder: int, most: int) -> list[tuple[int, str]]:
 
 
 def add_vectors(vectors: Sequence[tuple[int, bytes | None]]) -> None:
-    """Add the vectors of passages. Raises IndexFull."""
+    """Store embeddings by passage id. Raises IndexFull."""
     _require_room(sum(len(vector or b"") for _, vector in vectors))
     _insert("vectors", [(str(id), vector) for id, vector in vectors])
 
@@ -170,19 +171,19 @@ def _require_room(size: int) -> None:
 
 
 def _insert(table: str, values: Sequence[tuple[str, str | bytes | None]]) -> None:
-    """Insert rows of some numbers as SQL and one value, but none with a secret of the node."""
+    """Insert rows given as (SQL for numeric columns, value), skipping any that contain a secret."""
     for at in range(0, len(values), _PARAMETERS_MAX):
         some = values[at : at + _PARAMETERS_MAX]
-        size = sum(len(one or "") * (2 if one and one.isascii() else 12) for _, one in some)
+        size = sum(len(value or "") * (2 if value and value.isascii() else 12) for _, value in some)
         sql = f"INSERT INTO {table} VALUES " + ",".join(f"({numbers},?)" for numbers, _ in some)
-        is_done = size < _STATEMENT_BYTES_MAX and _unless_secret(sql, *(one for _, one in some))
+        is_done = size < _STATEMENT_BYTES_MAX and _unless_secret(sql, *(value for _, value in some))
         if not is_done and len(some) > 1:
             _insert(table, some[: len(some) // 2])
             _insert(table, some[len(some) // 2 :])
 
 
 def _unless_secret(sql: str, *values: Any) -> bool:
-    """Run a statement; return False if the node refuses it because it holds a secret."""
+    """Run a statement. Return False if the node rejects it for containing a stored secret."""
     try:
         execute(sql, *values)
     except akshi.Fault as fault:

@@ -1,4 +1,4 @@
-"""The documents as a question sees them: the index, and the files that have changed since."""
+"""The documents that a question searches: the index, plus files changed since indexing."""
 
 from collections.abc import Collection, Iterable, Sequence
 from itertools import chain
@@ -11,22 +11,25 @@ from sandbox.builtin.documents.passages import Passage
 from sandbox.builtin.documents.reading import TextRead, read_piece
 from sandbox.builtin.documents.words import terms_of
 
-# Each question lists folders up to this size. In larger ones, it looks only at the files it finds.
+# Folders up to this size are rescanned for every question. In larger folders, only the files that
+# match the question are checked for changes.
 SMALL_NAMES_MAX, SMALL_DIRECTORIES_MAX = 3_000, 200
-READ_S, BESIDE_READING_S = 10.0, 1.0  # for changed files; the second while the index grows
+# Time for reading changed files. The shorter limit applies during background indexing.
+READ_S, BESIDE_READING_S = 10.0, 1.0
 FRESH_CHARS_MAX = 2_000_000
 PROBLEMS_MAX = 2_000
 
 
 class Documents:
-    """The folders `names`, for one question.
+    """A view of the folders in `names`, for answering one question.
 
     Attributes:
-        fresh: the passages of changed files, which the index lacks.
-        outdated: the paths whose passages in the index are wrong.
-        files, waiting: the number of all documents, and of those that nobody has read yet.
-        is_counted: `files` is known; not so before the first reading of a large folder.
-        trouble: why the question was not searched by its meaning.
+        fresh: Passages from changed files that are not indexed yet.
+        outdated: Paths whose indexed passages are stale.
+        files: The total number of documents.
+        waiting: The number of documents that have not been read yet.
+        is_counted: Whether `files` is accurate. False before a large folder's first scan.
+        trouble: Why semantic search failed, or an empty string.
     """
 
     def __init__(self, names: Sequence[str], subjects: Collection[str]) -> None:
@@ -45,7 +48,7 @@ class Documents:
 
     @property
     def problems(self) -> dict[str, str]:
-        """The files and folders that were not read, or not whole, with the reason."""
+        """The paths that could not be read completely, with the reason for each."""
         known = self.index.problems(PROBLEMS_MAX).items()
         return {path: why for path, why in known if path not in self.outdated} | self._problems
 
@@ -87,13 +90,15 @@ class Documents:
         for sign, entries in ((-1, outdated.values()), (1, new)):
             self.files += sign * sum(entry.state < State.NAMED for entry in entries)
             self.waiting += sign * sum(entry.state == State.WAITING for entry in entries)
-        self._problems |= {one.path: one.problem for one in new if one.state == State.NAMED}
+        self._problems |= {item.path: item.problem for item in new if item.state == State.NAMED}
         return [entry for entry in new if entry.state == State.WAITING]
 
     def _read(self, entries: Sequence[ListedName]) -> None:
-        """Read files for some seconds: first those named by the question, then small ones."""
+        """Read files until time runs out, starting with names that match the question, then by
+        size.
+        """
         end_ms = akshi.task.now() + 1_000 * self._seconds if entries else 0
-        for entry in sorted(entries, key=lambda one: (not self.is_named(one.path), one.size)):
+        for entry in sorted(entries, key=lambda file: (not self.is_named(file.path), file.size)):
             piece = TextRead(State.WAITING)
             while piece.state is State.WAITING:
                 if self._chars > FRESH_CHARS_MAX or akshi.task.now() > end_ms:
@@ -108,5 +113,5 @@ class Documents:
                 self._problems[entry.path] = piece.problem
 
     def is_named(self, path: str) -> bool:
-        """Return whether a path has a word of the question."""
+        """Return whether a file's path contains a keyword from the question."""
         return any(term in self._subjects for term in terms_of(path.split("/", 2)[2]).split())

@@ -1,4 +1,4 @@
-"""List the allowed folders, and say of each name whether it is read, or why not."""
+"""Walk the allowed folders and decide which files to index, with a reason for each exclusion."""
 
 import zlib
 from collections import deque
@@ -10,8 +10,8 @@ from typing import NamedTuple
 
 import akshi
 
-FORMAT = 3  # raise it if text, passages or terms are made in another way: all files are read again
-# With these limits, a task stays below the node's for its memory, its calls and their answers.
+FORMAT = 3  # Increment this when extraction, chunking or stemming changes, to reindex all files.
+# These keep a task within the node's limits on memory, host calls and stored results.
 DIRECTORIES_MAX, NAMES_MAX, NAMES_OF_DIRECTORY_MAX = 20_000, 100_000, 40_000
 OF_ONE_FILE = ("invalid", "not-allowed", "unavailable")  # other faults end the task
 NO_DOCUMENT = "they are no documents, but pictures, sound, video, archives or programs"
@@ -37,17 +37,17 @@ _KINDS = {
 
 
 class State(IntEnum):
-    """What becomes of a name. The first three are documents."""
+    """The indexing state of a directory entry. The first three states count as documents."""
 
     WAITING = 0
-    READ = 1  # as far as it can be, until it changes
-    REFUSED = 2  # rights can change without the file, so it is tried again
-    NAMED = 3  # it may hide documents, so answers name it
-    LEFT_OUT = 4  # only `status` names it
+    READ = 1  # read as far as possible; not retried until the file changes
+    REFUSED = 2  # retried, because permissions can change without the file changing
+    NAMED = 3  # skipped but may hide documents, so answers mention it
+    LEFT_OUT = 4  # skipped, and mentioned only by `status`
 
 
 class ListedName(NamedTuple):
-    """A file, or another name that is not followed. `stamp` changes with it."""
+    """A directory entry to index or skip. `stamp` changes whenever the entry does."""
 
     path: str
     stamp: str
@@ -58,7 +58,7 @@ class ListedName(NamedTuple):
 
 @dataclass(frozen=True)
 class DirectoryListing:
-    """The names in a directory, and the `problem` if these are not all."""
+    """The contents of a directory. `problem` explains why the listing is incomplete, if it is."""
 
     path: str
     files: Sequence[akshi.File]
@@ -66,8 +66,8 @@ class DirectoryListing:
 
     @cached_property
     def digest(self) -> int:
-        """A number that changes with each of its entries."""
-        lines = (f"{one.name}/{one.kind}/{one.bytes}/{one.modified_ms}" for one in self.files)
+        """A checksum that changes if any directory entry changes."""
+        lines = (f"{file.name}/{file.kind}/{file.bytes}/{file.modified_ms}" for file in self.files)
         data = "/".join((str(FORMAT), self.problem, *lines)).encode()
         return zlib.crc32(data) << 31 ^ zlib.adler32(data)
 
@@ -94,16 +94,16 @@ def stamp_of(size: int, modified_ms: int) -> str:
 
 def allowed_folders() -> list[str]:
     """Return the names of the folders that the sender of this task may read."""
-    return [one.name for one in akshi.filesystem.list_files("/")[0]]
+    return [folder.name for folder in akshi.filesystem.list_files("/")[0]]
 
 
 def walk(folder: str) -> Iterator[DirectoryListing]:
-    """Yield the listing of a folder and of each directory below it, the upper ones first."""
+    """Yield the listings of a folder and all its subdirectories, breadth first."""
     waiting, directories, names = deque([f"/{folder}"]), 1, 0
     while waiting:
         listing = _listing(waiting.popleft(), min(NAMES_MAX - names, NAMES_OF_DIRECTORY_MAX))
         names += len(listing.files)
-        below = [one.name for one in listing.files if one.kind == "directory"]
+        below = [file.name for file in listing.files if file.kind == "directory"]
         below = [f"{listing.path}/{name}" for name in below if not _is_hidden(name)]
         room = DIRECTORIES_MAX - directories
         waiting += below[:room]
@@ -124,7 +124,7 @@ def _listing(path: str, most: int) -> DirectoryListing:
 
 
 def problem_of(fault: akshi.Fault, path: str) -> str:
-    """Return the reason and the remedy for a fault of one file; raise any other."""
+    """Describe a fault that affects only one file, with a hint. Re-raise any other fault."""
     if fault.code not in OF_ONE_FILE:
         raise fault
     why = fault.why.replace(path, "it")

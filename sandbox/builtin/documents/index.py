@@ -1,7 +1,7 @@
-"""The tables of the index in the agent's database, and what each task may ask of them.
+"""The index's schema in the agent's database, and read-only queries on it.
 
-The id of a passage begins with that of its folder. So the folders that a sender may not read are
-left out of each count and search without a join.
+The high bits of a passage id are its folder's id. Counts and searches can therefore exclude the
+folders that a sender may not read, without a join.
 """
 
 import json
@@ -15,15 +15,15 @@ from sandbox.builtin.documents.folders import DirectoryListing, ListedName, Stat
 from sandbox.builtin.documents.passages import Passage
 
 FOLDER_SHIFT = 32
-ROWS_AT_ONCE = 200  # an answer has at most 1 MiB
-COUNT_MAX = 20_000  # of the passages with a term; beyond it, the term says little anyway
+ROWS_AT_ONCE = 200  # keeps a query result under 1 MiB
+COUNT_MAX = 20_000  # Stop counting a term's passages here; such a common term is uninformative.
 TABLES = (
     "CREATE TABLE settings (model TEXT, baseline REAL, trouble TEXT, is_full INTEGER)",
     "INSERT INTO settings VALUES ('', NULL, '', 0)",
     "CREATE TABLE folders (id INTEGER PRIMARY KEY, name TEXT UNIQUE, directories DEFAULT 0,"
     " names DEFAULT 0, files DEFAULT 0, waiting DEFAULT 0, passages DEFAULT 0, vectors DEFAULT 0)",
     "CREATE TABLE directories (path TEXT PRIMARY KEY, folder INTEGER, digest INTEGER)",
-    # `after` is where reading goes on.
+    # `after` is the cursor at which reading resumes.
     "CREATE TABLE entries (id INTEGER PRIMARY KEY, folder INTEGER, directory TEXT, path TEXT,"
     " stamp TEXT, size INTEGER, state INTEGER, problem TEXT, after DEFAULT '', passages DEFAULT 0)",
     "CREATE INDEX entries_of_directory ON entries (directory)",
@@ -39,7 +39,7 @@ TABLES = (
 
 
 class Counts(NamedTuple):
-    """The size of some folders; `files` are their documents."""
+    """Totals for a set of folders. `files` counts only documents."""
 
     directories: int = 0
     names: int = 0
@@ -51,12 +51,12 @@ class Counts(NamedTuple):
 
 @dataclass
 class Settings:
-    """What holds for the whole index.
+    """Index-wide state.
 
     Attributes:
-        model: that has made the vectors; empty if the node has none.
-        baseline: the cosine that this model gives to texts that have nothing in common.
-        trouble: why the last task got no vectors.
+        model: The embedding model that was used, or empty if the node has none.
+        baseline: The model's cosine similarity for unrelated text.
+        trouble: Why the last indexing task could not compute embeddings.
     """
 
     model: str = ""
@@ -66,7 +66,7 @@ class Settings:
 
 
 class Index:
-    """The index of the folders `names`. Before the first reading it has no tables, and is empty."""
+    """A read-only view of the index for the folders in `names`. It is empty before indexing."""
 
     def __init__(self, names: Sequence[str]) -> None:
         self.names = names
@@ -100,13 +100,13 @@ class Index:
         return outdated, list(new.values())
 
     def problems(self, most: int) -> dict[str, str]:
-        """Return files and folders that were not read, or not whole, with the reason."""
+        """Return up to `most` paths that could not be read completely, with the reason for each."""
         where = f"problem <> '' AND state < 4 AND folder IN {self._seen}"
         found = self._all("path, problem", "entries INDEXED BY entries_named", where)
         return {row[1]: row[2] for _, row in zip(range(most), found, strict=False)}
 
     def left_out(self, most: int) -> list[tuple[str, int, list[str]]]:
-        """Return each reason for leaving names out, with their number and the first of them."""
+        """Return (reason, file count, up to `most` example paths) for each kind of skipped file."""
         if not self.ids:
             return []
         these = f"FROM entries WHERE state = {State.LEFT_OUT:d} AND folder IN {self._seen}"
@@ -131,7 +131,7 @@ class Index:
         return f"terms.rowid >> {FOLDER_SHIFT} IN {self._seen} AND terms MATCH"
 
     def frequencies(self, phrases: Sequence[str]) -> list[int]:
-        """Return how many passages have each phrase of FTS5, up to COUNT_MAX."""
+        """Return the number of passages that match each FTS5 phrase, capped at COUNT_MAX."""
         if not self.counts.passages:
             return [0] * len(phrases)
         some = f"SELECT 1 FROM terms WHERE {self._matching} value LIMIT {COUNT_MAX}"

@@ -1,4 +1,4 @@
-"""Vectors for texts, from the model that the node has for them."""
+"""Compute and compare embeddings for semantic search."""
 
 import math
 import struct
@@ -10,12 +10,12 @@ import akshi
 
 from sandbox.builtin.documents.query import sentences_of
 
-MODEL = "vectors"  # the node's name for that model, whichever it is
-TEXTS_MAX = 16  # of one call
+MODEL = "vectors"  # the node's alias for its embedding model
+TEXTS_MAX = 16  # per call
 CHARS_MAX = 2_000
-SENTENCES_MAX = 5 * TEXTS_MAX  # of one question
+SENTENCES_MAX = 5 * TEXTS_MAX  # per question
 _SENTENCE_CHARS_MIN, _SENTENCES_OF_TEXT_MAX = 20, 24
-# Models differ in the cosine of texts that have nothing in common: from 0 to 0.75.
+# The cosine similarity of unrelated text ranges from 0 to 0.75, depending on the model.
 _UNRELATED = (
     "How long must rice be boiled?",
     "The committee postponed its vote on the budget until the spring.",
@@ -27,7 +27,7 @@ _UNRELATED = (
 
 
 def vectors_of(texts: Sequence[str]) -> list[bytes]:
-    """Return the direction of each text as signed bytes. Raises Fault."""
+    """Return an int8-quantized embedding for each string. Raises Fault."""
     found = akshi.inference.embed([text[:CHARS_MAX] for text in texts], model=MODEL)
     return list(map(_quantised, found))
 
@@ -35,7 +35,7 @@ def vectors_of(texts: Sequence[str]) -> list[bytes]:
 def _quantised(vector: Sequence[float]) -> bytes:
     factor = 127 / (max(map(abs, vector), default=0.0) or 1.0)
     if not all(map(math.isfinite, vector)) or not any(vector):
-        raise akshi.Fault("invalid", "the model answers with a vector that has no direction")
+        raise akshi.Fault("invalid", "the model returned an embedding that is zero or not finite")
     return struct.pack(f"{len(vector)}b", *[round(value * factor) for value in vector])
 
 
@@ -45,11 +45,12 @@ def cosine(first: bytes, second: bytes) -> float:
 
 
 def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:
-    """Return the cosine of the nearest sentence, for the first texts with several. Raises Fault.
+    """Map multi-sentence passages to the similarity between `asked` and their closest sentence.
 
-    The vector of a text about five things is near to none of them.
+    The embedding of a passage about five topics is close to none of them. Only the first
+    SENTENCES_MAX sentences are compared. Raises Fault.
     """
-    parts = [(text, one) for text in texts if (some := _sentences(text))[1:] for one in some]
+    parts = [(text, part) for text in texts if (some := _sentences(text))[1:] for part in some]
     found: dict[str, float] = {}
     for at in range(0, min(len(parts), SENTENCES_MAX), TEXTS_MAX):
         wholes, sentences = zip(*parts[at : at + TEXTS_MAX], strict=True)
@@ -59,7 +60,7 @@ def by_sentence(asked: bytes, texts: Sequence[str]) -> dict[str, float]:
 
 
 def _sentences(text: str) -> list[str]:
-    """Return the sentences of a text; a short one stays with the next."""
+    """Split text into sentences, merging each short sentence with the next."""
     least = max(_SENTENCE_CHARS_MIN, len(text) // _SENTENCES_OF_TEXT_MAX)
     parts: list[str] = []
     for sentence in sentences_of(text):
@@ -71,6 +72,6 @@ def _sentences(text: str) -> list[str]:
 
 
 def baseline() -> float:
-    """Return the model's cosine of texts that have nothing in common. Raises Fault."""
+    """Return the model's mean cosine similarity for unrelated sentences. Raises Fault."""
     cosines = [cosine(*pair) for pair in combinations(vectors_of(_UNRELATED), 2)]
     return min(max(sum(cosines) / len(cosines), 0.0), 0.95)

@@ -1,4 +1,4 @@
-"""The passages of a file: short parts of its text, each with its heading and its header."""
+"""Split a file into short passages that each repeat their section heading and table header."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -9,7 +9,7 @@ import akshi
 from sandbox.builtin.documents.words import terms_of
 
 PASSAGE_CHARS = 900  # four of them and a question fit a context of 2,048 tokens
-_SHORT_CHARS = 200  # what is shorter stays with the text after it
+_SHORT_CHARS = 200  # Shorter fragments are merged with the following text.
 _HEADING_CHARS_MAX, _HEADER_CHARS_MAX = 200, 1_000
 _BREAKS = ("\n\n", ".\n", ". ", "。", "। ", "\n", " ")  # the best place to cut first
 _ROW_BREAKS = ("\n", " | ", " ")
@@ -25,7 +25,7 @@ class Passage:
 
     @cached_property
     def terms(self) -> str:
-        """Its terms, with those of the name of its file and of the folders on the way to it."""
+        """The search terms of the passage's text and of its file path."""
         return terms_of(f"{self.text} {self.path.split('/', 2)[2]}")
 
     @property
@@ -51,7 +51,7 @@ def _cut(text: str, chars: int, *, is_table: bool) -> Iterator[str]:
         end = at + chars
         if end < len(text):
             found = (text.rfind(mark, at + least, end) for mark in breaks)
-            end = next((one + 1 for one in found if one >= 0), end)
+            end = next((offset + 1 for offset in found if offset >= 0), end)
         if part := text[at:end].strip():
             yield part
         at = end

@@ -1,6 +1,6 @@
-"""What a question asks for: its words, each with a weight and the terms that stand for it.
+"""Turn a question into weighted words, each with the index terms that can match it.
 
-No word is left out. The lists here only make the small words of a language count less.
+Stop words are given a lower weight rather than removed.
 """
 
 import re
@@ -12,10 +12,10 @@ from typing import NamedTuple
 from sandbox.builtin.documents import words
 from sandbox.builtin.documents.words import is_code, is_unspaced, stem, words_of
 
-WORDS_MAX = 200  # of a longer text, those at its end and at its start
+WORDS_MAX = 200  # A longer question keeps the words at its start and end.
 EARLIER_WORDS_MAX = 24
-EARLIER_WEIGHT = 0.3  # of the words of the question before
-ASIDE_WEIGHT = 0.3  # of the words of a text that comes with a question
+EARLIER_WEIGHT = 0.3  # for words from the previous question
+ASIDE_WEIGHT = 0.3  # for words in text that accompanies the question
 _HEAD_CHARS = 4
 # Arabic and Hebrew join "in", "to", "the" and the like to the next word.
 _JOINED = (("\u0621", "\u06d3", "بلكفيت"), ("\u05d0", "\u05ea", "הובלמש"))
@@ -25,7 +25,7 @@ _CAPITALS = re.compile(r"\b[A-Z]{2,5}\b")
 
 
 def _set(text: str) -> frozenset[str]:
-    return frozenset(word for one in text.split() for word in words_of(one))
+    return frozenset(word for token in text.split() for word in words_of(token))
 
 
 # fmt: off
@@ -84,11 +84,11 @@ _WITH_FILES = _set("read indexed list show see access available kennst hast gele
 
 
 class Form(NamedTuple):
-    """A term, or with `is_prefix` all terms that begin with it.
+    """An index term that can match a word, or a term prefix if `is_prefix` is true.
 
     Attributes:
-        weight: in the score.
-        proof: how sure it is, from 0 to 1, that a passage with it has the word.
+        weight: The term's weight in the score.
+        proof: The confidence, from 0 to 1, that a matching passage contains the word itself.
     """
 
     term: str
@@ -98,23 +98,23 @@ class Form(NamedTuple):
 
     @property
     def phrase(self) -> str:
-        """The form in a query of FTS5. A term has no quotes."""
+        """The term in FTS5 query syntax. Terms never contain quotes, so no escaping is needed."""
         return f'"{self.term}"' + "*" * self.is_prefix
 
     @property
     def pattern(self) -> str:
-        """The form in the result of `terms_of`."""
+        """The substring that matches this term in the output of `terms_of`."""
         return f" {self.term}" + " " * (not self.is_prefix)
 
 
 @dataclass(frozen=True)
 class Word:
-    """A word of a question.
+    """A word in a question.
 
     Attributes:
-        is_small: nearly each question in its language has it.
-        is_name: a name or a number, for which a text has no other word.
-        sentence: its number; -1 for a word of an earlier question.
+        is_small: Whether it is a stop word.
+        is_name: Whether it is a name or number, which has no synonyms.
+        sentence: The index of its sentence, or -1 if it comes from an earlier question.
     """
 
     text: str
@@ -125,7 +125,7 @@ class Word:
 
     @cached_property
     def forms(self) -> list[Form]:
-        """The stem first; then parts by which its relatives and compounds are found."""
+        """The word's stem, followed by fragments that match related words and compounds."""
         base, whole = words.base_of(self.text), stem(self.text)
         if self.is_small or is_code(base) or is_unspaced(base) or len(base) < _HEAD_CHARS - 1:
             return [Form(whole, weight=0.5 if len(base) == 1 else 1.0)]
@@ -133,7 +133,7 @@ class Word:
         forms = [Form(whole), Form(base[:_HEAD_CHARS], True, 0.5, 0.6 if is_whole else 0.2)]
         if len(base) > _HEAD_CHARS:  # an ending that we do not know may be a part of each stem
             forms.append(Form(base[: _HEAD_CHARS + 1], True, 0.3, 0.6))
-        forms += [Form(one[: words.STEM_CHARS], False, 0.5, 0.6) for one in _joined(base)]
+        forms += [Form(variant[: words.STEM_CHARS], False, 0.5, 0.6) for variant in _joined(base)]
         if len(base) >= _HEAD_CHARS:
             forms.append(Form(words.tail_of(base), True, 0.3, 0.6))
         ends = range(_HEAD_CHARS, len(base) - _HEAD_CHARS + 1)
@@ -141,20 +141,20 @@ class Word:
 
 
 def _joined(base: str) -> list[str]:
-    """Return a word with each other letter before it that may be a word itself, and without."""
+    """Return the variants of an Arabic or Hebrew word with other one-letter prefixes, or none."""
     letters = next((some for first, last, some in _JOINED if first <= base[0] <= last), "")
     cores = [base, base[1:]] if base[0] in letters and len(base) >= _HEAD_CHARS else [base]
-    return [one + core for core in cores for one in ("", *letters) if one + core != base]
+    return [prefix + core for core in cores for prefix in ("", *letters) if prefix + core != base]
 
 
 def words_to_find(question: str, earlier: Sequence[str] = ()) -> list[Word]:
-    """Return the words of a question, and those of the `earlier` ones that it may be about."""
+    """Return a question's words, plus lower-weighted words from the `earlier` questions."""
     found = {stem(word.text): word for word in _own_words(question)}
     weight = 1.0
     for before in reversed(earlier):
         is_about_it = points_back(question) or len(subjects_of(question)) < 2
         weight *= 2 * EARLIER_WEIGHT if is_about_it else EARLIER_WEIGHT
-        for word in [one for one in _own_words(before) if not one.is_small][:EARLIER_WORDS_MAX]:
+        for word in [item for item in _own_words(before) if not item.is_small][:EARLIER_WORDS_MAX]:
             found.setdefault(stem(word.text), replace(word, weight=weight, sentence=-1))
         if not is_about_it:
             break
@@ -167,23 +167,25 @@ def words_to_find(question: str, earlier: Sequence[str] = ()) -> list[Word]:
 def as_typed(found: Sequence[Word], question: str) -> list[str]:
     """Return words as the question spells them."""
     wanted = {word.text for word in found}
-    typed = (one for one in re.findall(r"\w+", question) if wanted.intersection(words_of(one)))
+    typed = (
+        token for token in re.findall(r"\w+", question) if wanted.intersection(words_of(token))
+    )
     return list(dict.fromkeys(typed))
 
 
 def sentences_of(text: str) -> list[str]:
-    return [one for one in _SENTENCE.split(text) if one.strip()]
+    return [sentence for sentence in _SENTENCE.split(text) if sentence.strip()]
 
 
 def _own_words(question: str) -> list[Word]:
     sentences = sentences_of(question)
-    asking = {at for at, one in enumerate(sentences) if one.rstrip()[-1] in "?؟？"}
+    asking = {at for at, text in enumerate(sentences) if text.rstrip()[-1] in "?؟？"}
     found: dict[str, Word] = {}
     for at, sentence in enumerate(sentences):
         weight = ASIDE_WEIGHT if asking and at not in asking else 1.0
         for word in _words_in(sentence, weight, at):
             known = found.get(key := stem(word.text), word)
-            found[key] = max(word, known, key=lambda one: (not one.is_small, one.weight))
+            found[key] = max(word, known, key=lambda item: (not item.is_small, item.weight))
     listed = list(found.values())
     ends = {*listed[: WORDS_MAX // 4], *listed[-3 * WORDS_MAX // 4 :]}
     return sorted(listed, key=lambda word: (-word.weight, word not in ends))[:WORDS_MAX]
@@ -210,7 +212,7 @@ def _words_in(sentence: str, weight: float, number: int) -> list[Word]:
 
 
 def subjects_of(text: str) -> set[str]:
-    """Return the stems of the words that say what a text is about."""
+    """Return the stems of the words in `text`, excluding stop words."""
     return {stem(word.text) for word in _words_in(text, 1.0, 0) if not word.is_small}
 
 
@@ -220,7 +222,7 @@ def points_back(question: str) -> bool:
 
 
 def is_greeting(text: str) -> bool:
-    """Return whether a text only greets, thanks, or asks what the agent does."""
+    """Return whether a message is only a greeting, thanks, or a question about the agent."""
     said = words_of(text)
     if " ".join(said) in _ABOUT_ITSELF:
         return True
@@ -228,7 +230,7 @@ def is_greeting(text: str) -> bool:
 
 
 def asks_for_files(text: str) -> bool:
-    """Return whether a text only asks which files the agent has."""
+    """Return whether a message only asks which files the agent has."""
     said = _words_in(text, 1.0, 0)
-    is_plain = all(one.is_small or one.text in _FILES | _WITH_FILES for one in said)
-    return is_plain and any(one.text in _FILES for one in said)
+    is_plain = all(word.is_small or word.text in _FILES | _WITH_FILES for word in said)
+    return is_plain and any(word.text in _FILES for word in said)

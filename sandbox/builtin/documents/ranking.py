@@ -1,4 +1,4 @@
-"""Rank passages by the words of a question, and say whether they are about it at all."""
+"""Rank passages with BM25, and estimate whether they are relevant to the question at all."""
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
@@ -8,21 +8,21 @@ from sandbox.builtin.documents.passages import Passage
 from sandbox.builtin.documents.query import Form, Word, sentences_of
 from sandbox.builtin.documents.words import is_unspaced, terms_of
 
-SMALL_WORTH = 0.15  # of a small word; a rare one has up to ten
-SENTENCE_WEIGHT = 0.5  # of the words that stand in one sentence
-CLOSE_LOOKS = 12  # passages whose sentences are looked at
-# With some passages, it is worth saying that none has a word; with many, that is a sure sign.
+SMALL_WORTH = 0.15  # weight of a stop word; a rare word weighs up to ten
+SENTENCE_WEIGHT = 0.5  # bonus for words that occur in the same sentence
+CLOSE_LOOKS = 12  # top passages that are rescored by sentence
+# A word's absence is worth reporting in a medium corpus, and conclusive in a large one.
 SOME_PASSAGES, MANY_PASSAGES = 50, 1_000
-PROOF_MIN = 0.5  # of a form that counts as the word
-_K1, _B, _USUAL_CHARS = 1.0, 0.5, 700  # of BM25
+PROOF_MIN = 0.5  # minimum confidence for a term to count as the word
+_K1, _B, _USUAL_CHARS = 1.0, 0.5, 700  # BM25 parameters
 
 
 class Fit(NamedTuple):
-    """How much of a question a passage has.
+    """How well a passage covers a question.
 
     Attributes:
-        share: from 0 to 1.
-        proof: about the number of rare words that they have in common.
+        share: The weighted fraction of the question's words in the passage, from 0 to 1.
+        proof: The approximate number of rare words that they have in common.
     """
 
     share: float = 0.0
@@ -30,7 +30,10 @@ class Fit(NamedTuple):
 
 
 class WordRanking:
-    """The worth of each word, by the `counts` of passages that have its forms, among `total`."""
+    """Scores passages against a question.
+
+    `counts` has each term's frequency in `total` passages.
+    """
 
     def __init__(self, words: Sequence[Word], counts: Mapping[Form, int], total: int) -> None:
         self._words, self._counts, self._total = words, counts, max(total, 1)
@@ -44,7 +47,9 @@ class WordRanking:
 
     @property
     def absent(self) -> list[Word]:
-        """The words of the question that no passage has, if there are enough passages to tell."""
+        """The question's words that occur in no passage, if the corpus is large enough to
+        matter.
+        """
         return [
             word
             for word in self._words
@@ -58,10 +63,13 @@ class WordRanking:
 
     def best(self, passages: Iterable[Passage]) -> dict[Passage, float]:
         """Return the best passages with their scores, the best first."""
-        scores = {one: score for one in passages if (score := self._score(one))}
-        first = sorted(scores, key=lambda one: -scores[one])[:CLOSE_LOOKS]
-        scores = {one: scores[one] + SENTENCE_WEIGHT * self._of_sentence(one) for one in first}
-        return dict(sorted(scores.items(), key=lambda one: -one[1]))
+        scores = {passage: score for passage in passages if (score := self._score(passage))}
+        first = sorted(scores, key=lambda passage: -scores[passage])[:CLOSE_LOOKS]
+        scores = {
+            passage: scores[passage] + SENTENCE_WEIGHT * self._of_sentence(passage)
+            for passage in first
+        }
+        return dict(sorted(scores.items(), key=lambda item: -item[1]))
 
     def _score(self, passage: Passage) -> float:
         damping = _K1 * (1 - _B + _B * len(passage.text) / _USUAL_CHARS)
@@ -72,17 +80,17 @@ class WordRanking:
         )
 
     def _of_sentence(self, passage: Passage) -> float:
-        held = [one for one in self._worth.items() if one[0] in passage.terms]
+        held = [item for item in self._worth.items() if item[0] in passage.terms]
         return max(
             sum(worth for pattern, worth in held if pattern in terms)
             for terms in map(terms_of, sentences_of(passage.text))
         )
 
     def fit(self, passage: Passage, *, with_earlier: bool) -> Fit:
-        """Return the fit to the sentence of the question that the passage fits best."""
+        """Return the passage's best coverage of the whole question or of one of its sentences."""
         asked = [word for word in self._words if not word.is_small]
         most = max((word.weight for word in asked if word.sentence >= 0), default=0.0)
-        numbers = {one.sentence for one in asked if one.weight == most or one.sentence < 0}
+        numbers = {word.sentence for word in asked if word.weight == most or word.sentence < 0}
         groups = [[word for word in asked if word.sentence == number] for number in numbers]
         groups = [group for group in groups if with_earlier or group[0].sentence >= 0]
         own = [word for word in asked if word.sentence >= 0]
@@ -92,18 +100,20 @@ class WordRanking:
         found = whole = 0.0
         for word in words:
             forms = word.forms
-            proof = max((one.proof for one in forms if one.pattern in passage.terms), default=0.0)
+            proof = max(
+                (form.proof for form in forms if form.pattern in passage.terms), default=0.0
+            )
             worth = self._telling(word, self._counts[forms[0]], is_found=proof > PROOF_MIN)
             found, whole = found + proof * worth, whole + worth
         return Fit(found / whole, found) if whole else Fit()
 
     def _telling(self, word: Word, count: int, *, is_found: bool) -> float:
-        """Return how much it says that a passage has a word, or lacks it; 1 for a rare one."""
+        """Return the weight of a word's presence or absence as evidence: 1 for a rare word."""
         size = min(math.log(self._total + 1) / math.log(MANY_PASSAGES), 1.0)
         rarity = min(self._idf(count) / self._idf(1), 1.0)
         if is_found:
             worth = size * rarity + (1 - size)
-        elif is_unspaced(word.text):  # most such pairs are the end of a word and the next one
+        elif is_unspaced(word.text):  # Most such bigrams span a word boundary.
             worth = size * rarity * (0.5 if count else 0.25)
         else:
             worth = size * rarity * (3.0 if word.is_name and not count else 1.0)

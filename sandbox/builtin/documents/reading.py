@@ -1,11 +1,11 @@
-"""Bring the index up to date with the allowed folders, as far as the time of one task goes.
+"""Update the index incrementally, within the time limit of one task.
 
-    list all directories ─▶ read the waiting files, the small ones first ─▶ embed their passages
+    list all directories ─▶ read pending files, smallest first ─▶ embed their passages
 
-What is left over, also in the middle of a file, is done by the next task.
+The next task continues any remaining work, even in the middle of a file.
 """
 
-# ruff: noqa: S608 - only constants and numbers are written into SQL; texts are parameters
+# ruff: noqa: S608 - only constants and numbers are interpolated; strings are parameters
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -20,15 +20,15 @@ from sandbox.builtin.documents.passages import Passage, passages_of
 
 PROGRESS_MS = 2_000
 PROBLEM_CHARS_MAX = 600
-# With these limits, a task stays below the node's for its calls and their stored answers.
+# These keep a task within the node's limits on host calls and stored results.
 STEPS_MAX, KEPT_BYTES_MAX = 10_000, 6 << 20
 BATCH_CHARS, BATCH_FILES = 200_000, 200
-_SHORT_CHARS = 250  # of a passage that is too long for the model for vectors
+_SHORT_CHARS = 250  # Stop halving a passage that the embedding model rejects at this length.
 
 
 @dataclass
 class TextRead:
-    """What one call has read of a file; `after` is where the next one goes on, or empty."""
+    """One chunk of a file. `after` is the cursor for the next chunk, or empty at the end."""
 
     state: State
     problem: str = ""
@@ -38,7 +38,7 @@ class TextRead:
 
 
 def read_piece(path: str, after: str = "", problem: str = "") -> TextRead:
-    """Read on in a file that has had `problem` so far."""
+    """Read the chunk of a file at cursor `after`, appending any warnings to `problem`."""
     try:
         document = akshi.files.text(path, after=after)
     except akshi.Fault as fault:
@@ -56,11 +56,11 @@ def read_piece(path: str, after: str = "", problem: str = "") -> TextRead:
 
 
 class IndexUpdate:
-    """One task's work on the index; `changes.begin` has made it the only writer.
+    """One task's update of the index. Call `changes.begin` first, to acquire the write lock.
 
     Attributes:
-        is_stuck: something has failed that may work later.
-        lacks_vectors: the time has ended before each passage had one.
+        is_stuck: A transient failure occurred, so a later retry may succeed.
+        lacks_vectors: Time ran out before every passage had an embedding.
     """
 
     def __init__(self, names: Sequence[str], *, are_all: bool = False) -> None:
@@ -74,7 +74,7 @@ class IndexUpdate:
         self._batch: list[tuple[int, int, TextRead]] = []  # with the ids of folder and entry
 
     def use_model(self, model: str) -> None:
-        """Take the vectors from this model, or from none. Those of another one are of no use."""
+        """Select the embedding model, or none, discarding embeddings from any other model."""
         if model != self._settings.model:
             changes.drop_vectors()
             self._settings.model, self._settings.baseline = model, None
@@ -94,7 +94,7 @@ class IndexUpdate:
         changes.end(self._settings)
 
     def _has_time(self, progress: str) -> bool:
-        """Count a step, and tell the sender now and then where we are."""
+        """Count a step, report progress periodically, and return whether the task may continue."""
         self._steps += 1
         self._now_ms = akshi.task.now()
         if self._now_ms - self._told_ms >= PROGRESS_MS:
@@ -104,7 +104,7 @@ class IndexUpdate:
         return self._now_ms < self._end_ms and has_room
 
     def _list(self) -> None:
-        """Delete all that is outdated, before anything is added: the index may be full."""
+        """Sync the index's file list, deleting before adding because the index may be full."""
         gone, is_full = self._index.digests(), False
         for name, folder in self._index.ids.items():
             for listing in walk(name):
@@ -150,15 +150,17 @@ class IndexUpdate:
         self.is_stuck = self.is_stuck or piece.may_work_later
         self._batch.append((folder, entry, piece))
         self._batch_chars += sum(len(passage.text) for passage in piece.passages)
-        is_begun = piece.state is State.WAITING  # a batch has each entry once
+        is_begun = piece.state is State.WAITING  # An entry must not appear twice in one batch.
         if is_begun or self._batch_chars >= BATCH_CHARS or len(self._batch) >= BATCH_FILES:
             self._flush()
 
     def _flush(self) -> None:
         batch, self._batch, self._batch_chars = self._batch, [], 0
-        for folder, group in groupby(sorted(batch, key=lambda one: one[0]), lambda one: one[0]):
+        for folder, group in groupby(sorted(batch, key=lambda item: item[0]), lambda item: item[0]):
             pieces = {entry: piece for _, entry, piece in group}
-            found = [(entry, one) for entry, piece in pieces.items() for one in piece.passages]
+            found = [
+                (entry, passage) for entry, piece in pieces.items() for passage in piece.passages
+            ]
             changes.add_passages(folder, found)
             changes.note_read(
                 [(id, p.state, p.problem, p.after, len(p.passages)) for id, p in pieces.items()]
@@ -174,11 +176,11 @@ class IndexUpdate:
                         self._settings.baseline = meaning.baseline()
                     vectors = _vectors_of([text for _, text in some])
                     changes.add_vectors(
-                        [(id, one) for (id, _), one in zip(some, vectors, strict=True)]
+                        [(id, vector) for (id, _), vector in zip(some, vectors, strict=True)]
                     )
                     done += len(some)
                     self._kept_bytes += sum(4 * len(text) for _, text in some)
-                    self._kept_bytes += sum(6 * len(one or b"") for one in vectors)
+                    self._kept_bytes += sum(6 * len(vector or b"") for vector in vectors)
                     if not self._has_time(f"making vectors: {done} of {passages} passages"):
                         return
             self.lacks_vectors = False
@@ -189,7 +191,7 @@ class IndexUpdate:
 
 
 def _vectors_of(texts: Sequence[str]) -> Sequence[bytes | None]:
-    """Return vectors; of a text that the model refuses, that of its start or None. Raises Fault."""
+    """Embed each string. A rejected string is truncated, or finally gets None. Raises Fault."""
     try:
         return meaning.vectors_of(texts)
     except akshi.Fault as fault:

@@ -1,4 +1,4 @@
-"""What the agent tells its user about the index, and about the files that it has not read."""
+"""Format reports on the index and on files that could not be read."""
 
 from collections.abc import Collection, Mapping, Sequence
 
@@ -6,7 +6,7 @@ from sandbox.builtin.documents.corpus import PROBLEMS_MAX, Documents
 from sandbox.builtin.documents.index import Index
 
 NAMED_MAX, NAMED_IN_STATUS_MAX = 10, 200  # files with a problem
-EXAMPLES_MAX = 5  # of the names that are left out for one reason
+EXAMPLES_MAX = 5  # example paths per reason for skipping
 FULL = "the index is full; allow fewer folders, or raise database_mb in [agents.limits]"
 ADD_MODEL = "akshi-node models vectors"
 
@@ -19,16 +19,16 @@ def help_line(names: Sequence[str]) -> str:
 
 
 def progress(index: Index) -> str:
-    """Return one line for the node, which shows it with the agent."""
+    """Return a one-line indexing summary for the agent's status."""
     counts, settings = index.counts, index.settings
     line = f"{counts.files - counts.waiting} of {counts.files} files read"
     if problems := len(index.problems(PROBLEMS_MAX)):
-        line += f", {problems} not or not whole (ask it for `status`)"
+        line += f", {problems} unreadable or incomplete (ask it for `status`)"
     if settings.is_full:
         line += f"; {FULL}"
     if not settings.model:
-        return f"{line}; by words only (by meaning: {ADD_MODEL})"
-    line += f"; vectors for {counts.vectors} of {counts.passages} passages"
+        return f"{line}; keyword search only (for semantic search: {ADD_MODEL})"
+    line += f"; embeddings for {counts.vectors} of {counts.passages} passages"
     return line + (f": {settings.trouble}" if settings.trouble else "")
 
 
@@ -37,9 +37,12 @@ def status(index: Index) -> str:
     read = counts.files - counts.waiting
     text = f"I have read {read} of {counts.files} files in {', '.join(index.names)}."
     if not settings.model:
-        text += f"\n\nI search by words. To search by meaning, too: `{ADD_MODEL}`"
+        text += f"\n\nI use keyword search. To add semantic search: `{ADD_MODEL}`"
     else:
-        text += f"\n\nI search by words, and by meaning with {settings.model.partition('#')[0]}."
+        text += (
+            "\n\nI use keyword search, and semantic search with "
+            f"{settings.model.partition('#')[0]}."
+        )
         if counts.vectors < counts.passages:
             text += f" So far, {counts.vectors} of {counts.passages} passages have a vector."
         text += f" That model fails: {settings.trouble}" if settings.trouble else ""
@@ -53,15 +56,15 @@ def status(index: Index) -> str:
 
 
 def unread(corpus: Documents, sources: Collection[str], *, is_whole: bool) -> str:
-    """Name what an answer may lack: the files with a problem that fit it, or all of them."""
+    """List the unread files that may affect an answer, or all unread files if `is_whole`."""
     problems = corpus.problems
     fitting = {path for path in problems if path in sources or corpus.is_named(path)}
-    paths = sorted(problems if is_whole else fitting, key=lambda one: (one not in fitting, one))
+    paths = sorted(problems if is_whole else fitting, key=lambda path: (path not in fitting, path))
     text = _not_read(problems, paths, NAMED_MAX, "; say `status`")
     if corpus.trouble:
-        text += f"\n\nSearched by words only: {corpus.trouble}"
+        text += f"\n\nUsed keyword search only: {corpus.trouble}"
     if not corpus.is_counted:
-        return f"{text}\n\nStill to read: many files. I go on in the background."
+        return f"{text}\n\nStill to read: many files. Indexing continues in the background."
     return text + _waiting(corpus.index, corpus.waiting, corpus.files)
 
 
@@ -81,7 +84,7 @@ def _waiting(index: Index, waiting: int, files: int) -> str:
         return f"\n\nStill to read: {waiting} of {files} files, but {FULL}."
     if not waiting:
         return ""
-    return f"\n\nStill to read: {waiting} of {files} files. I go on in the background."
+    return f"\n\nStill to read: {waiting} of {files} files. Indexing continues in the background."
 
 
 def listed(title: str, lines: Sequence[str]) -> str:

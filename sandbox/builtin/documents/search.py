@@ -1,4 +1,4 @@
-"""Find the passages for a question, by its words and by its meaning."""
+"""Retrieve passages for a question by combining keyword and semantic search."""
 
 import math
 from collections.abc import Iterable, Sequence
@@ -15,33 +15,35 @@ from sandbox.builtin.documents.ranking import Fit, WordRanking
 
 PASSAGES_MAX, CHARS_MAX = 6, 4_000  # for the model
 CANDIDATES = 60
-MATCHES_MAX = 5_000  # that FTS5 ranks; frequent words only order the candidates of rare ones
+# Limit on matches that FTS5 ranks. Common words only reorder the matches of rare words.
+MATCHES_MAX = 5_000
 SCORE_SHARE_MIN = 0.35  # of the best score; weaker passages only confuse a small model
-# The words of a passage answer a question if they reach the share or the proof: ENOUGH without
-# vectors; GOOD to go before the nearest passage; SURE if no passage is near.
+# Keyword matches must reach the share or the proof of a threshold: ENOUGH without embeddings, GOOD
+# to outrank the best semantic match, and SURE if there is no semantic match.
 ENOUGH, GOOD, SURE = Fit(0.4, 1.5), Fit(0.6, 1.5), Fit(0.75, 2.5)
-# A passage is near from this part of the way between the cosine of unrelated texts and 1. Among
-# more passages, one comes nearer by chance. Measured with all-MiniLM-L6-v2.
+# Minimum similarity, on a scale from the model's baseline (0) to identical (1). It rises with the
+# corpus size, because chance matches get closer. Measured with all-MiniLM-L6-v2.
 NEAR_MIN, NEAR_PER_DECADE, NEAR_MIN_MAX = 0.24, 0.03, 0.36
-NEAR_WITHOUT_NAME = 0.45  # if no passage has a name or a number of the question
+NEAR_WITHOUT_NAME = 0.45  # applies if a name or number in the question occurs nowhere
 NEAR_SHARE_MIN = 0.6
-# Unless words or a passage are convincing, the sentences of the nearest passages are compared, too.
+# Without a convincing match, the nearest passages are also compared sentence by sentence.
 NEAR_SURE, SENTENCE_DISCOUNT = 0.55, 0.02
 
 
 class Findings(NamedTuple):
-    """The passages for the model, the best first, and words whose absence makes them doubtful."""
+    """Retrieved passages, best first, and the question's keywords that occur in no document."""
 
     passages: list[Passage]
     absent: list[str]
 
 
 def search(corpus: Documents, question: str, earlier: Sequence[str] = ()) -> Findings:
-    """Return what is found for a question; no passage, if none is about it."""
+    """Retrieve the passages for a question. The result is empty if none is relevant."""
     words = words_to_find(question, earlier)
     goes_on = bool(earlier) and points_back(question)
     vector = _vector(corpus, f"{earlier[-1]} {question}" if goes_on else question)
-    for _ in range(3):  # in a large folder, files may have changed that were not listed
+    # Large folders are not rescanned, so search again if a matching file has changed.
+    for _ in range(3):
         by_words, fit, absent = _by_words(corpus, words, with_earlier=goes_on)
         cosines = _cosines(corpus, vector, looks_closer=fit.proof < GOOD.proof)
         lacks_name = any(word.is_name for word in absent)
@@ -49,7 +51,11 @@ def search(corpus: Documents, question: str, earlier: Sequence[str] = ()) -> Fin
         found = _within_limits(_merged(corpus, by_words, fit, near))
         if not corpus.has_changed(passage.path for passage in found):
             break
-    found = [one for one in found if one.path not in corpus.outdated or one in corpus.fresh]
+    found = [
+        passage
+        for passage in found
+        if passage.path not in corpus.outdated or passage in corpus.fresh
+    ]
     absent = [word for word in absent if word.is_name or not (near or _reaches(fit, GOOD))]
     return Findings(found, as_typed(absent, question))
 
@@ -59,7 +65,7 @@ def _by_words(
 ) -> tuple[list[Passage], Fit, list[Word]]:
     index, fresh = corpus.index, corpus.fresh
     forms = list(dict.fromkeys(form for word in words if not word.is_small for form in word.forms))
-    indexed = dict(zip(forms, index.frequencies([one.phrase for one in forms]), strict=True))
+    indexed = dict(zip(forms, index.frequencies([form.phrase for form in forms]), strict=True))
     counts = {
         form: count + sum(form.pattern in passage.terms for passage in fresh)
         for form, count in indexed.items()
@@ -72,12 +78,12 @@ def _by_words(
     if not asked.issuperset(indexed):  # so that a pasted text does not crowd out the question
         found += index.matches(_rarest(indexed), CANDIDATES)
     scores = ranking.best(_unique([*fresh, *_current(corpus, found)]))
-    fits = {one: ranking.fit(one, with_earlier=with_earlier) for one in scores}
+    fits = {passage: ranking.fit(passage, with_earlier=with_earlier) for passage in scores}
     # A new subject is not answered from the passages of the old one.
-    scores = {one: score for one, score in scores.items() if fits[one].proof}
+    scores = {passage: score for passage, score in scores.items() if fits[passage].proof}
     least = SCORE_SHARE_MIN * max(scores.values(), default=0.0)
-    best = [one for one, score in scores.items() if score >= least][:PASSAGES_MAX]
-    shares, proofs = zip(Fit(), *(fits[one] for one in best), strict=True)
+    best = [passage for passage, score in scores.items() if score >= least][:PASSAGES_MAX]
+    shares, proofs = zip(Fit(), *(fits[passage] for passage in best), strict=True)
     return best, Fit(max(shares), max(proofs)), ranking.absent
 
 
@@ -89,7 +95,7 @@ def _rarest(counts: dict[Form, int]) -> list[str]:
 
 
 def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, float]] | None:
-    """Return the question's vector and its cosines with fresh passages; None without a model."""
+    """Return the question's embedding and its similarity to unindexed passages, if available."""
     if corpus.index.settings.baseline is None:
         return None
     fresh = corpus.fresh[: meaning.TEXTS_MAX - 1]
@@ -100,13 +106,15 @@ def _vector(corpus: Documents, question: str) -> tuple[bytes, dict[Passage, floa
             raise
         corpus.trouble = fault.why
         return None
-    return asked, {one: meaning.cosine(asked, its) for one, its in zip(fresh, others, strict=True)}
+    return asked, {
+        passage: meaning.cosine(asked, its) for passage, its in zip(fresh, others, strict=True)
+    }
 
 
 def _cosines(
     corpus: Documents, vector: tuple[bytes, dict[Passage, float]] | None, *, looks_closer: bool
 ) -> dict[Passage, float] | None:
-    """Return the nearest passages, each with its cosine above the baseline; None if not known."""
+    """Return the nearest passages with their baseline-adjusted similarity, or None on failure."""
     if vector is None:
         return None
     try:
@@ -116,21 +124,23 @@ def _cosines(
             raise
         corpus.trouble = fault.why
         return None
-    cosines = {one: cosines[one] for one in _current(corpus, cosines)} | vector[1]
+    cosines = {passage: cosines[passage] for passage in _current(corpus, cosines)} | vector[1]
     baseline = corpus.index.settings.baseline or 0.0
-    near = {one: (cosine - baseline) / (1 - baseline) for one, cosine in cosines.items()}
+    near = {passage: (cosine - baseline) / (1 - baseline) for passage, cosine in cosines.items()}
     if not looks_closer or max(near.values(), default=1.0) >= NEAR_SURE:
         return near
-    texts = list(dict.fromkeys(one.text for one in sorted(near, key=lambda one: -near[one])))
+    texts = list(
+        dict.fromkeys(passage.text for passage in sorted(near, key=lambda passage: -near[passage]))
+    )
     try:
         closer = meaning.by_sentence(vector[0], texts)
     except akshi.Fault as fault:
         if fault.code == "cancelled":
             raise
-        return near  # whole passages still tell
-    for one in (one for one in near if one.text in closer):
-        of_sentence = (closer[one.text] - baseline) / (1 - baseline) - SENTENCE_DISCOUNT
-        near[one] = max(near[one], of_sentence)
+        return near  # Fall back to the scores of whole passages.
+    for passage in (passage for passage in near if passage.text in closer):
+        of_sentence = (closer[passage.text] - baseline) / (1 - baseline) - SENTENCE_DISCOUNT
+        near[passage] = max(near[passage], of_sentence)
     return near
 
 
@@ -140,14 +150,19 @@ def _near(corpus: Documents, near: dict[Passage, float], *, lacks_name: bool) ->
     decades = math.log10(corpus.index.counts.vectors + 1)
     least = min(NEAR_MIN + NEAR_PER_DECADE * decades, NEAR_MIN_MAX)
     least = NEAR_WITHOUT_NAME if lacks_name else least
-    found = [one for one in near if best >= least and near[one] >= NEAR_SHARE_MIN * best]
-    return _unique(sorted(found, key=lambda one: -near[one]))
+    found = [
+        passage for passage in near if best >= least and near[passage] >= NEAR_SHARE_MIN * best
+    ]
+    return _unique(sorted(found, key=lambda passage: -near[passage]))
 
 
 def _merged(
     corpus: Documents, by_words: list[Passage], fit: Fit, near: list[Passage] | None
 ) -> list[Passage]:
-    """Take from both lists in turn. A model may not know the language, so sure words go first."""
+    """Interleave keyword and semantic matches.
+
+    Strong keyword matches come first, because the embedding model may not know the language.
+    """
     counts = corpus.index.counts
     if near is None:
         return by_words if _reaches(fit, ENOUGH) else []
@@ -172,7 +187,7 @@ def _current(corpus: Documents, passages: Iterable[Passage]) -> list[Passage]:
 
 
 def _unique(passages: Iterable[Passage]) -> list[Passage]:
-    """Return the first of the passages with the same text: folders are full of copies."""
+    """Remove passages with duplicate text, which are common because folders contain copies."""
     first: dict[str, Passage] = {}
     for passage in passages:
         first.setdefault(passage.text, passage)
@@ -181,4 +196,4 @@ def _unique(passages: Iterable[Passage]) -> list[Passage]:
 
 def _within_limits(passages: Sequence[Passage]) -> list[Passage]:
     sizes = accumulate(len(passage.text) for passage in passages[:PASSAGES_MAX])
-    return [one for one, size in zip(passages, sizes, strict=False) if size <= CHARS_MAX]
+    return [passage for passage, size in zip(passages, sizes, strict=False) if size <= CHARS_MAX]

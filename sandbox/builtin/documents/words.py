@@ -1,21 +1,21 @@
-"""The terms by which a passage is found, in any language that has letters."""
+"""Language-independent tokenization and stemming for the full-text index."""
 
 import re
 import unicodedata
 from operator import add
 
 STEM_CHARS = 6  # "cancel" finds "cancellation", and "kündigen" finds "Kündigung"
-TAIL = "~"  # begins the term that has the end of a long word, backwards
+TAIL = "~"  # marks a term that is the reversed end of a long word
 _TAIL_CHARS, _COMPOUND_CHARS = 8, 7
-_SHORT_CHARS = 3  # no ending is taken from a shorter word
+_SHORT_CHARS = 3  # Suffixes are not removed from shorter words.
 _KNOWN_MAX, _KNOWN_BYTES_MAX = 50_000, 40
 # Accents, and the vowels that Hebrew and Arabic mostly leave out.
 _MARKS = re.compile("[\u0300-\u036f\u0591-\u05c7\u0640\u064b-\u065f\u0670\u093c\u200b-\u200d\xad]")
-# Letters that Unicode does not take apart, and that people type without their mark.
+# Letters that NFKD does not decompose, but that people type without their diacritic.
 _PLAIN: dict[int, int | str] = {
     **str.maketrans("ıłøđħðىةیک", "ilodhdيهيك"),
     **str.maketrans("ךםןףץ", "כמנפצ"),
-    **{ord(one): plain for one, plain in {"æ": "ae", "œ": "oe", "þ": "th", "_": " "}.items()},
+    **{ord(letter): plain for letter, plain in {"æ": "ae", "œ": "oe", "þ": "th", "_": " "}.items()},
     **{zero + digit: str(digit) for zero in (0x660, 0x6F0, 0x966, 0xE50) for digit in range(10)},
 }
 # Thai, Lao, Burmese, Khmer, Japanese and Chinese have no spaces, and Korean joins its endings.
@@ -33,7 +33,7 @@ _SPACED = bytes(
 
 
 def words_of(text: str) -> list[str]:
-    """Return the words of a text, without case and accents; pairs where a script has no spaces.
+    """Split text into words without case or accents. Scripts without spaces yield bigrams.
 
     >>> words_of("Crème_BRÛLÉE, Opłata, 東京都")
     ['creme', 'brulee', 'oplata', '東京', '京都', '東', '京', '都']
@@ -48,17 +48,17 @@ def words_of(text: str) -> list[str]:
 
 
 def _pairs(run: str) -> list[str]:
-    """Return the pairs of a run of characters, and the characters that can be a word."""
+    """Return the bigrams of `run`, and the single characters that can be words."""
     return [*map(add, run, run[1:]), *(_SYLLABLE.findall(run) if run[1:] else run)]
 
 
 def is_unspaced(word: str) -> bool:
-    """Return whether `word` is a pair or a character of a script without spaces."""
+    """Return whether `word` is from a script that is written without spaces."""
     return _RUNS.match(word) is not None
 
 
 def base_of(word: str) -> str:
-    """Return a word without its ending. A number or a code stays whole."""
+    """Strip a word's inflectional affixes. Numbers and codes are unchanged."""
     if "\u0621" <= word[0] <= "\u06d3":
         return _ARABIC_END.sub("", _ARABIC_START.sub("", word))
     ending = None if is_code(word) else _ENDING.search(word, max(_SHORT_CHARS, len(word) - 3))
@@ -70,7 +70,7 @@ def is_code(word: str) -> bool:
 
 
 def stem(word: str) -> str:
-    """Return what the forms of a word have in common.
+    """Return the stem that a word's inflected forms share.
 
     >>> stem("leases"), stem("leasing"), stem("cancellation"), stem("de89370400")
     ('leas', 'leas', 'cancel', 'de89370400')
@@ -79,7 +79,7 @@ def stem(word: str) -> str:
 
 
 def tail_of(base: str) -> str:
-    """Return how the tails of all compounds begin that end with `base`."""
+    """Return the reversed-suffix term that, as a prefix, matches compounds ending in `base`."""
     return TAIL + base[: -_TAIL_CHARS - 1 : -1]
 
 
@@ -91,13 +91,13 @@ def _terms_of_word(word: str) -> str:
 
 
 class _Known(dict[bytes, str]):
-    """The terms of what stands between two spaces. Looking up is ten times faster than stemming."""
+    """A cache from tokens to their index terms. A lookup is ten times faster than stemming."""
 
     def __missing__(self, token: bytes) -> str:
         text = token.decode()
         words = [text] if text.isascii() else words_of(text)
         terms = "  ".join(
-            [one if len(one) < _SHORT_CHARS else _terms_of_word(one) for one in words]
+            [word if len(word) < _SHORT_CHARS else _terms_of_word(word) for word in words]
         )
         if len(token) <= _KNOWN_BYTES_MAX:
             if len(self) >= _KNOWN_MAX:
@@ -110,7 +110,7 @@ _known = _Known()
 
 
 def terms_of(text: str) -> str:
-    """Return the stem of each word, and the tail of each long one. Each has spaces of its own.
+    """Return each word's stem and each long word's reversed suffix, all padded with spaces.
 
     >>> terms_of("Die Kaltmiete: 940")
     ' die  kaltmi  ~teimtlak  940 '

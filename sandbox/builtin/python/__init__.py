@@ -1,1 +1,1 @@
-"""The agent that runs the Python of a model. It can have no right."""
+"""The built-in agent that runs model-written Python. It cannot be granted any capability."""

@@ -7,12 +7,12 @@ from contextlib import redirect_stderr, redirect_stdout
 
 import akshi
 
-OUTPUT_CHARS_MAX = 8_000  # of one run; more would crowd the model's prompt
+OUTPUT_CHARS_MAX = 8_000  # per run; more would crowd the model's prompt
 FILE = "<code>"
 
 
 class Output(io.TextIOBase):
-    """Keeps the beginning of what is printed."""
+    """A text stream that keeps only the start of its output."""
 
     text = ""
 
@@ -30,7 +30,9 @@ def answer(task: akshi.Task) -> str:
     except SystemExit as end:
         failure = f"It exits with {end.code}" if end.code else ""
     except Exception as error:
-        lines = [one.lineno for one in traceback.extract_tb(error.__traceback__) if one[0] == FILE]
+        lines = [
+            frame.lineno for frame in traceback.extract_tb(error.__traceback__) if frame[0] == FILE
+        ]
         failure = f"Line {lines[-1]}: " if lines else ""
         failure += "".join(traceback.format_exception_only(error))
     printed = output.text[:OUTPUT_CHARS_MAX].rstrip()

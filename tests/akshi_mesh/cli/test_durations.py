@@ -46,7 +46,7 @@ def test_a_day_ends_when_it_is_over() -> None:
     "text", ["", "7", "d", "-7d", "0s", "7d ", "7 ms", "1e3s", "now", "2020-01-01", "9999-12-31"]
 )
 def test_future_time_refuses_invalid_text(text: str) -> None:
-    with pytest.raises(UsageError, match=r"^time "):
+    with pytest.raises(UsageError, match=r"^invalid time "):
         until_ms(text, now_ms=NOW_MS)
 
 

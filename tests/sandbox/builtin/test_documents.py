@@ -146,7 +146,7 @@ def test_words_and_meaning_are_merged_whatever_the_baseline_of_the_model(desk, c
     assert "akshi-node models vectors" in desk.ask("status")
     assert desk.ask("May I keep a dog?") == NOTHING
     desk.embed, desk.model = lambda text: topics(text, common=common), "small#1f"
-    assert desk.let_read() == "2 of 2 files read; vectors for 2 of 2 passages"
+    assert desk.let_read() == "2 of 2 files read; embeddings for 2 of 2 passages"
     assert desk.ask("status").endswith("by meaning with small.")
     assert desk.sources("May I keep a dog?") == ["lease.md"]
     assert desk.sources("When does the ferry leave?") == ["ferry.md"]
@@ -175,7 +175,7 @@ def test_another_model_makes_all_vectors_anew_and_a_failing_one_is_named(desk) -
     desk.embed, desk.model = topics, "small"
     desk.let_read()
     desk.embed = fail
-    assert desk.ask("pets").endswith("Searched by words only: model small cannot be reached")
+    assert desk.ask("pets").endswith("Used keyword search only: model small cannot be reached")
     desk.model = "other"
     assert desk.let_read().endswith("0 of 1 passages: model small cannot be reached")
     desk.embed = lambda text: topics(text)[:200]

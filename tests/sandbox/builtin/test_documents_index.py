@@ -45,7 +45,7 @@ def test_what_does_not_fit_into_one_task_is_read_by_the_next(desk, monkeypatch) 
     desk.tick_ms = 2_000
     assert desk.let_read(5).startswith("0 of 1 files read")
     assert desk.calls("task.progress")[0] == ("reading file 1 of 1: My Documents/book.pdf",)
-    waiting = "\n\nStill to read: 1 of 1 files. I go on in the background."
+    waiting = "\n\nStill to read: 1 of 1 files. Indexing continues in the background."
     assert desk.ask("topic9") == NOTHING + waiting
     assert desk.ask("topic1").endswith(f"page 1{waiting}")
     assert desk.ask("status").endswith(waiting)
@@ -138,7 +138,7 @@ def test_a_full_index_says_so_and_goes_on_with_more_room(desk) -> None:
     assert "the index is full; allow fewer folders, or raise database_mb" in desk.let_read()
     assert "files, but the index is full" in desk.ask("note0")
     desk.open(file_bytes=8 << 20)
-    assert desk.let_read().startswith("12 of 12 files read; by words")
+    assert desk.let_read().startswith("12 of 12 files read; keyword search")
 
 
 def test_a_passage_with_a_secret_of_the_node_is_left_out(desk) -> None:
