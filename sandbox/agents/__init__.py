@@ -1,8 +1,10 @@
-"""Agents at work. Begin with `agent.py`.
+"""Runs agents and their tasks. Start reading at `agent.py`.
 
-An agent takes tasks from its queue, and runs an attempt for each (`attempt.py`). The attempt drives
-the gate for each host call, and remembers the answers. So a second attempt, after a crash, repeats
-the guest's steps without repeating their effects.
-A task that waits gives up its slot, its process and its place in memory (`worker_lease.py`).
-`supervisor.py` has all agents of a node.
+An agent takes tasks from its queue and runs an attempt for each (`attempt.py`). The attempt passes
+every host call through the gate and stores the result, so that a second attempt after a crash can
+replay the guest without repeating its side effects. A waiting task gradually releases its slot,
+process and memory (`worker_lease.py`). `supervisor.py` manages all agents on a node.
+
+A *started call* is a host call that the guest issued asynchronously. The guest keeps running and
+collects the result later with `task.next`.
 """

@@ -1,18 +1,19 @@
-"""One running agent: its tasks, its workers, and the commands of its owner.
+"""The lifecycle of one agent: its tasks, its workers, and its owner's commands.
 
-    starting ─ prepared, admitted, a worker is ready ─▶ ready ◀─ pause over ─┐
+    starting ─ prepared, admitted, a worker is ready ─▶ ready ◀─ delay over ─┐
         │                                       ├─ worker failed ─▶ backing off
         │ image not admitted, `stop`            │                      │ too often
         ├───────────▶ held ── `start` ──▶ starting                      │
         ├─ invalid agent, no jail ──────────────┼──────────────────────┤
-        ▼                                       ▼ broke the jail       ▼
+        ▼                                       ▼ jail violation       ▼
      stopped (why)  ◀───────────────────────────┴──────────────────────┘ ── `start` ──▶ starting
 
-An error of a guest ends its task, not the agent. A task whose worker is killed from outside runs
-again. Repeated failures of workers stop the agent; a violation of the jail stops it immediately.
-While an agent is held, its tasks wait. After it has stopped by itself, its tasks fail with the
-reason. A task that has begun keeps its code, and so it also runs while the agent's files are not
-approved or cannot be used.
+A guest error fails the task, not the agent. A task whose worker is killed externally is retried.
+Repeated worker failures stop the agent, and a jail violation stops it immediately.
+
+While an agent is held (paused), its tasks wait. If it stopped because of an error, they fail with
+that error. A task that has already started keeps its version of the code, so it continues even
+while the agent's files are unapproved or unusable.
 """
 
 import contextlib
@@ -62,28 +63,32 @@ from sandbox.ports import (
 from sandbox.rules.permissions import client_in
 from sandbox.runtimes.base import CodePort, Image, Runtime, StartFailed
 
-# The time for a guest to end after `is-cancelled` returns true; then it is killed. Work for a node
-# that lost its trust must end within a second, so this must be shorter.
+# How long a guest may run after `is-cancelled` turns true, before it is killed. Work for a node
+# that is no longer trusted must stop within one second, so this has to be shorter.
 CANCEL_GRACE_S = 0.5
-ATTEMPTS_MAX = 3  # attempts of one task if its workers are lost
-_KILLED_OFTEN = f"it was lost {ATTEMPTS_MAX} times, so the machine may lack memory; {MEMORY_REMEDY}"
-# The pause after a start that could not be recorded. It doubles, since a start may need a compiler.
+ATTEMPTS_MAX = 3  # per task, when its workers crash
+_KILLED_OFTEN = (
+    f"the worker was lost {ATTEMPTS_MAX} times, so the machine may be out of memory; "
+    f"{MEMORY_REMEDY}"
+)
+# The delay before retrying a start that could not be written to the audit log. It doubles each
+# time, because a start may involve compilation.
 RETRY_S = 5.0
 RETRY_S_MAX = 120.0
 
-# While tasks are short, some more wait here for each worker. So it begins the next one before the
-# last one is stored.
-AHEAD_MAX = 8  # tasks for each worker, with the running one
-AHEAD_S = 0.05  # the time that they take together, which others may have to wait
-# Of each task in the moving average of their times. One that only waited for a commit of others
-# changes little; one of an eighth of a second leaves no room for tasks ahead.
+# While tasks are short, a few are prefetched for each worker, so that it can start the next one
+# before the previous result is stored.
+AHEAD_MAX = 8  # tasks per worker, including the running one
+AHEAD_S = 0.05  # their total expected run time, which other tasks may have to wait
+# The weight of each task in the moving average of run times. A task that only waited for a shared
+# commit barely moves the average, but one that takes 125 ms turns prefetching off.
 _WEIGHT = 0.2
 
-OVERLAPPING_MAX = 2_048  # tasks of one agent that wait in memory; parked ones do not count
+OVERLAPPING_MAX = 2_048  # tasks per agent that wait in memory; excludes parked tasks
 
 
 def resident_bytes(pids: list[int]) -> int:
-    """Return the memory of these processes and of all below them; 0 without /proc."""
+    """Return the resident memory of `pids` and their descendants, or 0 without /proc."""
     try:
         memory = TreeMemory()
     except OSError:
@@ -93,7 +98,7 @@ def resident_bytes(pids: list[int]) -> int:
 
 
 class Condition(StrEnum):
-    """The state of an agent, in one word."""
+    """An agent's lifecycle state."""
 
     STARTING = "starting"
     READY = "ready"
@@ -103,12 +108,12 @@ class Condition(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """The status of one agent; `why` names its problem, and `hint` a command that solves it.
+    """A snapshot of an agent's state. `why` describes any problem, and `hint` suggests a fix.
 
     Attributes:
-        cid: of the running component; empty until it is prepared.
-        memory_bytes: used by its workers, with shared pages counted for each.
-        usage: counted since the start of the node.
+        cid: The CID of the running component, or empty until it is prepared.
+        memory_bytes: The workers' total memory, counting shared pages once per worker.
+        usage: Counters since the node started.
     """
 
     name: str
@@ -125,7 +130,7 @@ class AgentStatus:
 
 
 class AgentAudit:
-    """Writes the records of one agent, and calls `stop` if a required record cannot be stored."""
+    """Writes an agent's log and audit records. Calls `stop` if a required record is not stored."""
 
     def __init__(self, agent_context: AgentContext, stop: Callable[[str], None]) -> None:
         self._agent_context = agent_context
@@ -158,22 +163,22 @@ class AgentAudit:
             self._stop(str(unavailable))
         name = task.id.hex() if task else ""
         self._ports.log.note("agent.violation", agent=self._name, task=name, why=why)
-        self._stop(f"violation: a worker broke a rule of its jail ({why})")
+        self._stop(f"violation: a worker broke the rules of its jail ({why})")
 
     def killed(self, ending: Ending, task: TaskRun) -> None:
-        # The worker is dead already, even if the log cannot store that.
+        # The worker is already dead, so a failure to record that changes nothing.
         with contextlib.suppress(AuditUnavailable):
-            detail = f"the node ended the worker: {ending}"
+            detail = f"the node killed the worker: {ending}"
             self._agent_context.note(AuditEvent.KILLED, code=ending.value, detail=detail, task=task)
 
     def withdraw(self, task: TaskRun) -> None:
         """Withdraw the open approval request of a task; decided requests stay unchanged."""
         approvals = self._ports.approvals
-        assert approvals is not None, "somebody was asked"
+        assert approvals is not None, "the task requested an approval"
         try:
             approvals.withdraw(task.id, "the task has ended")
         except (PortRefused, AuditUnavailable) as error:
-            # The request expires by itself; until then, approving it has no effect.
+            # The request will expire, and approving it before then has no effect.
             self._ports.log.note("approval.not_withdrawn", why=str(error))
 
 
@@ -189,7 +194,7 @@ class Agent:
     ) -> None:
         self.spec = spec
         self._codes = codes
-        self._lacks_code = False  # it is paused only because of its files
+        self._lacks_code = False  # paused only because its files are unapproved or unusable
         self.sessions: dict[bytes, WorkerSession[Attempt]] = {}
         self._agent_context = agent_context
         self._runtime = runtime
@@ -200,14 +205,14 @@ class Agent:
         )
         self.on_room: Callable[[], None] = lambda: None  # called when `task_slots` grows
         self._slots = Slots(slots_of(spec))
-        self._turn = Slots(1)  # to use the database and the journal
+        self._turn = Slots(1)  # exclusive access to the database and journal
         self._conversations = ConversationTurns()
         self._worker_leases: dict[bytes, WorkerLease] = {}
-        self._overlapping: set[bytes] = set()  # accepted tasks that have once given up their slot
+        self._overlapping: set[bytes] = set()  # accepted tasks that released their slot
         self._unstored: set[bytes] = set()  # tasks within `storing`
-        self._admitted: dict[bytes, bool] = {}  # accepted tasks, each with whether it was cancelled
-        self._waits: dict[bytes, trio.CancelScope] = {}  # of accepted tasks, for a slot
-        self._expected_s = AHEAD_S  # the time that a task takes
+        self._admitted: dict[bytes, bool] = {}  # accepted task -> whether it was cancelled
+        self._waits: dict[bytes, trio.CancelScope] = {}  # tasks waiting for a slot or workspace
+        self._expected_s = AHEAD_S  # moving average of task run times
         self._changed = Signal()  # a waiting task should check again
         self._stopped_why = ""
         self._held_why = ""
@@ -215,7 +220,8 @@ class Agent:
         self.module_problem: ModuleProblem | None = None  # the reason why its component may not run
         self._node_stops = False
         self._barred_why = ""
-        self._retry_at_s = math.inf  # finite while only an unrecorded start keeps it from running
+        # Finite while waiting to retry a start that could not be audited.
+        self._retry_at_s = math.inf
         self._failed_starts = 0
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -246,12 +252,12 @@ class Agent:
             cid = await self._runtime.cid(self.spec)
             problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
         except (InvalidAgent, OSError, AuditUnavailable):
-            return  # `_serve` meets the same error and reports it
+            return  # `_serve` will hit the same error and report it
         if problem is not None:
             self._refuse(problem)
 
     async def _serve(self) -> None:
-        """Run the agent until it is held or stopped, or has another configuration."""
+        """Run the agent until it is held, stopped or reconfigured."""
         try:
             self._admit(await self._prepare())
             async with trio.open_nursery() as nursery:
@@ -259,8 +265,8 @@ class Agent:
                 nursery.start_soon(self._pool.rest_when_idle)
                 await self._pool.keep_one_ready()
         except* AgentUnavailable:
-            pass  # `why` is in the status, and every task gets it
-        except* (InvalidAgent, OSError) as failures:  # its files may change and go at any time
+            pass  # the status and every task already report the reason
+        except* (InvalidAgent, OSError) as failures:  # the files can change or vanish at any time
             self.stop(str(first_of(failures)))
         finally:
             self._pool.close()
@@ -284,7 +290,7 @@ class Agent:
         """
         if len(self._admitted) - len(self._overlapping) >= self.spec.queue + self._slots.total:
             raise AgentBusy(self.spec.name, queue=self.spec.queue)
-        assert task.id not in self._admitted, "a task runs once at a time"
+        assert task.id not in self._admitted, "a task has only one attempt at a time"
         self._admitted[task.id] = False
         try:
             outcome = await self._attempts(task, is_begun=is_begun)
@@ -310,7 +316,9 @@ class Agent:
 
     @contextlib.contextmanager
     def storing(self, task_id: bytes) -> Iterator[None]:
-        """Let no task read the agent's data after this one, until the block has stored its end."""
+        """Keep other tasks away from the agent's data until the block has stored this task's
+        outcome.
+        """
         self._unstored.add(task_id)
         try:
             yield
@@ -319,7 +327,7 @@ class Agent:
             self._turn.give_back(task_id)
 
     def ahead_of(self, task_id: bytes) -> list[bytes]:
-        """Return the running tasks that the task may wait behind."""
+        """Return the running tasks that may be blocking `task_id`."""
         if earlier := self._conversations.ahead_of(task_id):
             return [earlier]
         if task_id in self._worker_leases and not self._turn.is_awaited_by(task_id):
@@ -331,28 +339,31 @@ class Agent:
         ]
 
     def blocks_others(self, task_id: bytes) -> bool:
-        """Return whether other tasks of the agent may have to wait until this one has ended."""
+        """Return whether the agent's other tasks may have to wait for `task_id` to finish."""
         worker_lease = self._worker_leases.get(task_id)
         return worker_lease is not None and worker_lease.blocks_others
 
     @property
     def capacity(self) -> int:
-        """Return how many tasks it works on at a time, with those that wait without a slot."""
+        """The number of tasks that can be in progress, including those waiting without a slot."""
         return self._slots.total + min(len(self._overlapping), OVERLAPPING_MAX)
 
     @property
     def task_slots(self) -> int:
-        """Return how many tasks to pass to `run_task` at a time, with those that wait."""
+        """The number of concurrent `run_task` calls to make, including waiting and prefetched
+        tasks.
+        """
         workers = self._slots.total
         overlapping = min(len(self._overlapping), OVERLAPPING_MAX)
         if self._agent_context.host_context.ports.memory.has_suspects:
-            return overlapping + workers  # so that it is clear under which task the node crashes
+            # No prefetching, so that a node crash can be attributed to one task.
+            return overlapping + workers
         ahead = max(1, min(AHEAD_MAX, int(AHEAD_S / max(self._expected_s, AHEAD_S / AHEAD_MAX))))
         return overlapping + workers + min(self.spec.queue, workers * (ahead - 1))
 
     @property
     def waiting(self) -> list[bytes]:
-        """Return the accepted tasks that no worker has begun."""
+        """The accepted tasks that are not yet running in a worker."""
         return [task_id for task_id in self._admitted if task_id not in self.sessions]
 
     def cancel(self, task_id: bytes) -> bool:
@@ -368,7 +379,7 @@ class Agent:
         self._notify_changed()
         return True
 
-    # Commands of the owner and of the supervisor.
+    # Commands from the owner and the supervisor.
 
     def stop(self, why: str, *, node_stops: bool = False) -> None:
         """Stop the agent and kill its workers, without waiting."""
@@ -381,12 +392,14 @@ class Agent:
         self._end_sessions(Ending.NODE_STOPS if node_stops else Ending.AGENT_STOPPED)
 
     def bar(self, why: str) -> None:
-        """Stop like `stop`, and neither start nor compile the agent while the node runs."""
+        """Like `stop`, but also refuse to start or compile the agent until the node restarts."""
         self._barred_why = why
         self.stop(why)
 
     def hold(self, why: str, *, hint: str = "") -> None:
-        """Stop like `stop`, but run current and waiting tasks again after `start`."""
+        """Pause the agent. Unlike with `stop`, its running and queued tasks resume after
+        `start`.
+        """
         self._held_why = why
         self._held_hint = hint
         self._lacks_code = False
@@ -400,10 +413,12 @@ class Agent:
 
     @contextlib.contextmanager
     def _losing_code(self) -> Iterator[None]:
-        """Let the tasks that have begun go on, although the block pauses the agent."""
+        """Let tasks that already started continue with their old code when the block pauses the
+        agent.
+        """
         may_go_on = not self._is_paused
         yield
-        with contextlib.suppress(AuditUnavailable):  # then they share the fate of the others
+        with contextlib.suppress(AuditUnavailable):  # on failure, they pause with the rest
             self._change_code(None)
             self._lacks_code = may_go_on
 
@@ -417,7 +432,7 @@ class Agent:
         self.try_again()
 
     def try_again(self) -> None:
-        """Start the agent if it has stopped by itself, but not if its owner holds it."""
+        """Start the agent if an error stopped it, but not if its owner paused it."""
         if self._node_stops or self._barred_why:
             return
         if self.module_problem is not None:
@@ -431,9 +446,9 @@ class Agent:
         self._notify_changed()
 
     def change(self, spec: AgentSpec) -> None:
-        """Run by another `spec` from now on.
+        """Apply a new configuration.
 
-        Running tasks end by the rules they began with, but never use a right that is gone.
+        Running tasks finish under their original rules, but cannot use a revoked permission.
         """
         self.spec = spec
         self._agent_context.change(spec)
@@ -443,12 +458,14 @@ class Agent:
         self.try_again()
 
     def restart(self) -> None:
-        """Replace all workers now; running tasks get another attempt, with their stored answers."""
+        """Replace all workers immediately. Running tasks are replayed from their stored results."""
         self._pool.dismiss_all()
         self._end_sessions(Ending.RESTARTED)
 
     async def restart_in_order(self, on_restart: Callable[[], None]) -> None:
-        """Let the open acts arrive; then restart and start, unless the agent stopped meanwhile."""
+        """Drain in-flight external calls, then restart the agent unless it was stopped in the
+        meantime.
+        """
         acts = self._agent_context.host_context.ports.acts
         was_paused = self._is_paused
         with acts.draining(self.spec.name):
@@ -462,16 +479,19 @@ class Agent:
                 self.start()
 
     async def reload(self, *, approved: str | None = None) -> str:
-        """Load the current files and return their CID; running tasks finish in the old worker.
+        """Load the current files and return their CID.
+
+        Running tasks finish in their old workers.
+
+        If this fails, the agent keeps running unchanged.
 
         Args:
-            approved: the CID that the owner approves; the file must have it.
+            approved: The CID that the owner approves, which must match the file.
 
         Raises:
-            ModuleRefused: the file is not the approved one; the agent runs on unchanged.
-            InvalidAgent, StartFailed, OSError: the file is not a valid agent; the agent runs on
-                unchanged.
-            AgentUnavailable: the agent is barred.
+            ModuleRefused: The file is not approved.
+            InvalidAgent, StartFailed, OSError: The file is not a valid agent.
+            AgentUnavailable: The agent was disabled with `bar`.
         """
         spec = self.spec
         if self._barred_why:
@@ -481,7 +501,9 @@ class Agent:
         cid = image.cid
         try:
             if self.spec is not spec:
-                raise ModuleRefused(spec.name, why="its configuration has just changed; try again")
+                raise ModuleRefused(
+                    spec.name, why="its configuration changed during the reload; try again"
+                )
             self._check_approved(cid, approved)  # check again: the file may have changed
             self._approve(cid, approved)
         except (ModuleRefused, AuditUnavailable):
@@ -498,7 +520,7 @@ class Agent:
 
     def _check_approved(self, cid: str, approved: str | None) -> None:
         if approved is not None and approved != cid:
-            raise ModuleRefused(self.spec.name, why=f"its file is {cid}, and not {approved}")
+            raise ModuleRefused(self.spec.name, why=f"its file has CID {cid}, not {approved}")
         if approved is not None and not self.spec.is_pinned:
             return
         problem = self._agent_context.host_context.ports.modules.changed(self.spec, cid)
@@ -510,13 +532,13 @@ class Agent:
         if approved is not None and not self.spec.is_pinned:
             modules.approve(self.spec.name, cid)
         else:
-            modules.problem(self.spec, cid)  # this approves the first component of a name
+            modules.problem(self.spec, cid)  # trust on first use: approves a new agent's component
 
     async def replay(self, trace: Trace) -> Replayed:
-        """Repeat an ended task in a fresh worker, without any effects.
+        """Replay a finished task from its trace in a fresh worker, without side effects.
 
         Raises:
-            AgentUnavailable: the agent does not run.
+            AgentUnavailable: The agent is not running.
         """
         if self._is_paused:
             raise AgentUnavailable(self.spec.name, why=self._stopped_why or self._held_why)
@@ -570,7 +592,7 @@ class Agent:
             hint="" if self._stopped_why else self._held_hint,
         )
 
-    # One task.
+    # Running a task.
 
     async def _attempts(self, task: TaskRun, *, is_begun: bool) -> Outcome:
         directory = await self._take_workspace(task)
@@ -581,7 +603,8 @@ class Agent:
                 return AttemptCancelled()
             try:
                 lease = await self._lease(task, whose)
-            except (StartFailed, InvalidAgent, JailMissing):  # of the earlier code of this task
+            # The task's pinned code failed to start.
+            except (StartFailed, InvalidAgent, JailMissing):
                 left -= 1
                 continue
             if lease is None:
@@ -612,6 +635,7 @@ class Agent:
             if isinstance(outcome, WorkerBroken | AttemptInterrupted):
                 session.attempt.drop_staged_sql()
                 if session.ending is Ending.RESTARTED:
+                    # The owner requested the restart, so it does not use up an attempt.
                     continue
             if not isinstance(outcome, WorkerBroken):
                 self._close(session, outcome, task)
@@ -625,10 +649,13 @@ class Agent:
                 return AttemptFailed("worker-fault", f"{outcome.why}; {_KILLED_OFTEN}")
             elif not outcome.may_retry:
                 return AttemptFailed("worker-fault", outcome.why)
-        return AttemptFailed("worker-fault", "its process ended too often")
+        return AttemptFailed("worker-fault", "the worker process crashed too many times")
 
     async def _take_workspace(self, task: TaskRun) -> str:
-        """Wait for the earlier tasks of its conversation, or a cancel; return its directory."""
+        """Wait for earlier tasks in the conversation, and return its workspace directory, if any.
+
+        Returns early if the task is cancelled.
+        """
         port = self._agent_context.host_context.ports.workspaces
         if not self.spec.workspace or port is None:
             return ""
@@ -646,13 +673,14 @@ class Agent:
         return str(directory)
 
     async def _pause_after_kill(self, task_id: bytes, why: str) -> None:
-        """Give the machine time to free memory.
+        """Give the machine time to free memory after a worker was killed.
 
-        The kill is no failure of the agent: one shortage may take the workers of all its tasks.
+        This does not count as an agent failure, because one memory shortage can kill all its
+        workers.
         """
         self._records.worker_lost(why)
         self._pool.restarts += 1
-        self._pool.dismiss_all()  # the idle workers may be dead, too
+        self._pool.dismiss_all()  # the idle workers may have been killed as well
         with trio.move_on_after(self.spec.restart_backoff_s):
             while not (self._admitted[task_id] or self._is_paused):
                 await self._changed.watch().wait()
@@ -674,7 +702,7 @@ class Agent:
             self.on_room()
 
     async def _lease_again(self, task: TaskRun) -> Lease | None:
-        """Return a worker for a task that gave up its own; None if there is none."""
+        """Return a new worker for a suspended task, or None if none can be started."""
         with contextlib.suppress(AgentUnavailable, StartFailed, InvalidAgent, JailMissing):
             while await self._may_run(task):
                 if lease := await self._lease(task, _worker_owner(task)):
@@ -682,7 +710,7 @@ class Agent:
         return None
 
     async def _lease(self, task: TaskRun, whose: str) -> Lease | None:
-        """Return a worker with the task's code, or None if `_may_run` must be asked again."""
+        """Return a worker with the task's code, or None if the caller must recheck `_may_run`."""
         if self._codes is not None and self._codes.is_pinned(task.id):
             image = await self._codes.image(self.spec, task.id)
             if image is None:
@@ -695,6 +723,7 @@ class Agent:
                 was_pinned = False
             except AgentUnavailable:
                 return None
+        # The task or the agent may have changed state while the worker was starting.
         is_stopped = self._is_paused and not (was_pinned and self._lacks_code)
         if self._admitted[task.id] or is_stopped or was_pinned != self._is_pinned(task):
             self._pool.give_back(lease, is_whole=False)
@@ -705,10 +734,10 @@ class Agent:
         return self._codes is not None and self._codes.is_pinned(task.id)
 
     async def _may_run(self, task: TaskRun) -> bool:
-        """Wait until the agent is ready; return False if the task is cancelled before that.
+        """Wait until the agent is ready. Return False if the task is cancelled first.
 
         Raises:
-            AgentUnavailable: the agent has stopped by itself.
+            AgentUnavailable: The agent has stopped.
         """
         while True:
             if self._admitted[task.id]:
@@ -722,6 +751,8 @@ class Agent:
             await self._changed.watch().wait()
 
     def _close(self, session: WorkerSession[Attempt], outcome: Outcome, task: TaskRun) -> None:
+        # An interrupted or parked task gets another attempt, which still needs its approval
+        # request.
         if session.attempt.has_asked and not isinstance(
             outcome, AttemptInterrupted | AttemptParked
         ):
@@ -754,13 +785,13 @@ class Agent:
                 del self._waits[task_id]
         return not scope.cancelled_caught
 
-    # The image.
+    # Loading the agent's code.
 
     def _admit(self, image: Image) -> None:
-        """Start workers from `image` if it is approved and this was recorded.
+        """Use `image` for new workers, if it is approved and the audit log records its admission.
 
         Raises:
-            AgentUnavailable: not approved or not recorded; the agent is held or has stopped.
+            AgentUnavailable: The image was not admitted, and the agent is held or stopped.
         """
         is_approved = False
         try:
@@ -776,7 +807,7 @@ class Agent:
             if not self._is_paused:
                 self._failed_starts += 1
                 retry_s = Backoff(RETRY_S, RETRY_S_MAX, jitter=0).pause_s(self._failed_starts)
-                why = f"{unavailable}; the node tries again in {retry_s:g} s"
+                why = f"{unavailable}; retrying in {retry_s:g} s"
                 if is_approved:
                     self.stop(why)
                 else:
@@ -823,9 +854,9 @@ def _traced(outcome: Outcome, attempt: Attempt) -> Outcome:
 
 
 def _worker_owner(task: TaskRun) -> str:
-    """Return whom a worker is reserved for: all nodes on the way, originator, and client.
+    """Return the key for worker reuse: the task's delegation chain, originator and client.
 
-    The sending node comes first, because the other hops are only its claims.
+    The sender comes first, because the other hops are only its unverified claims.
     """
     nodes = dict.fromkeys(hop.partition("/")[0] for hop in (task.sender, *task.chain))
     client = client_in(task.chain)

@@ -1,10 +1,10 @@
-"""The answers that one task has got, for its next attempt.
+"""Stores the results of a task's host calls, so that a later attempt can replay them.
 
-An answer without an effect waits in memory, and is stored with the next transaction. If the node
-crashes before that, nothing that outlives it has depended on the answer.
+The result of a call without side effects is buffered in memory and written with the next
+transaction. If the node crashes before then, nothing persistent has depended on it.
 
-A call that waits long is stored as a mark, with the time at which it was first made. The gate never
-sees a mark: a later attempt makes the call anew, and its answer replaces the mark.
+A long-waiting call is stored as a `WaitMark` with its start time. The gate never sees a mark: a
+later attempt makes the call again, and the result replaces the mark.
 """
 
 import itertools
@@ -20,15 +20,19 @@ from sandbox.gate import AGAIN, BEGUN, Kept, Request, read_kept, whole
 from sandbox.hostcall import STARTED_MAX, Answer
 from sandbox.ports import CallMemory, RememberedAnswer
 
-STORED_AT_ONCE: Final = 64  # answers; 0.5 ms
-# Of the files and rows that are stored when a task is parked: 8 MiB, which travel in base64.
+STORED_AT_ONCE: Final = 64  # results per batch, which takes 0.5 ms
+# The limit on file and row data stored when a task is parked: 8 MiB, plus base64 overhead.
 READ_CHARS_MAX: Final = 11 << 20
+# The first byte of a stored result is its kind: "o" for success, "f" for a fault, "w" for a mark.
 _MARK: Final = b"w"
 
 
 @dataclass(frozen=True, slots=True)
 class WaitMark:
-    """Stands for the answer to a call that waits. `rules` names those that it was made under."""
+    """A placeholder for the result of a waiting call.
+
+    `rules` identifies the rules it was made under.
+    """
 
     began_ms: int
     rules: str
@@ -43,12 +47,12 @@ class WaitMark:
 
 
 class AnswerMemory:
-    """The stored and the waiting answers of one task.
+    """The stored and buffered host call results of one task.
 
     Attributes:
-        is_closed: the attempt was cut off, so the faults of its open calls are not their answers.
-        is_replayed: False for a task in a workspace. No attempt gets its answers again, so their
-            texts are not stored; its mark tells of its acts instead.
+        is_closed: The attempt was interrupted, so faults of its open calls are not real results.
+        is_replayed: False for a workspace task, which is never replayed. Its result bodies are
+            not stored; instead, its job mark records whether it had side effects.
     """
 
     def __init__(self, store: CallMemory, task_id: bytes) -> None:
@@ -57,45 +61,48 @@ class AnswerMemory:
         self.is_closed = False
         self._store = store
         self._task_id = task_id
-        self._new_from = math.inf  # no earlier attempt got beyond this call
+        self._new_from = math.inf  # no earlier attempt got past this call number
         self._marked: set[int] = set()
-        self._ahead: dict[int, RememberedAnswer] = {}  # read by `whole_from`, until `recall`
+        self._ahead: dict[int, RememberedAnswer] = {}  # prefetched by `whole_from` for `recall`
         self._unstored: list[tuple[int, bytes, bytes]] = []
-        self._unstored_before: int | None = None  # their number when the transaction began
-        self._written = 0  # of them, in the open transaction
+        self._unstored_before: int | None = None  # buffer length when the transaction started
+        self._written = 0  # buffered results written in the open transaction
         self._transaction: AbstractContextManager[None] | None = None
         self._is_durable = False
-        self._read: dict[int, str] = {}  # answers of which only the hash is stored
+        self._read: dict[int, str] = {}  # results that are only stored as a hash
         self._read_chars = 0
-        self._is_read_stored = False  # in the transaction of `storing`
+        self._is_read_stored = False  # whether `store_read` ran in the current `storing` block
 
     @property
     def is_stored(self) -> bool:
-        """True if no answer waits in memory."""
+        """Whether all buffered results have been written."""
         return not self._unstored
 
     def may_have(self, number: int) -> bool:
-        """Return False if no earlier attempt has got as far as this call."""
+        """Return False if it is known that no earlier attempt reached call `number`."""
         return number <= self._new_from
 
     def whole_from(self, first: int) -> Iterator[Answer]:
-        """Yield the stored answers from call `first` on, up to one that a replay must perform."""
+        """Yield consecutive stored results from call `first`, until one is missing or
+        incomplete.
+        """
         for number in itertools.count(first):
             found = self._store.recall(self._task_id, number)
             if found is None or found.answer[:1] not in (b"o", b"f"):
                 return
             self._ahead[number], answer = found, read_kept(found.answer)
-            assert not isinstance(answer, Kept), "it is no hash"
+            assert not isinstance(answer, Kept), "the result is not a hash"
             yield Answer(number, answer)
 
     def recall(self, request: Request, *, is_started: bool) -> RememberedAnswer | WaitMark | None:
-        """Return what an earlier attempt has stored under the number of `request`, or None."""
+        """Return what an earlier attempt stored under the request's call number, or None."""
         number = request.number
         if not self.may_have(number):
             return None
         found = self._ahead.pop(number, None) or self._store.recall(self._task_id, number)
         if found is None:
-            # Only started calls leave gaps, so nothing follows another missing one.
+            # Only asynchronous calls leave gaps, so a missing blocking call marks the end of the
+            # log.
             self._new_from = self._new_from if is_started else request.number
         elif found.answer[:1] == _MARK and found.request_hash == request.hash:
             self._marked.add(request.number)
@@ -105,7 +112,9 @@ class AnswerMemory:
         return found
 
     def earlier_calls(self) -> dict[int, bytes | None]:
-        """Return the hashes of the stored calls by number; None for one that is not repeated."""
+        """Map each stored call's number to its request hash, or to None if it is not to be
+        replayed.
+        """
         calls: dict[int, bytes | None] = {}
         number = 0
         last = -1
@@ -118,7 +127,7 @@ class AnswerMemory:
         return calls
 
     def remember(self, request: Request, answer: bytes) -> None:
-        """Keep the answer, and store it if a transaction is open."""
+        """Buffer a call's result, and write the buffer if a transaction is open."""
         if not self.is_replayed and answer[:1] != b"f" and may_act(request):
             self._mark_act()
         if self._transaction is None and self.is_closed:
@@ -133,30 +142,35 @@ class AnswerMemory:
         if self._transaction is not None:
             self._store.conclude(self._task_id, 0, ACTED)
             return
-        # These are staged rows, which nobody sees unless the task completes.
+        # Outside a transaction, the call only staged rows, which stay invisible unless the task
+        # completes.
         with suppress(PortRefused), self._store.transaction():
             self._store.conclude(self._task_id, 0, ACTED)
 
     def conclude(self, request: Request, answer: bytes) -> None:
-        """Replace the mark of a call that had begun by its answer."""
+        """Replace a call's "begun" marker with its result."""
+        # The interruption caused this fault, so the next attempt should retry the call.
         if self.is_closed and request.function.is_repeatable and answer[:1] == b"f":
             answer = AGAIN
         self._store.conclude(self._task_id, request.number, self._needed(answer))
 
     def store_some(self) -> bool:
-        """Store the oldest waiting answers, and return True; return False if only a few wait."""
+        """Write the oldest batch of buffered results.
+
+        Return False if less than a batch is buffered.
+        """
         some = self._unstored[:STORED_AT_ONCE]
         if len(some) < STORED_AT_ONCE:
             return False
         with self._store.transaction(durable=False):
-            for one in some:
-                self._write(*one)
+            for entry in some:
+                self._write(*entry)
         del self._unstored[:STORED_AT_ONCE]
         return True
 
     @contextmanager
     def storing(self, marks: list[tuple[Request, WaitMark]]) -> Iterator[None]:
-        """Store all waiting answers and these marks, in one transaction with the block."""
+        """Write all buffered results and `marks` in the same transaction as the block."""
         self.begin(durable=False)
         self._is_read_stored = False
         try:
@@ -172,13 +186,16 @@ class AnswerMemory:
         self._marked.update(request.number for request, _ in marks)
 
     def note_read(self, number: int, answer: str) -> None:
-        """Keep an answer that is stored as a hash, for `store_read`."""
+        """Cache a result that is only stored as a hash, in case `store_read` needs it."""
         if self._read_chars + len(answer) <= READ_CHARS_MAX:
             self._read[number] = answer
             self._read_chars += len(answer)
 
     def store_read(self) -> None:
-        """Replace hashes by their answers within `storing`: files and rows may change for days."""
+        """Replace stored hashes with the full results. Call this inside `storing`.
+
+        A task can be parked for days, so reading its files and rows again could give other data.
+        """
         for number, answer in self._read.items():
             self._store.conclude(self._task_id, number, whole(answer))
         self._is_read_stored = True
@@ -192,17 +209,17 @@ class AnswerMemory:
         self._is_durable = durable
 
     def commit(self) -> bool:
-        """Commit, and return whether the transaction has begun as a durable one."""
+        """Commit, and return whether the transaction was opened as durable."""
         assert self._transaction is not None, "commit without begin"
         transaction = self._transaction
         self._transaction = None
         transaction.__exit__(None, None, None)
-        del self._unstored[: self._written]  # the end of a started call leaves the others waiting
+        del self._unstored[: self._written]  # `conclude` commits without writing the buffer
         self._unstored_before = None
         return self._is_durable
 
     def roll_back(self) -> None:
-        """Undo what happened since `begin`; do nothing if that is over."""
+        """Undo everything since `begin`. Does nothing if the transaction is already closed."""
         if self._unstored_before is not None:
             del self._unstored[self._unstored_before :]
             self._unstored_before = None
@@ -215,8 +232,8 @@ class AnswerMemory:
         return answer if self.is_replayed or answer[:1] != b"o" else whole("")
 
     def _write_unstored(self) -> None:
-        for one in self._unstored[self._written :]:
-            self._write(*one)
+        for entry in self._unstored[self._written :]:
+            self._write(*entry)
         self._written = len(self._unstored)
 
     def _write(self, number: int, request_hash: bytes, answer: bytes) -> None:

@@ -1,23 +1,23 @@
-"""One attempt at a task: its session in a worker, and the answers to the guest's host calls.
+"""One attempt at a task: its worker session, and the handling of the guest's host calls.
 
     guest ─▶ worker ══ socketpair ══▶ WorkerSession ─▶ Attempt ─▶ gate ─▶ capability ─▶ port
 
-The attempt answers each call once; started calls overlap. It drives the gate: it performs each step
-of the gate's script with the ports of the node. The node's cost is bounded twice. A slow-down keeps
-the agent within its share of the loop's time; the guest waits, so its answers do not depend on its
-earlier load. And an attempt has limits for calls and for stored bytes.
+The gate is a sans-I/O generator. `Attempt` drives it once per call, and carries out each step using
+the node's ports. Started (asynchronous) calls run concurrently.
 
-A session lasts from RUN to the outcome:
+Two mechanisms bound the cost to the node. Throttling keeps the agent within its share of event loop
+time; it only delays the guest, so results never depend on earlier load. Each attempt also has
+limits on calls and stored bytes.
 
-    RUN ─▶ (CALL ─▶ gate ─▶ ANSWER)* ─▶ DONE     completed, or the guest's own error
-                                     └▶ FAULT    the guest trapped, used up its fuel, or broke a
-                                         rule
-    no frame, or an invalid one ─▶ the exit status tells the reason
+A session lasts from the RUN frame to the outcome:
 
-The answer to a started call is sent when `task.next` names it; to a native program, at once.
+    RUN ─▶ (CALL ─▶ gate ─▶ ANSWER)* ─▶ DONE     success, or an error from the guest
+                                     └▶ FAULT    a trap, no fuel left, or a broken rule
+    no frame, or an invalid one ─▶ the exit status gives the reason
 
-At most one answer of at most 1 MiB is being sent to a worker. A worker that does not read it blocks
-only its own session, until the deadline.
+The result of a started call is sent when `task.next` returns its number, or immediately for a
+native agent. Only one result is in transit to a worker at a time. A worker that does not read it
+blocks only its own session, until the deadline.
 """
 
 import contextlib
@@ -120,9 +120,10 @@ from sandbox.runtimes.base import Worker
 
 log = structlog.get_logger()
 CALLS_PER_TASK_MAX = 100_000
-KEPT_BYTES_MAX = 16 << 20  # stored answers of one task
-_EXPIRY_SLACK_S = 2.0  # a question expires with its task, and says so itself
-DISK_TRIES_MAX = 1_000  # to store an answer: about an hour, for which the task keeps its worker
+KEPT_BYTES_MAX = 16 << 20  # stored call results per task
+_EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
+# Retries for storing a result. They take about an hour, during which the task keeps its worker.
+DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
 _TOO_MUCH = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
 
@@ -137,20 +138,20 @@ _CODES = {
 
 
 class Attempt:
-    """One attempt at a task; answers the host calls of its guest."""
+    """One attempt at a task. Handles the guest's host calls."""
 
     def __init__(self, agent_context: AgentContext, task: TaskRun, module_cid: str = "") -> None:
         self.agent_context = agent_context
         self.task = task
-        self.has_asked = False  # a person was asked; whoever ends the task withdraws the question
+        self.has_asked = False  # if set, pending approval requests are withdrawn when the task ends
         self.context = TaskContext(agent_context, task)
         self.context.module_cid = module_cid or agent_context.module_cid
-        # The calls for the trace; None if they are too large, or if a native program makes them,
-        # which cannot be replayed.
+        # The calls for the trace. None if they grow too large, or for a native agent, which cannot
+        # be replayed.
         is_native = bool(agent_context.spec.command)
         self._answered_calls: dict[int, AnsweredCall] | None = None if is_native else {}
         self._answered_chars = 0
-        self._priced: set[int] = set()  # calls that may have a reservation of money
+        self._priced: set[int] = set()  # calls that may hold a budget reservation
         self._next = 0
         self._ports = agent_context.host_context.ports
         self._answers = self.context.answers
@@ -170,42 +171,42 @@ class Attempt:
 
     @property
     def sent(self) -> dict[str, str]:
-        """The tasks that this task has sent, by id, with their targets."""
+        """The subtasks that this task has sent, as a map from id to target."""
         return self.context.sent
 
     def cancel(self, *, grace_s: float) -> None:
-        """Ask the guest to end: `is-cancelled` returns true, and a waiting call returns."""
+        """Ask the guest to stop: `is-cancelled` turns true, and waiting calls return."""
         self.context.is_cancelled = True
         self.context.end_in(grace_s)
         self.abandon()
 
     def abandon(self) -> None:
-        """Cancel the open calls, because their answers are not needed any more."""
+        """Cancel the open calls, because their results are no longer needed."""
         self.context.abandon()
 
     def drop_staged_sql(self) -> None:
-        """Roll back the statements of this attempt, because the next one runs them again."""
+        """Roll back this attempt's SQL statements, because the next attempt runs them again."""
         if self.has_staged_sql and self._ports.databases is not None:
             self._ports.databases.roll_back(self.task.id)
 
     def accept(self, call: Call) -> None:
-        """Take `call` in its order; `answer` may follow later ones. Raises ProtocolBroken."""
-        # The node numbers the calls of a native program, by those of its earlier attempts.
+        """Register `call` in arrival order. Raises ProtocolBroken if it is out of sequence."""
+        # The node itself numbers a native agent's calls, to match those of earlier attempts.
         if call.number != self._next and not self.context.agent.command:
-            raise ProtocolBroken("worker", why=f"call {call.number} instead of {self._next}")
+            raise ProtocolBroken("worker", why=f"expected call {self._next}, got {call.number}")
         self._next += 1
         self._unanswered.add(call.number)
 
     def taken(self, number: int) -> None:
-        """Note that the guest gets the answer to a started call."""
+        """Record that the guest has collected the result of an asynchronous call."""
         self.context.ended.remove(number)
 
     async def answer(self, call: Call) -> Answer:
-        """Return the answer to `call`; this may wait for another agent or a person.
+        """Return the result of `call`. This may wait for another agent or for a user.
 
         Raises:
-            ProtocolBroken: not the next call, or an invalid one.
-            Nondeterministic: an earlier attempt made another call here.
+            ProtocolBroken: The call is invalid or out of sequence.
+            Nondeterministic: An earlier attempt made a different call at this position.
         """
         context = self.context
         if call.number not in self._unanswered:
@@ -219,7 +220,7 @@ class Attempt:
                 context.worker_lease.stop_waiting()
         if self._is_resting and not context.is_abandoned:
             self._is_resting = False
-            with contextlib.suppress(PortRefused):  # then one crash less is counted
+            with contextlib.suppress(PortRefused):  # at worst, one crash goes uncounted
                 self._ports.memory.began(self.task.id)
         if call.is_started:
             context.ended.append(call.number)
@@ -234,11 +235,11 @@ class Attempt:
         self._charge_frame(call.size)
         await self.agent_context.share.settle()
         request = await self._read(call)
-        await self.agent_context.share.settle()  # reading takes up to 15 ms
+        await self.agent_context.share.settle()  # parsing can take 15 ms
         if request.function.effect is not Effect.NONE:
             await self.context.store_earlier_answers()
         if call.number >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
-            # Refused whether or not the log can take it.
+            # Refuse the call even if the audit log is unavailable.
             with contextlib.suppress(AuditUnavailable):
                 self._record(AuditEvent.REFUSED, request, _TOO_MUCH)
             return _TOO_MUCH
@@ -271,33 +272,34 @@ class Attempt:
         return answer
 
     def waiting(self) -> WaitTerms | None:
-        """Return what the open calls wait for together; None unless all can be made anew."""
+        """Return the combined wait of all open calls, or None unless all can be safely reissued."""
         calls = self.context.calls
         waits = [call.waiting for call in calls.values() if call.waiting is not None]
         if not waits or len(waits) < len(self._unanswered):
             return None
-        # A guest that goes on in a moment keeps its process, however long its started calls wait.
+        # A guest that is about to continue keeps its process, however long its started calls wait.
         is_brief = any(not call.is_started and call.ends_soon for call in calls.values())
         return WaitTerms(
             waits[0].why,
-            tuple(key for one in waits for key in one.keys),
-            is_long=not is_brief and any(one.is_long or one.is_open_ended for one in waits),
-            is_open_ended=not is_brief and any(one.is_open_ended for one in waits),
-            is_for_person=all(one.is_for_person for one in waits),
+            tuple(key for wait in waits for key in wait.keys),
+            is_long=not is_brief and any(wait.is_long or wait.is_open_ended for wait in waits),
+            is_open_ended=not is_brief and any(wait.is_open_ended for wait in waits),
+            is_for_person=all(wait.is_for_person for wait in waits),
         )
 
     def stored_from(self, number: int) -> list[AnswerFrame]:
-        """Return the first few answers that earlier attempts have stored, from `number` on."""
+        """Return a batch of results stored by earlier attempts, starting at call `number`."""
         if not self._answers.may_have(number):
             return []
-        with self.agent_context.share, contextlib.suppress(PortRefused):  # the call then says why
+        # If storage fails, the call itself reports the error.
+        with self.agent_context.share, contextlib.suppress(PortRefused):
             return take_batch(self._answers.whole_from(number))
         return []
 
     def rest(self, waiting: WaitTerms, *, stores_read: bool = False) -> None:
-        """Store the answers so far, and since when the open calls wait. Raises PortRefused.
+        """Persist the results so far and the start time of each open call. Raises PortRefused.
 
-        With `stores_read`, files and rows are stored as for a parked task.
+        With `stores_read`, also store the files and rows that were read, as parking does.
         """
         with self.context.storing(list(self.context.calls.values())):
             if stores_read:
@@ -307,18 +309,22 @@ class Attempt:
         self._is_resting = self._ports.parking is not None
 
     def rest_if_long(self) -> None:
-        """Do as `rest` if all open calls wait long, and if the disk allows it."""
+        """Call `rest` if the task is in a long wait, ignoring storage errors."""
         if (waiting := self.waiting()) is not None and waiting.is_long:
             with contextlib.suppress(PortRefused):
                 self.rest(waiting)
 
     def park(self, waiting: WaitTerms) -> bool:
-        """Store the task as a row, if the node has such rows. Raises PortRefused."""
+        """Persist the task as parked.
+
+        Return False if parking is unavailable. Raises PortRefused.
+        """
         parking = self._ports.parking
         calls = list(self.context.calls.values())
         if parking is None:
             return False
-        # A call that was woken may not have looked yet.
+        # A woken call may not have run yet. Make the task due immediately, or the wake-up would be
+        # lost.
         until = min(0 if call.is_woken else call.until_ms for call in calls)
         until_ms = None if math.isinf(until) else int(until)
         with self.context.storing(calls):
@@ -333,13 +339,16 @@ class Attempt:
         with share:
             function = function_of(call)
             is_held = function is not None and holds(self.context.agent, function)
-            # A value has a byte or more, so a short prompt has no more values than other calls.
+            # Parse small calls on the event loop. Every value takes at least one byte, so a short
+            # prompt cannot contain more values than other calls may.
             if call.size <= (VALUES_MAX if is_long(call.function) else TEXT_BYTES_MAX):
                 return read_request(call, is_held=is_held)
         return await in_thread(partial(read_request, call, is_held=is_held), share.charge)
 
     def trace(self, end: tuple[str, str]) -> bytes | None:
-        """Return the trace of the task, to be stored with its end; None if it is too large."""
+        """Return the encoded trace to store with the outcome, or None if too large or not
+        recorded.
+        """
         if self._answered_calls is None:
             return None
         task = self.task
@@ -367,10 +376,10 @@ class Attempt:
             self._answered_calls = None
 
     async def _play_in_span(self, request: Request) -> Answer:
-        """Answer the call; if it needs a capability, traces show how long that took."""
+        """Run the call through the gate, inside a tracing span if it needs a capability."""
         if request.function.capability is None or not self._ports.tracer.is_on:
             return await self._play(request)
-        # The query of a URL may have what nobody else should read.
+        # A URL's query string may contain sensitive data.
         target = request.call.target.partition("?")[0]
         name = request.function.name
         kind = SpanKind.CLIENT
@@ -410,15 +419,18 @@ class Attempt:
                         self._before_slow(call)
                         reply = await call.perform(step.target)
                 except (PortRefused, AuditUnavailable) as failure:
+                    # The next step throws this into the gate's generator, which rolls back and
+                    # audits it.
                     refused = failure
                 except Exception as failure:
                     refused = self._unexpected(step.request, first_of(failure))
         except StopIteration as end:
             answer: Answer = end.value
         finally:
-            self._answers.roll_back()  # does nothing unless a bug or a kill left it open
+            # A no-op unless a bug or cancellation left a transaction open.
+            self._answers.roll_back()
         if call.needs_flush:
-            with contextlib.suppress(ActFailed):  # the act is over, and its answer is stored
+            with contextlib.suppress(ActFailed):  # the action is done and its result is stored
                 await call.wait_flushed()
         return answer
 
@@ -429,16 +441,16 @@ class Attempt:
             self.context.waits(call)
 
     def _unexpected(self, request: Request, failure: Exception) -> ActFailed:
-        """Return the end of a call that raised what nobody expected, also a failed `assert`.
+        """Convert an unexpected exception, including a failed assertion, into a failed call.
 
-        That ends the call and not the node, and is not quoted: a secret may be in it.
+        This keeps the node running. The exception's message is dropped, as it may contain a secret.
         """
         if isinstance(failure, AgentFault):
             raise failure
         name = type(failure).__name__
         who = {"agent": self.task.agent, "call": request.function.name}
         log.error("agent.call_broke", error=name, place=place_of(failure), **who)
-        return ActFailed(FaultCode.UNKNOWN, f"the answer cannot be read ({name})")
+        return ActFailed(FaultCode.UNKNOWN, f"the call failed with an unexpected error ({name})")
 
     def _advance(
         self,
@@ -447,10 +459,10 @@ class Attempt:
         reply: object,
         refused: PortRefused | AuditUnavailable | None,
     ) -> Perform | Ask | WaitForDisk:
-        """Perform the steps that never wait, and return the next one that may.
+        """Run the gate's non-blocking steps, and return the first step that may block.
 
         Raises:
-            StopIteration: the script has ended, with the answer.
+            StopIteration: The script finished. The exception's value is the call's result.
         """
         while True:
             step = script.throw(refused) if refused else script.send(reply)
@@ -463,7 +475,7 @@ class Attempt:
                 refused = failure
 
     def _take(self, step: Step[Any], call: OpenHostCall) -> object:
-        """Take a step that does not wait, and return its answer for the script."""
+        """Run one non-blocking step, and return the value to send back into the gate's script."""
         match step:
             case Recall(number):
                 return self._recall(number)
@@ -482,7 +494,7 @@ class Attempt:
                 self._answers.roll_back()
             case Conclude(request, answer):
                 self._answers.conclude(request, answer)
-                if answer == AGAIN:  # the next prompt may be free
+                if answer == AGAIN:  # the retry may go to a free model
                     self._priced.discard(request.number)
             case Consume():
                 self._consume(step)
@@ -492,11 +504,12 @@ class Attempt:
             case Settle():
                 self._settle(step)
             case _:
-                raise AssertionError(f"the gate has no such step: {step}")
+                raise AssertionError(f"unknown gate step: {step}")
         return None
 
     def _consume(self, step: Consume) -> None:
-        assert self._ports.approvals is not None, "somebody was asked"
+        assert self._ports.approvals is not None, "the task requested an approval"
+        # Recompute the subject, so that the approval only applies if the action is still the same.
         state = self.context.state(step.request)
         subject = self.context.subject(step.request, state, step.target).hash
         now_ms = self.agent_context.host_context.wall_ms()
@@ -505,8 +518,8 @@ class Attempt:
     def _reserve(self, step: Reserve) -> None:
         spend = self._ports.spend
         cost = step.state.cost
-        assert spend is not None, "it has a price"
-        assert cost is not None, "it has a price"
+        assert spend is not None, "the call has a price"
+        assert cost is not None, "the call has a price"
         spend.reserve(
             task_id=self.task.id,
             number=step.request.number,
@@ -519,7 +532,10 @@ class Attempt:
 
     async def _ask(self, step: Ask, call: OpenHostCall) -> Decision:
         if self._ports.approvals is None:
-            raise ActFailed(FaultCode.UNAVAILABLE, "nobody can answer questions of this node")
+            raise ActFailed(
+                FaultCode.UNAVAILABLE,
+                "the call needs approval, but approvals are unavailable on this node",
+            )
         self.has_asked = True
         with self.agent_context.share:
             state = self.context.state(step.request)
@@ -534,21 +550,25 @@ class Attempt:
         return TimedOut()
 
     async def _require_displayable(self, question: Question, exit: Egress) -> None:
-        """Raise ActFailed if a person cannot or must not see the whole request.
+        """Raise ActFailed if the request is too long to display, or contains a secret.
 
-        A password that can be guessed is not refused: see `SecretsPort.leaks`.
+        Guessable passwords do not count; see `SecretsPort.leaks`.
         """
         size = len(question.request)
         if size > SHOWN_BYTES_MAX:
-            why = f"a person must read the request: {size} bytes, at most {SHOWN_BYTES_MAX}"
+            why = (
+                f"the request is too large to show for approval: {size} bytes, at most "
+                f"{SHOWN_BYTES_MAX}"
+            )
             raise ActFailed(FaultCode.INVALID, why + (remedy(exit) if question.objection else ""))
         secrets = self._ports.secrets
         if secrets and await secrets.leaks(
             question.subject.agent, question.request, are_sent=False
         ):
-            # Otherwise people would see the secret, and it would be stored and sent to operators on
-            # other nodes.
-            raise ActFailed(FaultCode.NOT_ALLOWED, "the request holds a secret of this node")
+            # Approval requests are displayed, stored, and sent to operators on other nodes.
+            raise ActFailed(
+                FaultCode.NOT_ALLOWED, "the request contains one of this node's secrets"
+            )
 
     def _settle(self, step: Settle) -> None:
         spend = self._ports.spend
@@ -561,6 +581,7 @@ class Attempt:
         if step.fault is None:
             spend.commit(task_id=task_id, number=number, actual=self.context.calls[number].spent)
         elif step.fault.code is FaultCode.UNKNOWN:
+            # The payment may have gone through, so the reservation must not be released.
             spend.lose(task_id=task_id, number=number)
         else:
             spend.release(task_id=task_id, number=number)
@@ -604,14 +625,16 @@ class Attempt:
 
 
 def _uses_data(request: Request) -> bool:
-    """Return whether a later write of the task may depend on this call."""
+    """Return whether the call uses the database or reads the journal, which later writes may rely
+    on.
+    """
     function = request.function
     is_journal = function.capability is Capability.JOURNAL and function.effect is Effect.READ
     return is_journal or function.capability is Capability.DATABASE
 
 
 class Ending(StrEnum):
-    """The reasons for which the node ends a worker during a task."""
+    """Why the node killed a worker during a task."""
 
     TIMEOUT = "timeout"
     CANCELLED = "cancelled"
@@ -621,7 +644,7 @@ class Ending(StrEnum):
 
 
 class CallAnswerer(Protocol):
-    """Answers the guest's calls: an `Attempt`, or a `Rerun`."""
+    """Handles a guest's host calls. Implemented by `Attempt` and `Rerun`."""
 
     @property
     def task(self) -> TaskRun: ...
@@ -656,20 +679,20 @@ class _StartedCall:
 
 @dataclass(slots=True, eq=False)
 class WorkerSession(Generic[CallerT]):
-    """One task in a worker."""
+    """Exchanges frames with a worker for the duration of one task."""
 
     worker: Worker
     attempt: CallerT
     ending: Ending | None = None
     fuel_used: int = 0
-    is_whole: bool = False  # the worker has ended the task by itself, and can run another one
-    nursery: trio.Nursery | None = None  # of the started calls, from the first call on
-    _started: dict[int, _StartedCall] = field(default_factory=dict)  # until they are taken
-    _failure: Exception | None = None  # the first one of any call
-    _sending: trio.Lock | None = None  # for a native program
+    is_whole: bool = False  # the worker finished the task normally and can be reused
+    nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
+    _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
+    _failure: Exception | None = None  # the first exception from any call
+    _sending: trio.Lock | None = None  # serializes writes to a native agent
 
     def park(self) -> None:
-        """Leave the open calls without answers: the task's next attempt makes them anew."""
+        """Cancel the open calls without responding. The task's next attempt reissues them."""
         assert self.nursery is not None, "a call is open"
         self.nursery.cancel_scope.cancel()
 
@@ -689,7 +712,7 @@ class WorkerSession(Generic[CallerT]):
         return bool(self.attempt.agent_context.spec.command)
 
     def expire(self) -> None:
-        """Kill the worker at its deadline, without using the loop; `abandon` follows."""
+        """Kill the worker at its deadline. Called from the deadline thread, before `abandon`."""
         if self.ending is None:
             self.ending = Ending.CANCELLED if self.attempt.is_cancelled else Ending.TIMEOUT
         self.worker.kill()
@@ -727,13 +750,14 @@ class WorkerSession(Generic[CallerT]):
         frame = await self.worker.receive()
         if not isinstance(frame, Call):  # a task without calls needs no nursery
             return self._outcome_of(frame)
+        # This value survives only if `park` cancels the nursery.
         outcome: Outcome | WorkerBroken = AttemptParked()
         if self._is_native:
             self._sending = trio.Lock()
         async with trio.open_nursery() as self.nursery:
             try:
                 outcome = self._outcome_of(await self._serve_calls(frame))
-            except Exception as failure:  # raised when the started calls are settled
+            except Exception as failure:  # re-raised once the started calls have finished
                 self._failure = self._failure or failure
             if isinstance(self._failure, WorkerLost):
                 await self._wait_acts_ended()
@@ -745,13 +769,16 @@ class WorkerSession(Generic[CallerT]):
         return outcome
 
     async def _wait_acts_ended(self) -> None:
-        """Let the started acts of a lost worker arrive, for the next attempt. `end` cuts them."""
+        """Wait for a lost worker's in-flight external calls, so the next attempt has their results.
+
+        `end` interrupts them.
+        """
         for started in self._started.values():
             if started.is_outside:
                 await started.has_ended.wait()
 
     async def _serve_calls(self, frame: Frame) -> Frame:
-        """Answer the calls from `frame` on, and return the first frame that is no call."""
+        """Handle calls starting with `frame`, and return the first frame that is not a call."""
         while isinstance(frame, Call):
             if frame.is_started:
                 self._start(frame)
@@ -779,10 +806,12 @@ class WorkerSession(Generic[CallerT]):
             case Faulted(kind, why):
                 return AttemptFailed(_CODES[kind], why[:WHY_CHARS_MAX])
             case _:
-                raise ProtocolBroken("worker", why=f"{type(last).__name__} in the middle of a task")
+                raise ProtocolBroken(
+                    "worker", why=f"unexpected {type(last).__name__} in the middle of a task"
+                )
 
     def _start(self, call: Call) -> None:
-        assert self.nursery is not None, "within the session"
+        assert self.nursery is not None, "the session is running"
         if len(self._started) >= STARTED_MAX:
             raise ProtocolBroken("worker", why=f"more than {STARTED_MAX} started calls")
         self.attempt.accept(call)
@@ -798,7 +827,7 @@ class WorkerSession(Generic[CallerT]):
             if self._sending is not None:
                 await self._hand_over(call.number)
         except Exception as failure:
-            # A native program may end its task without waiting for this answer.
+            # A native agent may finish its task without waiting for this result.
             if not isinstance(failure, WorkerLost):
                 self._failure = self._failure or failure
                 self.worker.kill()
@@ -806,7 +835,10 @@ class WorkerSession(Generic[CallerT]):
             started.has_ended.set()
 
     async def _hand_over(self, number: int) -> None:
-        """Send the answer to a started call. In a replay, its number may be known before it."""
+        """Send the result of an asynchronous call to the guest.
+
+        During replay, `task.next` can name a call before its result is ready, so this may wait.
+        """
         started = self._started.get(number)
         if started is None:
             raise Nondeterministic(number, why="an earlier attempt started a call here")
@@ -840,7 +872,7 @@ class WorkerSession(Generic[CallerT]):
             case Ending.CANCELLED:
                 return AttemptCancelled()
             case Ending.NODE_STOPS:
-                return AttemptInterrupted("the node stops")
+                return AttemptInterrupted("the node is stopping")
             case Ending.RESTARTED:
                 return AttemptInterrupted("the agent was restarted")
             case Ending.AGENT_STOPPED:
@@ -857,12 +889,12 @@ class WorkerSession(Generic[CallerT]):
 
 @dataclass(frozen=True, slots=True)
 class WorkerBroken:
-    """The worker itself failed: it violated its jail, crashed, or was killed from outside."""
+    """The worker itself failed: it violated its jail, crashed, or was killed externally."""
 
     why: str
     is_violation: bool = False
-    may_retry: bool = False  # the worker was lost together with the zygote, which is not its fault
-    was_killed: bool = False  # from outside, as the kernel does when the machine lacks memory
+    may_retry: bool = False  # the worker died with the zygote, through no fault of its own
+    was_killed: bool = False  # by SIGKILL, typically from the OOM killer
 
 
 def _completed(text: str) -> Outcome:
@@ -873,9 +905,9 @@ def _completed(text: str) -> Outcome:
 
 
 def task_json(task: TaskRun, *, by_owner: bool = False) -> str:
-    """Return the argument for the guest's `run`. The message is JSON already.
+    """Return the JSON argument for the guest's `run` function.
 
-    `by_owner` tells one of the node's own agents that the node or its owner has sent the task.
+    `by_owner` tells a built-in agent that the task came from this node or its owner.
     """
     sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
     head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
@@ -890,7 +922,7 @@ def limits_of(spec: AgentSpec) -> AttemptLimits:
 
 
 async def _wait_for_disk(failures: int) -> bool:
-    """Pause before the next try to store an answer; return False instead after the last one."""
+    """Back off before retrying a failed write. Return False if no retries are left."""
     if failures > DISK_TRIES_MAX:
         return False
     await trio.sleep(_DISK_BACKOFF.pause_s(failures))

@@ -1,39 +1,34 @@
-"""The agents' databases: one file and one process for each agent.
+"""Agent databases, with one SQLite file and one jailed process per agent.
 
-    query    reads committed changes and those that this task has staged
-    execute  waits for the write lock of the agent, then stages a change
+    query    reads committed changes, and changes that this task has staged
+    execute  waits for the agent's write lock, then stages a change
       │
       ▼  the task succeeds                                 it fails, is cancelled, or dies
-    commit   the changes, and a hidden row with              roll_back
-      │      (task, result): now the task is done
+    commit   the changes, plus a hidden row with             roll_back
+      │      (task, result): the task is now done
       ▼
-    node.db  commits the end of the task; `unlock`
-      ▼      lets others write while node.db is flushed
+    node.db  commits the task's outcome; `unlock`
+      ▼      lets other tasks write during the fsync
     finish   deletes the hidden row
 
-SQLite cannot commit two files atomically (measured, with kill -9). So the agent's file commits
-first and decides alone: if the hidden row exists, node.db gets its result, in the same run of the
-node or at the next start. Nothing may refuse the end of the task between the two commits.
-The process flushes a commit to the disk before it answers, or lets another task read.
+SQLite cannot commit these two files atomically (tested with kill -9), so the agent's file commits
+first and is authoritative. If the hidden row exists, its result is copied to node.db, either right
+away or at the next start. Nothing may reject the outcome between the two commits. The process
+fsyncs a commit before it responds or lets another task read.
 
-The node never opens a database, because guests wrote it. It passes the open files to a jailed
-process (`sandbox.worker.database`). The first request starts this process, and it ends after a
-minute without requests. If it ends in any other way, staged changes are lost, and their tasks get
-an error. If this happens during a commit, a new process looks for the hidden row: either it exists,
-or the changes are lost.
+The node never runs SQLite on these files, because guests wrote them. It passes the descriptors to a
+jailed process (`sandbox.worker.database`), which starts on the first request and exits after an
+idle minute. If the process dies, staged changes are lost and their tasks get an error. If it dies
+during a commit, a new process checks the hidden row to see whether the commit succeeded.
 
-Other tasks may write between a task's first query and its first execute (`workers` > 1). Then the
-execute is refused once, so that no task overwrites changes that it has not seen.
+With `workers` > 1, another task may write between a task's first query and its first execute. The
+execute is then refused once, so that no task overwrites changes it has not seen.
 
-Each agent has these files:
+`NAME.db` and `NAME.db-wal` hold the committed data. `NAME.kept` is an empty marker created at the
+first commit, which distinguishes a lost database from one that never existed.
 
-- `NAME.db` holds the committed changes of tasks, and `NAME.db-wal` the newest of them, until a
-  program opens the database and copies them over.
-- `NAME.kept` is empty. It exists if a task has committed, so that a lost database can be told from
-  one that never existed.
-
-A request takes at most STATEMENT_S_MAX, and ends at most GRACE_S after it is cancelled: a process
-that ignores the request to stop is killed.
+A request takes at most STATEMENT_S_MAX. A process that ignores a cancellation for GRACE_S is
+killed.
 """
 
 import os
@@ -78,16 +73,16 @@ from sandbox.worker.control import Purpose
 _HEADER_BYTES = 100  # https://www.sqlite.org/fileformat.html, section 1.3
 _MAGIC = b"SQLite format 3\0"
 
-# A statement may use 5 s of CPU time, which takes longer on a busy machine. The guest's wall clock
-# continues meanwhile.
+# A statement may use 5 s of CPU time, which takes longer on a busy machine. The guest's time limit
+# keeps running during the statement.
 STATEMENT_S_MAX: Final = 60.0
 GRACE_S: Final = 1.0
 _READ_BYTES: Final = 1 << 18
 log = structlog.get_logger()
 
 WRITE_LOCK_WAIT_S = 5.0  # maximum wait for another writing task of the same agent
-IDLE_S = 60  # a process without requests and tasks ends after this time
-OVERHEAD_BYTES = 48 << 20  # memory of a process besides SQLite's heap: messages, and rows as text
+IDLE_S = 60  # a process without requests or tasks exits after this long
+OVERHEAD_BYTES = 48 << 20  # process memory outside SQLite's heap: messages and encoded rows
 
 
 def agents_with_database(directory: Path) -> list[str]:
@@ -105,9 +100,9 @@ def delete_database(directory: Path, agent: str) -> bool:
 
 
 def remember(path: Path) -> None:
-    """Remember that a task has committed to the database at `path`."""
+    """Create the marker file which shows that the database at `path` has had a commit."""
     if not _kept(path).exists():
-        replace_file(_kept(path), b"")  # which also makes the names of the other files durable
+        replace_file(_kept(path), b"")  # also fsyncs the directory entries of the other files
 
 
 def is_lost(path: Path) -> bool:
@@ -129,35 +124,35 @@ def _size(path: Path) -> int:
 
 
 def keep_older(path: Path) -> None:
-    """Copy a database of an older format once, before this release changes it.
+    """Back up a database in an older format, once, before this release migrates it.
 
-    This reads only the format number in the header; the process that opens the file checks it
-    again.
+    Only the format number in the header is read here. The jailed process checks it again.
     """
     try:
         with path.open("rb") as file:
             header = file.read(_HEADER_BYTES)
     except FileNotFoundError:
         return
+    # These four bytes hold SQLite's `user_version`.
     found = int.from_bytes(header[60:64])
     kept = Path(f"{path}.format-{found}")
     if not header.startswith(_MAGIC) or found >= FORMAT or kept.exists():
         return
     log = Path(f"{path}-wal")
-    if log.exists():  # copy the log first, so that a copy without its log never looks complete
+    if log.exists():  # copy the WAL first, so that a partial backup never looks complete
         shutil.copy2(log, f"{kept}-wal")
     shutil.copy2(path, f"{kept}.new")
     Path(f"{kept}.new").rename(kept)
 
 
 class ProcessLost(SandboxError):
-    """The process ended, or was killed because it did not answer."""
+    """The database process exited, or was killed because it did not respond."""
 
     def __init__(self, how: Exit, why: str, *, is_wanted: bool = False) -> None:
-        super().__init__(f"its process ended ({why or (how if is_wanted else how.explained)})")
-        # The process ended normally, because it was idle and no task had staged changes.
+        super().__init__(f"its process exited ({why or (how if is_wanted else how.explained)})")
+        # Exit code 0 means that the process was idle and no task had staged changes.
         self.is_idle = how.code == 0
-        self.is_wanted = is_wanted  # false while the node stops
+        self.is_wanted = is_wanted  # the node itself killed the process
 
 
 class DatabaseProcess:
@@ -169,21 +164,21 @@ class DatabaseProcess:
 
     @property
     def is_lost(self) -> bool:
-        """True if the process can no longer answer."""
+        """Whether the process has exited or been killed."""
         return self._worker.is_killed or self._worker.has_ended
 
     async def ask(self, verb: Verb, *arguments: object) -> object:
-        """Send a request and return the answer.
+        """Send a request and return the response.
 
         Raises:
-            ActFailed: the request failed without changing anything; or `ChangesLost`.
-            ProcessLost: the outcome is unknown.
+            ActFailed: The request failed. Nothing changed, unless the error is `ChangesLost`.
+            ProcessLost: The outcome is unknown.
         """
         try:
             await self._send(_message(verb, *arguments))
             with trio.move_on_after(STATEMENT_S_MAX):
                 return read_reply(await self._receive())
-            why = f"no answer within {STATEMENT_S_MAX:g} s"
+            why = f"no response within {STATEMENT_S_MAX:g} s"
         except trio.Cancelled:
             await self._drop_answer()
             raise
@@ -196,10 +191,10 @@ class DatabaseProcess:
         raise ProcessLost(await self._worker.wait(), why, is_wanted=is_wanted)
 
     def send_one_way(self, verb: Verb, *arguments: object) -> None:
-        """Send a message without an answer, immediately. No request may be open."""
+        """Send a message that gets no response, without blocking. No request may be in flight."""
         message = _message(verb, *arguments)
         if self._worker.channel.send_now(message) != len(message):
-            self.kill()  # the process has not read its messages for a long time
+            self.kill()  # the buffer is full, so the process has stopped reading
 
     def stop(self) -> None:
         """Interrupt the current statement; its caller gets an error."""
@@ -210,19 +205,19 @@ class DatabaseProcess:
         self._worker.close()
 
     async def wait(self) -> None:
-        """Return when the process has ended."""
+        """Wait for the process to exit."""
         await self._worker.wait()
 
     async def _send(self, message: bytes) -> None:
         sent = self._worker.channel.send_now(message)
         if sent == len(message):
             return
-        # A partial message would end the process, so this cannot be cancelled. The process is
-        # reading.
+        # A partial message would crash the process, so shield the write. A healthy process is
+        # reading, which keeps this short.
         with trio.CancelScope(shield=True, deadline=trio.current_time() + GRACE_S) as sending:
             await self._worker.channel.send_all(message[sent:])
         if sending.cancelled_caught:
-            raise WorkerLost(why="it does not read")
+            raise WorkerLost(why="the database process stopped reading requests")
 
     async def _receive(self) -> bytes:
         """Return the next message. Raises ProtocolBroken, WorkerLost."""
@@ -240,6 +235,7 @@ class DatabaseProcess:
             buffer += await self._worker.channel.receive_some(_READ_BYTES)
 
     async def _drop_answer(self) -> None:
+        # Consume the response to the cancelled request, or the next request would receive it.
         self.stop()
         with trio.CancelScope(shield=True, deadline=trio.current_time() + GRACE_S):
             try:
@@ -256,14 +252,15 @@ def _message(verb: Verb, *arguments: object) -> bytes:
 
 
 def read_reply(data: bytes) -> object:
-    """Return the value in an answer.
+    """Decode a response from the database process, and return its value.
 
     Raises:
-        ActFailed, DatabaseClosed, ChangesLost: the error that the answer reports.
-        ProtocolBroken: no correct process sends this.
+        ActFailed, DatabaseClosed, ChangesLost: The response reports this error.
+        ProtocolBroken: The response is malformed.
     """
     try:
-        # A list of ended tasks has pairs of at least 32 bytes, as many as an answer can hold.
+        # The response with the most values is the list of finished tasks, with at least 32 bytes
+        # per pair.
         reply = cbor.loads(data, size_max=REPLY_BYTES_MAX, values_max=REPLY_BYTES_MAX // 8)
     except Malformed as malformed:
         raise ProtocolBroken("frame", why=str(malformed)) from malformed
@@ -277,7 +274,7 @@ def read_reply(data: bytes) -> object:
         case [SqlOutcome.LOST, str(code), str(why)] if code in _CODES:
             raise ChangesLost(why, code=FaultCode(code))
         case _:
-            raise ProtocolBroken("frame", why="neither a value nor a failure")
+            raise ProtocolBroken("frame", why="the response is neither a value nor a failure")
 
 
 _CODES: Final = frozenset(str(code) for code in FaultCode)
@@ -285,20 +282,20 @@ _CODES: Final = frozenset(str(code) for code in FaultCode)
 
 @dataclass(eq=False, slots=True)
 class _Database:
-    """The node's state about one agent's database."""
+    """The node's bookkeeping for one agent's database."""
 
     agent: str
     write_lock: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(1))
     turn: trio.Lock = field(default_factory=trio.Lock)  # the lock for requests to the process
     process: DatabaseProcess | None = None
-    limits: SqlLimits | None = None  # with which the process has started
+    limits: SqlLimits | None = None  # the limits that the process was started with
     generation: int = 0  # the number of processes so far
-    error: str = ""  # the last problem that the operator was told
-    is_checked: bool = False  # whether the process was asked for missing changes
+    error: str = ""  # the last problem reported to the operator
+    is_checked: bool = False  # whether this process has checked for lost changes
     is_kept: bool = False  # whether the file `NAME.kept` exists
-    forgets: bool = False  # node.db knows all earlier ends of tasks
+    forgets: bool = False  # node.db already has the outcomes of all earlier tasks
     asking: "_Session | None" = None
-    # Ended tasks that the process must still be told about.
+    # Finished tasks that the process has not been notified of yet.
     unreported: list[tuple[bytes, bool]] = field(default_factory=list)
 
     @property
@@ -318,23 +315,24 @@ class _Database:
         self.turn.release()
 
     def report_ended(self) -> None:
-        """Tell the process which tasks have ended. It must not be answering a request."""
+        """Notify the process of finished tasks. No request may be in flight."""
         if self.is_up:
             assert self.process is not None
             for task_id, is_settled in self.unreported:
                 self.process.send_one_way(Verb.LET_GO, task_id, is_settled)
             self.unreported.clear()
-        else:  # a new process knows no tasks, and deletes the rows that are settled
+        # A new process has no task state, so it only needs to know which hidden rows to delete.
+        else:
             self.unreported = [ended for ended in self.unreported if ended[1]]
 
 
 @dataclass(eq=False, slots=True)
 class _Session:
-    """The use of a database by one task."""
+    """One task's session with its agent's database."""
 
     database: _Database
     task_id: bytes
-    generation: int | None = None  # the number of the process that knows this task
+    generation: int | None = None  # identifies the process that holds this task's state
     has_write_lock: bool = False
     has_written: bool = False
     is_over: bool = False
@@ -344,9 +342,9 @@ class _Session:
 
 
 class Databases:
-    """The databases of all agents: the `DatabasePort`, and the methods for the end of a task.
+    """Manages all agent databases. Implements `DatabasePort`, plus commit and rollback of tasks.
 
-    `tasks` has the ids of the running tasks that use a database.
+    `tasks` holds the ids of the running tasks that use a database.
     """
 
     def __init__(
@@ -360,12 +358,12 @@ class Databases:
         refusal: str | None = None,
         on_error: Callable[[str, str], None] | None = None,
     ) -> None:
-        """Create the object; `directory` is created for the first database.
+        """Set up the manager. `directory` is created when the first database is.
 
-        `spec_of` returns an agent, whose size of a database replaces that in `limits`.
-        `on_error` is called with an agent whose database is damaged or missing, and the reason.
-        If `refusal` is given, it is the reason why this host cannot run jailed processes, and no
-        database is opened.
+        `spec_of` looks up an agent, whose database size limit overrides the one in `limits`.
+        `on_error` receives the agent and the reason when a database is corrupt or missing.
+        `refusal` says why this host cannot run jailed processes; if it is set, no database is
+        opened.
         """
         self._directory = directory
         self._zygote = zygote
@@ -410,14 +408,14 @@ class Databases:
             return
         await self._remember(session.database)
         while not session.is_committed:
-            if session.is_committing:  # a process ended in between, so only the file knows
+            if session.is_committing:  # the process died mid-commit; check the hidden row
                 if task_id not in await self.ended(session.database.agent):
-                    raise ChangesLost("the process of the database ended before the commit")
+                    raise ChangesLost("the database process exited before the commit")
             else:
                 session.is_committing = True
                 try:
                     await self._ask(session, Verb.COMMIT, result)
-                except ProcessLost:  # only the file knows whether the commit succeeded
+                except ProcessLost:  # the next iteration checks whether the commit succeeded
                     continue
                 except ActFailed:
                     session.is_committing = False
@@ -425,14 +423,14 @@ class Databases:
             session.is_committed = True
 
     def unlock(self, task_id: bytes) -> None:
-        """Let other tasks write, after node.db has committed the end of this one."""
+        """Release the task's write lock. Call this once node.db has committed its outcome."""
         session = self._sessions.get(task_id)
         if session is not None and session.has_write_lock and session.is_committed:
             session.has_write_lock = False
             session.database.write_lock.release_on_behalf_of(session)
 
     def finish(self, task_id: bytes) -> None:
-        """Delete the hidden row of a task, once its end in node.db is on the disk."""
+        """Delete the task's hidden result row. Call this once its outcome in node.db is fsynced."""
         self._let_go(task_id, is_settled=True)
 
     def roll_back(self, task_id: bytes) -> None:
@@ -454,7 +452,7 @@ class Databases:
             database.write_lock.release_on_behalf_of(session)
 
     def close(self) -> None:
-        """End all processes; unfinished tasks run again after the next start."""
+        """Kill all database processes. Unfinished tasks run again after the next start."""
         for database in self._databases.values():
             if database.process is not None:
                 database.process.kill()
@@ -462,21 +460,21 @@ class Databases:
     # --- for commands ---------------------------------------------------------------------------
 
     async def check(self, agent: str) -> list[str]:
-        """Return what is damaged in the database of `agent`, a text each.
+        """Check the integrity of the agent's database, and return one message per problem.
 
         Raises:
-            ActFailed: the database cannot be read.
+            ActFailed: The database cannot be read.
         """
         answer = await self._ask_outside(agent, Verb.CHECK)
         if not isinstance(answer, list):
-            raise _unavailable("its process answers nonsense")
+            raise _unavailable("its process sent an invalid response")
         error = self._database(agent).error
         return [*([error] if error else []), *map(str, answer)]
 
     # --- for the start --------------------------------------------------------------------------
 
     def release(self, agent: str) -> None:
-        """End the database process of an agent that was removed, and forget its state."""
+        """Kill the database process of a removed agent, and drop its state."""
         database = self._databases.pop(agent, None)
         if database is not None and database.process is not None:
             database.process.kill()
@@ -490,10 +488,10 @@ class Databases:
         return {name: found.error for name, found in self._databases.items() if found.error}
 
     async def ended(self, agent: str) -> dict[bytes, bytes]:
-        """Return committed tasks and their results, of which node.db may not know the end.
+        """Return the results of committed tasks whose outcome may be missing from node.db, by id.
 
         Raises:
-            ActFailed: the database cannot be read.
+            ActFailed: The database cannot be read.
         """
         ended: dict[bytes, bytes] = {}
         answer = await self._ask_outside(agent, Verb.ENDED)
@@ -502,15 +500,17 @@ class Databases:
                 case [bytes(task_id), bytes(result)]:
                     ended[task_id] = result
                 case _:
-                    raise _unavailable("its process answers nonsense")
+                    raise _unavailable("its process sent an invalid response")
         return ended
 
     async def forget(self, agent: str, task_ids: Iterable[bytes]) -> None:
-        """Delete the rows that `ended` returned, once node.db knows them. Raises ActFailed."""
+        """Delete result rows returned by `ended`, once node.db has them. Raises ActFailed."""
         await self._ask_outside(agent, Verb.FORGET, list(task_ids))
 
     def forget_later(self, agent: str) -> None:
-        """Delete all hidden rows at the next request: node.db knows the end of all their tasks."""
+        """Delete all hidden result rows when the process next starts, as node.db already has
+        them.
+        """
         self._database(agent).forgets = True
 
     # --- one request ----------------------------------------------------------------------------
@@ -527,11 +527,11 @@ class Databases:
         spec = self._spec_of(agent)
         if spec is None:
             return self._limits
-        # The node's own agents keep copies of files, which must go with the right to read them.
+        # Built-in agents store copies of files, which must be wiped when access to them is revoked.
         return self._limits._replace(file_bytes=spec.database_mb << 20, wipes=bool(spec.builtin))
 
     def _follow_limits(self, database: _Database) -> None:
-        """End a process that has other limits than its agent, unless that would lose work."""
+        """Kill a process whose limits are out of date, unless that would lose work."""
         if database.process is None or database.limits == self._limits_of(database.agent):
             return
         if not (database.turn.locked() or database.write_lock.borrowed_tokens):
@@ -564,7 +564,7 @@ class Databases:
                 return await self._request(database, verb, session.task_id, *arguments)
             finally:
                 session.generation = database.generation
-        except DatabaseClosed:  # so it cannot hold changes of this task
+        except DatabaseClosed:  # the database never opened, so it has no changes from this task
             session.has_written = had_written
             session.generation = None
             raise
@@ -585,7 +585,7 @@ class Databases:
             database.end_turn()
 
     async def _ask_outside(self, agent: str, verb: Verb, *arguments: object) -> object:
-        """Send a request for the node itself. Raises ActFailed."""
+        """Send a request that does not belong to a task. Raises ActFailed."""
         database = self._database(agent)
         await database.take_turn()
         try:
@@ -602,7 +602,7 @@ class Databases:
             if process is None or process.is_lost:
                 if process is not None:
                     process.kill()
-                    await process.wait()  # the process holds the lock on the file until it ends
+                    await process.wait()  # the process holds the file lock until it exits
                 process = database.process = await self._start(database)
                 database.generation += 1
                 database.is_checked = False
@@ -610,7 +610,8 @@ class Databases:
                 if not database.is_checked:
                     if await process.ask(Verb.MISSES):
                         self._report_problem(
-                            database, "its log is damaged, and its newest changes are lost"
+                            database,
+                            "its write-ahead log is corrupt, and its newest changes are lost",
                         )
                     else:
                         database.error = ""
@@ -620,6 +621,7 @@ class Databases:
                 self._report_problem(database, closed.why)
                 raise
             except ProcessLost as lost:
+                # The request raced with the idle timeout, so it is safe to resend.
                 if lost.is_idle:
                     continue
                 if not lost.is_wanted:
@@ -635,7 +637,7 @@ class Databases:
                 self._on_error(database.agent, why)
 
     async def _remember(self, database: _Database) -> None:
-        """Create `NAME.kept` before the first task writes. Raises ActFailed."""
+        """Create the `NAME.kept` marker before the first commit. Raises ActFailed."""
         if not database.is_kept:
             try:
                 await trio.to_thread.run_sync(remember, self._path(database.agent))
@@ -659,7 +661,7 @@ class Databases:
         try:
             await trio.to_thread.run_sync(keep_older, path)
         except OSError as failure:
-            raise _closed(f"no copy of it: {failure.strerror}") from failure
+            raise _closed(f"could not back it up before migration: {failure.strerror}") from failure
         descriptors = self._open(path)
         try:
             memory_bytes = limits.memory_bytes + OVERHEAD_BYTES
@@ -677,7 +679,10 @@ class Databases:
         return process
 
     def _open(self, path: Path) -> list[int]:
-        """Open the database and its log, and create missing files. Raises DatabaseClosed."""
+        """Open or create the database and its WAL; return the descriptors.
+
+        Raises DatabaseClosed.
+        """
         descriptors: list[int] = []
         try:
             self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -692,7 +697,7 @@ class Databases:
 
 
 def _check_known(session: _Session, verb: Verb) -> None:
-    """Raise ActFailed if the task is over, or its process has ended."""
+    """Raise ActFailed if the task is finished, or depends on a database process that has exited."""
     if session.is_over:
         raise ActFailed(FaultCode.CANCELLED, "the task has ended")
     if session.lost is None:
@@ -704,15 +709,17 @@ def _check_known(session: _Session, verb: Verb) -> None:
         if not session.has_written:
             session.generation = None
             if verb is Verb.EXECUTE:
-                raise _unavailable("its process ended since this task read; read again")
+                raise _unavailable(
+                    "its process exited after this task last read from it; read again"
+                )
             return
-        session.lost = "the process of the database ended"
+        session.lost = "the database process exited"
     raise ChangesLost(session.lost)
 
 
 def _text(value: object) -> str:
     if not isinstance(value, str):
-        raise _unavailable("its process answers nonsense")
+        raise _unavailable("its process sent an invalid response")
     return value
 
 

@@ -1,13 +1,13 @@
-"""The frames between one attempt and its process, so that a replay waits for few answers.
+"""Records the frames between an attempt and its worker, and pipelines results during replay.
 
     process                        node
       CALL 7 ────────────────────▶
-             ◀──────────────────── ANSWER 8 … 71, which are known, and then ANSWER 7
-      CALL 8 … 71, without waiting ▶ each is checked and answered as ever; the answer is not sent
+             ◀──────────────────── stored ANSWER 8 … 71, followed by ANSWER 7
+      CALL 8 … 71, without waiting ▶ each is checked as usual, but its result is not resent
       CALL 72 ───────────────────▶
 
-So a guest may run ahead of the node's checks. Nothing comes of that: a guest acts only by frames,
-which the node takes in their order, and the attempt ends at the first one that fails.
+A guest can therefore run ahead of the node's checks. This is safe because it can only act through
+frames. The node processes them in order and aborts the attempt at the first failed check.
 """
 
 from collections.abc import Callable, Iterable
@@ -18,38 +18,42 @@ from sandbox.errors import Fault, Nondeterministic, PortRefused
 from sandbox.hostcall import Answer, Call, Frame
 from sandbox.runtimes.base import Worker
 
-FRAMES_BYTES_MAX: Final = 4 << 20  # of one task; with more, it keeps its process until it is parked
-AHEAD_MAX: Final = 64  # answers at a time; to read and send them takes a millisecond
-AHEAD_BYTES: Final = 1 << 20  # no further answer is sent ahead after so many
-_FRAME_BYTES: Final = 128  # of the objects around an answer
+FRAMES_BYTES_MAX: Final = 4 << 20  # per task; above this, it keeps its process until it is parked
+AHEAD_MAX: Final = 64  # results per batch; loading and sending them takes 1 ms
+AHEAD_BYTES: Final = 1 << 20  # a batch ends once it reaches this size
+_FRAME_BYTES: Final = 128  # estimated object overhead per frame
 
 
 class FrameLog:
-    """What an attempt and its processes have told each other.
+    """A log of one attempt's frames, used to fast-forward a replacement worker process.
 
     Args:
-        stored_from: returns some answers of earlier attempts from a number on, without a gap.
-            None for a native program, which is never replayed.
+        stored_from: Returns consecutive results of earlier attempts, from a given call number.
+            None for a native agent, which is never replayed.
     """
 
     def __init__(self, stored_from: Callable[[int], list[Answer]] | None) -> None:
         self.calls = 0
         self._stored_from = stored_from
+        # Sent frames are kept in full. Received frames only need comparing, so they are kept as
+        # hashes.
         self._frames: list[Frame | int] | None = None if stored_from is None else []
         self._frames_bytes = 0
-        self._ahead: dict[int, Answer] = {}  # which the process has, and the attempt has not given
-        self._unanswered: set[int] = set()  # started calls whose answers the process lacks
+        # Results sent early that the attempt has yet to confirm.
+        self._ahead: dict[int, Answer] = {}
+        self._unanswered: set[int] = set()  # started calls whose results have not been sent
 
     @property
     def can_repeat(self) -> bool:
         return self._frames is not None
 
     async def send(self, worker: Worker, frame: Frame) -> None:
-        """Send `frame` unless the process has it already.
+        """Send `frame`, unless it was already sent ahead.
 
         Raises:
-            WorkerLost: as `Worker.send`.
-            PortRefused: the node refuses an answer that the guest has got; end the attempt.
+            WorkerLost: See `Worker.send`.
+            PortRefused: The node refused a call whose stored result the guest already has.
+                The attempt must be aborted.
         """
         if self._frames is not None:
             self._frames.append(frame)
@@ -60,14 +64,15 @@ class FrameLog:
             if (sent := self._ahead.pop(frame.number, None)) is not None:
                 _require_same(sent, frame)
                 return
-            if self._unanswered:  # a stored answer of `task.next` may name one of them
+            # Do not send ahead: a stored `task.next` result could name one of these calls.
+            if self._unanswered:
                 self._unanswered.discard(frame.number)
             else:
                 self._ahead |= await _send_all(worker, self._stored_from(frame.number + 1))
         await worker.send(frame)
 
     async def receive(self, worker: Worker) -> Frame:
-        """Return the next frame of the process. Raises as `Worker.receive`."""
+        """Receive and log the worker's next frame. Raises the same errors as `Worker.receive`."""
         frame = await worker.receive()
         self.calls += 1
         if self._stored_from is None:
@@ -79,8 +84,11 @@ class FrameLog:
         return frame
 
     async def repeat(self, worker: Worker) -> None:
-        """Bring a new process to the last call. Raises WorkerLost, Nondeterministic."""
-        assert self._frames is not None, "only then a task gives up its process"
+        """Replay the log into a new worker, up to the latest call.
+
+        Raises WorkerLost, Nondeterministic.
+        """
+        assert self._frames is not None, "a task is only suspended while its log is complete"
         answers = (frame for frame in self._frames if isinstance(frame, Answer))
         ahead: dict[int, Answer] = {}
         started: set[int] = set()
@@ -89,14 +97,18 @@ class FrameLog:
                 made = await worker.receive()
                 if _digest(made) != frame:
                     number = made.number if isinstance(made, Call) else 0
-                    raise Nondeterministic(number, why="it did something else in a new process")
+                    raise Nondeterministic(
+                        number, why="the agent behaved differently when replayed in a new process"
+                    )
                 if isinstance(made, Call) and made.is_started:
                     started.add(made.number)
             elif not isinstance(frame, Answer):
                 await worker.send(frame)
             elif ahead.pop(frame.number, None) is None:
-                next(answers)  # this one
-                if frame.number not in started:  # the process reads until it has this answer
+                next(answers)  # skip the current frame
+                # A blocking call keeps reading until its result arrives, so sending ahead cannot
+                # deadlock.
+                if frame.number not in started:
                     ahead = await _send_all(worker, take_batch(answers))
                 await worker.send(frame)
             if isinstance(frame, Answer):
@@ -106,14 +118,14 @@ class FrameLog:
 
 
 def take_batch(answers: Iterable[Answer]) -> list[Answer]:
-    """Take as many of `answers` as are sent ahead at a time."""
-    few = list[Answer]()
+    """Return the next batch from `answers`, limited by AHEAD_MAX and AHEAD_BYTES."""
+    batch = list[Answer]()
     size = 0
     for answer in islice(answers, AHEAD_MAX):
-        few.append(answer)
+        batch.append(answer)
         if (size := size + _size(answer)) >= AHEAD_BYTES:
             break
-    return few
+    return batch
 
 
 async def _send_all(worker: Worker, answers: list[Answer]) -> dict[int, Answer]:
@@ -128,7 +140,7 @@ def _require_same(sent: Answer, given: Answer) -> None:
         return
     if isinstance(given.result, Fault):
         raise PortRefused(given.result.code, given.result.why)
-    raise Nondeterministic(given.number, why="its stored answer has changed")
+    raise Nondeterministic(given.number, why="the call's stored result has changed")
 
 
 def _size(frame: Frame) -> int:
@@ -137,7 +149,7 @@ def _size(frame: Frame) -> int:
 
 
 def _digest(frame: Frame) -> int:
-    """Return a number for a call. A guest that finds two calls with the same fools itself."""
+    """Return a call's hash, or 0 for other frames. A collision only harms the guest causing it."""
     if isinstance(frame, Call):
         return hash((frame.number, frame.function, frame.arguments, frame.is_started))
     return 0

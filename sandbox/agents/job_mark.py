@@ -1,10 +1,10 @@
-"""The mark of a task in a workspace: its stored call 0, whose answer says if it may go on.
+"""The job mark, which records whether a workspace task may resume. It is stored as call 0.
 
-    none ── the prompt ──▶ may go on, 0 times so far ── an interruption ──▶ 1 ──▶ 2 ──▶ 3 ──▶ fails
-                             ├─ in the transaction that begins an act ──▶ ACTED ──────────▶ fails
-                             └─ `stop`, or a restore ───────────────────▶ STOPPED ────────▶ fails
+    none ── prompt sent ──▶ resumable, 0 resumes ── interruption ──▶ 1 ──▶ 2 ──▶ 3 ──▶ fails
+                              ├─ a side effect starts (same transaction) ──▶ ACTED ──▶ fails
+                              └─ `stop`, or a restore ───────────────────▶ STOPPED ──▶ fails
 
-Only the node writes it, and it is on the disk before the act. Spec: docs/spec/acp.md.
+Only the node writes the mark, and it is fsynced before the side effect. Spec: docs/spec/acp.md.
 """
 
 import hashlib
@@ -14,24 +14,27 @@ from sandbox.capabilities.base import Effect
 from sandbox.gate import Request
 
 PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  # the mark's request
-RESUMES_MAX: Final = 3  # so that a job that crashes its machine ends
+RESUMES_MAX: Final = 3  # prevents a crash loop if a job brings down its machine
 ACTED: Final = b"x"
-STOPPED: Final = b"s"  # sync/tasks/running.py writes it over each mark that may go on
-_MAY_GO_ON: Final = b"r"  # and a digit
+STOPPED: Final = b"s"  # sync/tasks/running.py overwrites every resumable mark with this
+_MAY_GO_ON: Final = b"r"  # followed by the resume count
 
 
 def mark_of(resumes: int) -> bytes:
-    """Return the mark of a task that has gone on so many times."""
+    """Return the job mark for a resumable task that has resumed `resumes` times."""
     return b"%s%d" % (_MAY_GO_ON, resumes)
 
 
 def resumes_in(mark: bytes) -> int | None:
-    """Return how often a task has gone on; None if it must not, as one of release 0.3."""
+    """Return the resume count in a job mark, or None if the task must not resume.
+
+    Marks written by release 0.3 are never resumable.
+    """
     return int(mark[1:]) if mark[:1] == _MAY_GO_ON else None
 
 
 def may_act(request: Request) -> bool:
-    """Return whether a call may change something beyond its workspace, such as by a subtask."""
+    """Return whether a call may have side effects outside the workspace, such as a subtask."""
     function = request.function
     is_stored = function.capability is not None and function.effect in {Effect.LOCAL, Effect.STAGED}
     return is_stored or request.call.is_irreversible

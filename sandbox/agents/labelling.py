@@ -1,12 +1,13 @@
-"""Follow what one task reads, and hand its label to all that it writes.
+"""Taint tracking: record what a task reads, and propagate its label to everything it writes.
 
-    its message, replies ─▶ ┌──────┐ ◀─▶ journal, database, state of an MCP server
+    its message, replies ─▶ ┌──────┐ ◀─▶ journal, database, MCP server state
     its conversation ─────▶ │ task │ ◀─▶ subtasks
-    sources ──────────────▶ └──────┘ ◀─▶ the process of a native program, and its workspace
+    sources ──────────────▶ └──────┘ ◀─▶ a native agent's process and workspace
 
-A store has the label before the data is written. The task has it, on disk, before the guest gets
-the answer, and not earlier: calls that one clean turn has started together ask nothing. What a task
-begins with follows from its message, so a task that reads nothing is stored only with its result.
+A store is labeled before data is written to it. A task's label is persisted just before the guest
+receives a result, and no earlier, so that calls started together by an untainted task need no
+approval. The initial label can be derived from the task's message, so a task that reads nothing
+only stores its label along with its result.
 """
 
 import json
@@ -22,22 +23,24 @@ from sandbox.rules import destinations
 from sandbox.rules.labels import ATTACHMENT, CLEAN, Carrier, Egress, Flow, Label, LabelRules
 from sandbox.runtimes.base import ProcessLabel
 
-# Of a task's provenance; a label grows at most 18 times, and later questions are left out.
+# The length of a task's provenance. A label can grow at most 18 times; approval requests beyond
+# this limit are not recorded.
 STEPS_MAX: Final = 48
 WHAT_CHARS_MAX: Final = 200
-LOOKS_MAX: Final = 16  # typed words that free a call; the order of more could spell data
-TYPED_CHARS_MAX: Final = 1 << 17  # of the message and the replies; later replies free nothing
+# User-typed values that exempt a call from approval. With more, their order could encode data.
+LOOKS_MAX: Final = 16
+TYPED_CHARS_MAX: Final = 1 << 17  # of user-typed text; later replies exempt no calls
 _FILE_KEYS: Final = frozenset({"raw", "url", "filename"})
 _NO_RULES: Final = LabelRules()
 
 
 class LabelTracker:
-    """The label of one attempt at a task. Methods that write raise PortRefused.
+    """Tracks the label of one task attempt. Methods that write to storage raise PortRefused.
 
     Args:
-        task: the task.
-        port: stores labels.
-        spec: returns the current configuration of the agent.
+        task: The task to track.
+        port: Stores labels.
+        spec: Returns the agent's current configuration.
     """
 
     def __init__(self, task: TaskRun, port: LabelPort, spec: Callable[[], AgentSpec]) -> None:
@@ -50,11 +53,12 @@ class LabelTracker:
         self._workspace: OpenWorkspace | None = None
         self._sender = ""
         self._typed = ""
-        self._looks: dict[str, int] = {}  # the first call with each typed word
-        self._lasting: set[str] = set()  # the stores that have given it a label
+        self._looks: dict[str, int] = {}  # user-typed value -> number of the first call using it
+        self._lasting: set[str] = set()  # the stores that contributed to the label
         try:
             self._begin()
         except PortRefused:
+            # Fail closed: without the stored label, assume both untrusted and private data.
             self.grow(Label.unknown("its message"), "its message")
         port.follow(task.id, self)
 
@@ -67,7 +71,7 @@ class LabelTracker:
 
     @property
     def label(self) -> Label:
-        """The label now, with all that the task's process has read."""
+        """The current label, including everything that the task's process has read."""
         if self._process is not None:
             self.grow(self._process.label, "other tasks of its program")
         return self._label
@@ -78,7 +82,9 @@ class LabelTracker:
 
     @property
     def lasting_stores(self) -> tuple[str, ...]:
-        """The stores that have given it a label, as they would to every task."""
+        """The stores that contributed to the label, and would taint any other task that reads
+        them.
+        """
         return tuple(sorted(self._lasting))
 
     @property
@@ -86,7 +92,7 @@ class LabelTracker:
         return self._spec().labels or _NO_RULES
 
     def grow(self, read: Label, what: str) -> None:
-        """Add to the label in memory; `what` has read it."""
+        """Merge `read` into the in-memory label. `what` describes the cause, for the provenance."""
         old = self._label
         new = self._label | read
         if new == old:
@@ -97,7 +103,7 @@ class LabelTracker:
             self._process.label |= new
 
     def save(self) -> None:
-        """Store the label if it has grown. No transaction may be open: it could be rolled back."""
+        """Persist the label if it grew. Call this outside a transaction, which could roll back."""
         label = self.label
         if self._workspace is not None and label != self._workspace.label:
             self._workspace.keep_label(label)
@@ -106,12 +112,14 @@ class LabelTracker:
             self._stored = label
 
     def join_process(self, process: ProcessLabel) -> None:
-        """Share the label with the process that gets the task, and so with its other tasks."""
+        """Share the label with the process that runs the task, and thus with its other tasks."""
         self._process = process
         process.label |= self._label
 
     def join_workspace(self, workspace: OpenWorkspace) -> None:
-        """Take the label of the repository and of the earlier tasks, and keep it up to date."""
+        """Inherit the labels of the repository and earlier tasks, and keep the workspace's label
+        current.
+        """
         source = Label.unknown(f"files:/{self._spec().repository_name}")
         self.grow(self._rules.vouched(source), "its workspace")
         earlier = workspace.label or Label.unknown("tasks from before its labels")
@@ -120,7 +128,10 @@ class LabelTracker:
         self.save()
 
     def typed_for(self, exit: Egress, number: int) -> str:
-        """Return what a person has typed. It frees each word once: repeats could spell data."""
+        """Return the user-typed text that may exempt call `number` from approval.
+
+        Each typed value exempts only one call, because repetitions could encode data.
+        """
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
             return self._typed
@@ -129,15 +140,17 @@ class LabelTracker:
         return self._typed if self._looks.get(word) == number else ""
 
     def note_question(self, call: HostCall, exit: Egress) -> None:
-        """Store that the label has made `call` ask."""
+        """Record in the provenance that the label caused `call` to need approval."""
         step = LabelStep(_what(call), place=exit.place[:WHAT_CHARS_MAX])
         if step not in self._provenance and len(self._provenance) < STEPS_MAX:
             self._provenance = (*self._provenance, step)
             self._port.keep(self._task.id, self.state)
 
     def before(self, flow: Flow) -> None:
-        """Give the label to all that a call may write, before it is performed."""
-        if flow.reads:  # it may create the store, which would then count as older than its label
+        """Propagate the label to whatever a call may write. Call this before performing it."""
+        # The call may create the store. Initialize its label first, or it would look like unlabeled
+        # legacy data.
+        if flow.reads:
             self._port.of_store(self._task.agent, flow.reads)
         if flow.writes:
             self._port.mark(self._task.agent, flow.writes, self.label)
@@ -145,16 +158,18 @@ class LabelTracker:
             self.save()
 
     def pass_on(self, subtask: bytes) -> None:
-        """Give a task of this node the label, in the transaction that sends it a message."""
+        """Pass the label to a local subtask, in the transaction that sends it a message."""
         self._port.keep(subtask, TaskLabel(self.label))
 
     def after(self, call: HostCall, flow: Flow, number: int, answer: str) -> None:
-        """Take the label of what the guest is about to hear; `answer` is empty for a fault."""
-        self.typed_for(flow.exit, number)  # a replay does not pass the gate
+        """Add the label of a result before the guest receives it. `answer` is empty for a fault."""
+        # Replayed calls skip the gate's check, so count them here.
+        self.typed_for(flow.exit, number)
         read = self._rules.vouched(flow.source) | self._carried(flow.carrier, number, answer)
         if flow.reads:
             kept = self._port.of_store(self._task.agent, flow.reads)
-            # A server's own name in its label says nothing that its answer does not say.
+            # Only name an MCP server's stored state as a cause if it adds a source beyond the
+            # response itself.
             known = CLEAN if flow.reads in (JOURNAL, DATABASE) else self._label | read
             if known | kept != known:
                 self._lasting.add(flow.reads)
@@ -173,18 +188,18 @@ class LabelTracker:
         return self._of_message(json.loads(answer), number)
 
     def _of_message(self, message: dict[str, Any], reply: int | None) -> Label:
-        """Return the label of the task's message or of a reply, and note what a person typed."""
+        """Return the label of the task's message or of a reply, and collect any user-typed text."""
         if self._sender.startswith("agent:"):
             return self._port.of_message(self._task, self._rules, reply=reply)
         label = self._rules.vouched(Label.from_outside(self._sender)) if self._sender else CLEAN
-        said = [part for part in message["parts"] if _FILE_KEYS.isdisjoint(part)]
+        inline_parts = [part for part in message["parts"] if _FILE_KEYS.isdisjoint(part)]
         if label == CLEAN and len(self._typed) < TYPED_CHARS_MAX:
-            self._typed += "".join(f"{part.get('text', '')}\n" for part in said)
-        if len(said) < len(message["parts"]):
+            self._typed += "".join(f"{part.get('text', '')}\n" for part in inline_parts)
+        if len(inline_parts) < len(message["parts"]):
             label |= self._rules.vouched(Label.unknown(ATTACHMENT))
         return label
 
 
 def _what(call: HostCall) -> str:
-    """Return a call for people, without the query of a URL, which may hold what it has read."""
+    """Describe a call for display, omitting any URL query, which could contain private data."""
     return f"{call.name} {call.target.partition('?')[0]}".rstrip()[:WHAT_CHARS_MAX]

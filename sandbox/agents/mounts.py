@@ -1,10 +1,10 @@
-"""Read files below the allowed directories, and nothing else in the file system.
+"""Read-only file access, confined to an agent's allowed directories.
 
-`kernel/beneath.py` finds the file, through no symbolic link and on no other mount; only a regular
-file is then read. Hard links are allowed, because only somebody who may write to the directory can
-create them there. Files of the node's home are refused under every name.
+`kernel/beneath.py` resolves paths without following symlinks or crossing mount points, and only
+regular files are read. Hard links are allowed, because creating one requires write access to the
+directory. Files in the node's home are refused under any name.
 
-These functions block: call them in a thread.
+These functions block, so call them in a thread.
 """
 
 import base64
@@ -46,7 +46,7 @@ class Mount:
         with self._opened(path) as file:
             data = _read_at(file, 0, FILE_BYTES_MAX + 1)
         if len(data) > FILE_BYTES_MAX:
-            why = f"{path} is over {FILE_BYTES_MAX} bytes; read it in pieces"
+            why = f"{path} is larger than {FILE_BYTES_MAX} bytes; read it in pieces"
             raise ActFailed(FaultCode.INVALID, why)
         data = data if mask is None else mask.cover(data)
         try:
@@ -54,7 +54,9 @@ class Mount:
         except UnicodeDecodeError:
             answer = guest_json.write({"base64": base64.b64encode(data).decode()})
         if len(answer.encode()) > ANSWER_BYTES_MAX:
-            raise ActFailed(FaultCode.INVALID, f"{path} does not fit into an answer of 1 MiB")
+            raise ActFailed(
+                FaultCode.INVALID, f"{path} exceeds the 1 MiB response limit when encoded"
+            )
         return answer
 
     def read_piece(
@@ -71,7 +73,9 @@ class Mount:
         return guest_json.write({"base64": data, **measures})
 
     def piece(self, path: GuestPath, offset: int, length: int, mask: Mask | None) -> FilePiece:
-        """Return the same as `read_piece`, as bytes."""
+        """Like `read_piece`, but return raw bytes instead of JSON."""
+        # Read extra bytes on both sides, so that a secret spanning a chunk boundary is still
+        # masked.
         margin = 0 if mask is None else mask.margin
         before = min(offset, margin)
         with self._opened(path) as file:
@@ -82,12 +86,12 @@ class Mount:
         return FilePiece(piece, found.st_size, _measures(found)["modified_ms"], stamp)
 
     def list_files(self, path: GuestPath, *, after: str, limit: int) -> str:
-        """Return files and directories after the name `after`, sorted by name, as JSON.
+        """Return a page of directory entries as JSON, sorted by name and starting after `after`.
 
-        With UNREADABLE before `after`, it also returns the names that a guest cannot read.
+        If `after` starts with UNREADABLE, also list entries that a guest cannot read.
 
         Raises:
-            ActFailed: no such directory, or one with more than ENTRIES_SCANNED_MAX entries.
+            ActFailed: The directory does not exist, or has over ENTRIES_SCANNED_MAX entries.
         """
         with _os_errors_as_faults(path), self._place(path) as place:
             if not stat.S_ISDIR(place.found.st_mode):
@@ -95,7 +99,7 @@ class Mount:
             directory = place.open()
             try:
                 names = self._names(directory, place, path, after)
-                # One more than requested tells whether there is another page.
+                # Fetch one extra entry to find out whether there is another page.
                 page = heapq.nsmallest(limit + 1, names, key=_as_text)
                 files = [_describe(name, directory) for name in page[:limit]]
             finally:
@@ -106,7 +110,7 @@ class Mount:
         )
 
     def _is_hidden(self, found: os.stat_result) -> bool:
-        """Return whether another hard link of the file lies in a hidden directory."""
+        """Return whether the file also has a hard link in a hidden directory."""
         for home in self.hidden:
             for folder, _, names in os.walk(home):
                 for name in names:
@@ -140,7 +144,7 @@ class Mount:
     def _names(
         self, directory: int, place: beneath.FoundPath, path: GuestPath, after: str
     ) -> list[str]:
-        """Return the names after `after` of files and directories that the agent may see."""
+        """Return the entry names that sort after `after` and are visible to the agent."""
         names: list[str] = []
         wants_all = after.startswith(UNREADABLE)
         after = after.removeprefix(UNREADABLE)
@@ -151,11 +155,11 @@ class Mount:
                         FaultCode.INVALID, f"{path} has more than {ENTRIES_SCANNED_MAX} entries"
                     )
                 if entry.is_dir(follow_symlinks=False):
-                    is_ours = not place.hides(entry)
+                    is_visible = not place.hides(entry)
                 else:
-                    is_ours = wants_all or entry.is_file(follow_symlinks=False)
+                    is_visible = wants_all or entry.is_file(follow_symlinks=False)
                 name = _as_text(entry.name)
-                if is_ours and name > after and (wants_all or name == entry.name):
+                if is_visible and name > after and (wants_all or name == entry.name):
                     names.append(entry.name)
         return names
 
@@ -172,7 +176,7 @@ def _measures(file: os.stat_result) -> dict[str, int]:
 
 
 def _describe(name: str, directory: int) -> dict[str, object] | None:
-    """Return name, kind, size and the time of a file's last change; None if it has disappeared."""
+    """Return an entry's name, kind, size and modification time, or None if it has disappeared."""
     try:
         found = os.stat(name, dir_fd=directory, follow_symlinks=False)
     except FileNotFoundError:
@@ -185,7 +189,7 @@ def _describe(name: str, directory: int) -> dict[str, object] | None:
 
 
 def _as_text(name: str) -> str:
-    """Return a name with escapes for the bytes that are not UTF-8; a guest cannot open that."""
+    """Return `name` with non-UTF-8 bytes escaped. A guest cannot open an escaped name."""
     return name if name.isprintable() else os.fsencode(name).decode(errors="backslashreplace")
 
 
@@ -199,10 +203,10 @@ def _os_errors_as_faults(path: GuestPath) -> Iterator[None]:
                 why = "does not exist"
                 code = FaultCode.INVALID
             case errno.ELOOP:
-                why = "is or passes a symbolic link"
+                why = "is or passes through a symbolic link"
                 code = FaultCode.NOT_ALLOWED
             case errno.EXDEV:
-                why = "leads out of its root or to another mount"
+                why = "leads outside the allowed directory or to another mount"
                 code = FaultCode.NOT_ALLOWED
             case errno.EACCES | errno.EPERM:
                 why = "may not be read by this node"

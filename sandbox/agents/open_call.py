@@ -1,7 +1,7 @@
-"""One host call while it is open: the `CallContext` that its capability gets.
+"""The `CallContext` that a capability receives while a host call is in progress.
 
-The calls of a task may overlap. So each has its own request, cost and wait, and shares the rest
-through its `TaskContext`.
+A task's calls can overlap, so each has its own request, cost and wait state. Everything else is
+shared through the `TaskContext`.
 """
 
 import math
@@ -27,7 +27,8 @@ if TYPE_CHECKING:
     from sandbox.agents.task_context import TaskContext
 
 AnswerT = TypeVar("AnswerT")
-# In a replay, these are taken for the gate's own refusals, which only the node or a person words.
+# During replay, these codes are treated as refusals by the gate. Their text comes from the node or
+# a user, so it does not taint the task.
 _OWN_REFUSALS = frozenset(
     {
         FaultCode.CAPABILITY_DENIED,
@@ -39,16 +40,16 @@ _OWN_REFUSALS = frozenset(
 
 
 class OpenHostCall:
-    """The context of one call.
+    """The state of one host call in progress.
 
     Attributes:
-        is_started: the guest goes on meanwhile.
-        is_marked: an attempt has stored that the call waits.
-        is_replayed: an earlier attempt has stored its whole answer.
-        needs_flush: a durable commit of this call may not be on the disk yet.
-        has_rate: whether its rate limit allows it; None until it is counted.
-        waiting: what it waits for, while its task may be parked.
-        is_woken: one of the keys of `waiting` was woken since the call last looked.
+        is_started: The call is asynchronous, so the guest keeps running.
+        is_marked: A `WaitMark` has been stored for the call.
+        is_replayed: An earlier attempt stored the call's complete result.
+        needs_flush: A durable commit by this call may not be fsynced yet.
+        has_rate: Whether the rate limit allows the call, or None until it is counted.
+        waiting: What the call is waiting for, while its task can be parked.
+        is_woken: A key in `waiting` was signaled since the call last polled.
     """
 
     def __init__(self, shared: "TaskContext", request: Request, *, is_started: bool) -> None:
@@ -75,10 +76,10 @@ class OpenHostCall:
         self._woken: trio.Event | None = None
 
     async def perform(self, target: str) -> str:
-        """Perform the call at the checked `target`, and return the answer.
+        """Perform the call on the `target` that the gate checked, and return the result.
 
         Raises:
-            PortRefused: it did not happen; with the code `unknown`, it may have happened.
+            PortRefused: The call had no effect, or, with code `unknown`, may have had one.
         """
         request = self.request
         self.spent = None
@@ -87,27 +88,31 @@ class OpenHostCall:
             if (tracker := self._shared.tracker) is not None:
                 tracker.before(self.flow())
             with self._shared.performing(self):
-                await self.wait_flushed()  # an orderly end waits, too: the mark says "begun"
+                # A graceful shutdown also waits for this fsync, because the call is already marked
+                # as begun.
+                await self.wait_flushed()
                 self._is_performed = True
                 answer = await request.call.perform(self, target)
-        # Escaping makes an answer longer than the limit that it was checked with before. An answer
-        # that no frame can hold must not reach the worker's channel.
+        # JSON escaping can push a result past the limit that was checked earlier, and an oversized
+        # frame must not reach the worker. A character takes at most 4 bytes, so short results need
+        # no encoding.
         bytes_max = answer_bytes_max(request.function.name)
         if len(answer) > bytes_max // 4 and len(answer.encode()) > bytes_max:
             is_done = request.function.effect in {Effect.OUTSIDE, Effect.LOCAL}
             code = FaultCode.UNKNOWN if is_done else FaultCode.INVALID
-            raise ActFailed(code, f"the answer is over {bytes_max} bytes")
+            raise ActFailed(code, f"the result exceeds {bytes_max} bytes")
         return answer
 
     async def wait_flushed(self) -> None:
-        """Wait until the durable commits of this call are on the disk.
+        """Wait until this call's durable commits are fsynced.
 
         Raises:
-            ActFailed: the call must not happen any more.
+            ActFailed: The call was cancelled or is no longer allowed.
         """
         if self.needs_flush:
             await self.waited(self.ports.memory.flushed())
             self.needs_flush = False
+            # The kill switch or the rules may have changed during the fsync.
             if self.reserved is not None and self.still_paying():
                 raise ActFailed(
                     FaultCode.NOT_ALLOWED, f"{KILL_SWITCH}: all paid actions are halted"
@@ -116,7 +121,7 @@ class OpenHostCall:
                 raise ActFailed(FaultCode.NOT_ALLOWED, why)
 
     async def wait_admitted(self) -> None:
-        """Keep an act outside from beginning while its agent or the node ends. Raises ActFailed."""
+        """Hold back an external call while its agent or the node is draining. Raises ActFailed."""
         acts = self.ports.acts
         agent = self.task.agent
         is_act = self.request.function.effect is Effect.OUTSIDE
@@ -127,9 +132,11 @@ class OpenHostCall:
 
     @property
     def _keeps_job_going(self) -> bool:
-        """True if a drain lets the call pass, so that its task in a workspace may end in time.
+        """Whether the call may proceed during a drain, so that its workspace task can finish in
+        time.
 
-        One that goes on afterwards is better interrupted before a prompt than within it.
+        If the task can resume later, it is better to interrupt it before a model call than during
+        one.
         """
         if not self.agent.workspace or self.request.call.is_irreversible:
             return False
@@ -137,11 +144,11 @@ class OpenHostCall:
 
     @property
     def needs_others(self) -> bool:
-        """True while the call waits for a person, or for the end of a drain."""
+        """Whether the call is waiting for a user, or for a drain to finish."""
         return self._is_held_back or (self.waiting is not None and self.waiting.is_for_person)
 
     def _counted(self, target: str) -> AbstractContextManager[None]:
-        """Let an orderly end wait for the block, if the call is an act outside."""
+        """Return a context that a graceful shutdown waits for, if the call is external."""
         if self.request.function.effect is not Effect.OUTSIDE:
             return nullcontext()
         what = self.request.call.scope(target)
@@ -159,18 +166,18 @@ class OpenHostCall:
         texts = [
             argument.encode()
             if isinstance(argument, str)
-            else argument  # CBOR contains texts unchanged
+            else argument  # CBOR embeds strings verbatim
             for argument in self.request.arguments
             if not isinstance(argument, int)
         ]
         found = await secrets.leaks(self.task.agent, *texts, are_sent=False)
         if found is not None:
-            raise ActFailed(FaultCode.NOT_ALLOWED, f"the request holds the secret {found}")
+            raise ActFailed(FaultCode.NOT_ALLOWED, f"the request contains the secret {found}")
 
     # --- waiting ----------------------------------------------------------------------------------
 
     def continue_from(self, mark: WaitMark) -> None:
-        """Go on with the wait of an earlier attempt, which has counted the call."""
+        """Resume a wait from an earlier attempt, which already counted toward the rate limit."""
         self.began_ms = mark.began_ms
         self.is_marked = True
         self.has_rate = True
@@ -192,7 +199,7 @@ class OpenHostCall:
             self.waiting = None
 
     def wake(self) -> None:
-        """Make `wait_until` look again."""
+        """Make `wait_until` poll again."""
         self.is_woken = True
         if self._woken is not None:
             self._woken.set()
@@ -204,6 +211,7 @@ class OpenHostCall:
         *,
         begin: Callable[[], None] | None = None,
     ) -> str | None:
+        # `begin` commits together with the wait mark, so it runs only once across attempts.
         if begin is not None and not self.is_marked:
             await self._shared.store_earlier_answers()
             with self._shared.storing([self]):
@@ -217,7 +225,7 @@ class OpenHostCall:
         timeout_ms = waiting.timeout_ms
         wait_s = self.left_s() if timeout_ms is None else self.remaining_s(timeout_ms)
         is_expiry = wait_s >= self.left_s()
-        if 1_000 * wait_s < LONG_WAIT_MS / 2:  # what is left is not worth a replay
+        if 1_000 * wait_s < LONG_WAIT_MS / 2:  # the remaining wait is too short to justify a replay
             waiting = replace(waiting, is_long=False, is_open_ended=False)
         with self.parkable(waiting), trio.move_on_after(max(0.0, wait_s)):
             while answer is None:
@@ -226,18 +234,18 @@ class OpenHostCall:
                 answer = poll()
         if answer is None and is_expiry:
             self._shared.end_in(0.0)
-            await trio.sleep_forever()  # the guest must not take this for the end of its wait
+            await trio.sleep_forever()  # the guest must not mistake task expiry for its own timeout
         return answer
 
     @property
     def until_ms(self) -> float:
-        """The wall clock at which its wait is over."""
+        """The wall-clock time at which the call's wait times out, or infinity."""
         timeout_ms = self.waiting.timeout_ms if self.waiting else None
         return math.inf if timeout_ms is None else self.began_ms + timeout_ms
 
     @property
     def ends_soon(self) -> bool:
-        """True if what is left of its wait is not worth a replay."""
+        """Whether the remaining wait is too short to justify suspending and replaying the task."""
         return self.until_ms - self.wall_ms() < LONG_WAIT_MS / 2
 
     def next_ended(self) -> str | None:
@@ -249,7 +257,7 @@ class OpenHostCall:
         return await self._shared.waited(answer, leaves=leaves)
 
     async def wait_with_clock_paused(self, answer: Coroutine[Any, Any, AnswerT]) -> AnswerT:
-        if self.is_started and not self.agent.command:  # the guest may compute meanwhile
+        if self.is_started and not self.agent.command:  # the guest may still be computing
             return await answer
         with self._shared.clock_paused():
             return await answer
@@ -263,11 +271,11 @@ class OpenHostCall:
     # --- labels -----------------------------------------------------------------------------------
 
     def flow(self) -> Flow:
-        """Return what the call reads and where it sends, by the current rules."""
+        """Return what the call reads and where it sends data, under the current configuration."""
         return self.request.call.flow(self._agent_context.spec, self)
 
     def labelled(self, answer: str | Fault) -> str | Fault:
-        """Return `answer` once the task has its label; a fault if that cannot be stored."""
+        """Add the result's label to the task and return `answer`, or a fault if storing fails."""
         if (tracker := self._shared.tracker) is None:
             return answer
         if isinstance(answer, Fault) and not self._may_have_words(answer):
@@ -276,11 +284,13 @@ class OpenHostCall:
         try:
             tracker.after(self.request.call, self.flow(), self.number, text)
         except PortRefused as refused:
-            return Fault(FaultCode.UNKNOWN, f"its label cannot be stored: {refused.fault.why}")
+            return Fault(
+                FaultCode.UNKNOWN, f"could not store the task's label: {refused.fault.why}"
+            )
         return answer
 
     def _may_have_words(self, fault: Fault) -> bool:
-        """Return whether a source may have worded `fault`, and not the node alone."""
+        """Return whether `fault` may contain text from an external source."""
         return self._is_performed or (self.is_replayed and fault.code not in _OWN_REFUSALS)
 
     def pass_label(self, subtask: str) -> None:
@@ -293,14 +303,15 @@ class OpenHostCall:
         state = self._shared.state(self.request)
         if (tracker := self._shared.tracker) is not None:
             flow = call.flow(self._agent_context.spec, self)
-            # The server has worded a redirect. Only a body would take the guest's data along.
+            # The server chose the redirect URL, so only a request body could leak the guest's data.
             state = replace(state, exit=NO_EXIT if flow.exit.reach is Reach.LOOKS else flow.exit)
         verdict = decide(self.agent, replace(self.request, call=call), state)
         if isinstance(verdict, NeedApproval):  # the approval was for another call
-            return "it needs an approval of its own"
+            return "it needs a separate approval"
         if isinstance(verdict, Deny):
             return verdict.reason
-        if tracker is not None:  # the stored answer does not tell which hosts have worded it
+        # The stored result does not list the redirect's hosts, so label it now.
+        if tracker is not None:
             try:
                 tracker.after(call, Flow(flow.source), self.number, "")
             except PortRefused as refused:
@@ -311,7 +322,7 @@ class OpenHostCall:
         return self._node.stopped or self._why_withdrawn()
 
     def _why_withdrawn(self) -> str | None:
-        """Return why the rules that hold now forbid the call, or None."""
+        """Return why a configuration change now forbids the call, or None."""
         newer = self._shared.newer
         request = self.request
         if newer is None:
@@ -341,7 +352,7 @@ class OpenHostCall:
     def grants(self) -> Grants:
         return self._shared.grants()
 
-    # --- of the task, the agent and the node ------------------------------------------------------
+    # --- task, agent and node state ---
 
     @property
     def is_cancelled(self) -> bool:

@@ -1,8 +1,8 @@
-"""The workers of one agent: each serves one originator, and is replaced when lost.
+"""An agent's worker pool. Each worker serves one originator, and is replaced if it dies.
 
-The next task of the same originator gets the warm worker, and a fresh worker is ready for other
-originators. When the component changes, old workers finish their tasks and get no new ones.
-An agent without tasks *rests* after a while: it has no process until its next task.
+An originator's next task reuses its warm worker, while a fresh worker stands by for other
+originators. When the component changes, old workers finish their tasks and get no new ones. An idle
+agent eventually *rests*: it has no processes until its next task.
 """
 
 from collections import deque
@@ -19,15 +19,16 @@ from sandbox.runtimes.base import Image, ImageWithProcess, Runtime, StartFailed,
 
 RESTART_WINDOW_S = 600.0  # failures within this time are counted together
 BACKOFF_S_MAX = 300.0
-IDLE_S = 120.0  # then the agent rests; to wake, a Python agent repeats its imports
+IDLE_S = 120.0  # idle time before resting; a Python agent repeats its imports on waking
 IDLE_EXTRA = 2  # warm workers for other originators, besides `workers`
-# Then a worker is replaced: wasmtime-py never frees 48 bytes of each `result` that a guest returns.
+# Workers are recycled after this many tasks, because wasmtime-py leaks 48 bytes for each `result`
+# that a guest returns.
 WORKER_TASKS_MAX = 20_000
 
 
 @dataclass(slots=True)
 class Lease:
-    """A worker that is lent to one task, after it has `served` so many."""
+    """A worker on loan to one task. `served` counts the tasks that it ran before."""
 
     worker: Worker
     whose: str
@@ -37,7 +38,7 @@ class Lease:
 
 @dataclass(slots=True)
 class _Warm:
-    """A worker without a task that stays reserved for its originator."""
+    """An idle worker that stays reserved for its originator."""
 
     worker: Worker
     whose: str
@@ -83,7 +84,7 @@ class WorkerPool:
         self._want_fresh = Signal()
         self._not_before_s = float("-inf")
         self._failures: deque[float] = deque()
-        self._pause_ended = Signal()  # set to end a pause early
+        self._pause_ended = Signal()  # cuts a backoff delay short
 
     @property
     def image(self) -> Image | None:
@@ -115,7 +116,7 @@ class WorkerPool:
         self._want_fresh.notify()
 
     def change(self, spec: AgentSpec) -> None:
-        """Start workers with the limits of another `spec` from now on."""
+        """Apply the limits in `spec` to workers started from now on."""
         self.limits = limits_of(spec)
         self._spec = spec
 
@@ -139,9 +140,9 @@ class WorkerPool:
             await self._want_fresh.wait()
 
     async def rest_when_idle(self) -> None:
-        """End all processes whenever the agent has had no task for a while, until cancelled.
+        """Stop the agent's processes whenever it has been idle for IDLE_S, until cancelled.
 
-        A native program ends by itself, later, since it keeps its state between tasks.
+        Native agents keep state between tasks, so they have their own, longer idle timeout.
         """
         while not self._spec.command:
             await trio.sleep_until(self._used_s + IDLE_S)
@@ -180,10 +181,10 @@ class WorkerPool:
         return self._leased_out(worker, whose)
 
     async def lease_of(self, image: Image, whose: str) -> Lease:
-        """Return a new worker of another image than the pool's, for one attempt.
+        """Start a worker for a single attempt, from an image other than the pool's.
 
         Raises:
-            InvalidAgent, StartFailed, JailMissing: as `Runtime.start`.
+            InvalidAgent, StartFailed, JailMissing: See `Runtime.start`.
         """
         worker = await self._runtime.start(image, self.limits)
         self._leased.append(worker)
@@ -196,7 +197,9 @@ class WorkerPool:
         return Lease(worker, whose, self._image, served)
 
     def give_back(self, lease: Lease, *, is_whole: bool) -> None:
-        """Take back the worker of an ended task; end it if it is damaged, old or worn out."""
+        """Return a worker to the pool, or kill it if it is unusable, outdated or due for
+        recycling.
+        """
         self._note_use()
         self._leased.remove(lease.worker)
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
@@ -209,7 +212,7 @@ class WorkerPool:
             _dismiss(self._warm.popleft().worker)
 
     def close(self) -> None:
-        """End all idle workers and free the image. Sessions end the workers with a task."""
+        """Kill all idle workers and release the image. Busy workers are left to their sessions."""
         self.dismiss_all()
         self.is_resting = False
         self.end_pause()
@@ -219,11 +222,11 @@ class WorkerPool:
             self._image = None
 
     def end_pause(self) -> None:
-        """End the current pause, because the agent stops or is started again."""
+        """Interrupt the current backoff delay, because the agent is stopping or restarting."""
         self._pause_ended.notify()
 
     def dismiss_all(self) -> None:
-        """End all workers without a task."""
+        """Kill all idle workers."""
         for warm in self._warm:
             _dismiss(warm.worker)
         for worker in self._fresh:
@@ -233,7 +236,7 @@ class WorkerPool:
         self._want_fresh.notify()
 
     def count_failure(self, why: str) -> None:
-        """Count a lost worker: each makes the next pause longer, and too many stop the agent."""
+        """Record a worker failure. Each one lengthens the backoff, and too many stop the agent."""
         now_s = trio.current_time()
         self._failures.append(now_s)
         while self._failures[0] < now_s - RESTART_WINDOW_S:
@@ -241,7 +244,7 @@ class WorkerPool:
         self.error = why
         self._lost(why)
         if len(self._failures) > self._spec.max_restarts:
-            self._stop(f"gave up after {len(self._failures)} failures; the last: {why}")
+            self._stop(f"gave up after {len(self._failures)} failures; last error: {why}")
             return
         self.restarts += 1
         doublings = len(self._failures) - 1
@@ -249,13 +252,13 @@ class WorkerPool:
         self._not_before_s = now_s + pause_s
 
     async def pause(self) -> None:
-        """Wait for the pause that earlier failures require, or until the agent stops."""
+        """Wait until the backoff delay has passed or the agent stops."""
         if self._not_before_s > trio.current_time():
             with trio.move_on_at(self._not_before_s):
                 await self._pause_ended.watch().wait()
 
     async def _spawn(self) -> Worker:
-        """Start a fresh worker after the pause that earlier failures require."""
+        """Start a fresh worker, backing off after failures."""
         while True:
             await self.pause()
             image = self._image

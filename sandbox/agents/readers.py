@@ -1,10 +1,10 @@
-"""Run the jailed processes that read documents: the `ReaderPort`.
+"""Implements `ReaderPort` with jailed processes that extract text from documents.
 
-    a call ──▶ the idle process of its user, or a new one ──▶ answer; idle for a minute
-                                  └── it ends or hangs ──▶ a new one, without that page
+    call ──▶ the user's idle process, or a new one ──▶ result; stays idle for a minute
+                    └── crashes or hangs ──▶ a new process, which skips that page
 
-A file that takes over a process may see the files that follow it there. So a process serves only
-one agent and one sender.
+A malicious file that compromises a process could see the files read after it, so each process
+serves only one agent and one sender.
 """
 
 import json
@@ -39,14 +39,15 @@ from sandbox.runtimes.native.program import NativeJail, files_of, require, runni
 
 log = structlog.get_logger()
 
-BUSY_MAX: Final = 3  # processes at work; further calls wait in turn
-IDLE_MAX: Final = 2  # processes that wait for the next file; the oldest ends
-IDLE_S: Final = 60.0  # a new one costs 0.2 s
+BUSY_MAX: Final = 3  # concurrent reads; additional calls are queued
+IDLE_MAX: Final = 2  # idle processes to keep; the oldest is evicted
+IDLE_S: Final = 60.0  # starting a process takes 0.2 s
 START_S_MAX: Final = 120.0
-ANSWER_S_MAX: Final = 300.0  # the process limits its CPU time itself; this is for one that does not
-FRAMES_MAX: Final = 20_000  # before one answer: 4 GB in blocks
+ANSWER_S_MAX: Final = 300.0  # a backstop; the process also limits its own CPU time
+FRAMES_MAX: Final = 20_000  # per request, enough to transfer 4 GB
 _LIBRARIES: Final = ("pypdfium2", "chardet", "lxml", "python_calamine", "markdown_it", "mdurl")
-# Python would list the folder above a package to find it, and that may be the owner's project.
+# A normal import would list the package's parent directory, which may be the owner's project and is
+# not visible in the jail.
 _START: Final = """
 import importlib.util, sys
 spec = importlib.util.spec_from_file_location("sandbox", sys.argv[1])
@@ -62,19 +63,22 @@ _GIVEN_UP: Final = {
 
 
 class ReaderLost(Exception):
-    """The process has ended, hangs, or has sent nonsense."""
+    """The reader process exited, hung, or sent an invalid frame."""
 
 
 def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
-    """Return the jail of a reader: it sees Python, its libraries, this package and tesseract."""
+    """Return the reader's jail policy, which exposes Python, its libraries, `sandbox` and
+    tesseract.
+    """
     origins = [found.origin for name in _LIBRARIES if (found := find_spec(name))]
-    directories = list(dict.fromkeys(str(Path(one).parents[1]) for one in origins if one))
+    directories = list(dict.fromkeys(str(Path(origin).parents[1]) for origin in origins if origin))
     run = [*files_of(sys.executable), *directories]
     env = [("OMP_THREAD_LIMIT", "1")]
     if tesseract is not None:
         real = Path(tesseract).resolve()
         own = [real.parents[1] / name for name in ("lib", "share/tessdata")]
-        # A prefix with languages is an installation of tesseract, as conda makes one.
+        # If the prefix has language data, tesseract is installed there (as with conda) and needs
+        # its libraries.
         run += [str(real), *(map(str, own) if all(map(Path.is_dir, own)) else ())]
         env.append(("TESSERACT", str(real)))
     return JailPolicy(
@@ -90,26 +94,26 @@ def reader_policy(hidden: Sequence[str], tesseract: str | None) -> JailPolicy:
 
 
 class _ReaderProcess:
-    """The pipes of one process, which lives until `scope` is cancelled."""
+    """A connection to one reader process, which runs until `scope` is cancelled."""
 
     def __init__(self, pipes: Any, scope: trio.CancelScope) -> None:
         self.scope = scope
-        self.page = 0  # that it has begun last
+        self.page = 0  # the page that the process most recently started
         self._pipes = pipes
         self._buffer = bytearray()
 
     async def wait_ready(self) -> None:
-        """Raise ProgramNotStarted unless the process says that it is ready."""
+        """Wait for the process to report that it is ready, or raise ProgramNotStarted."""
         with trio.move_on_after(START_S_MAX):
             with suppress(ReaderLost):
                 await self._take(HEAD.size)
                 return
-            words = (await self._pipes.stderr.receive_some()).decode(errors="replace")
-            raise ProgramNotStarted("the reader", why=words.strip().rpartition("\n")[2][:200])
-        raise ProgramNotStarted("the reader", why=f"no answer within {START_S_MAX:g} s")
+            stderr = (await self._pipes.stderr.receive_some()).decode(errors="replace")
+            raise ProgramNotStarted("the reader", why=stderr.strip().rpartition("\n")[2][:200])
+        raise ProgramNotStarted("the reader", why=f"no response within {START_S_MAX:g} s")
 
     async def ask(self, request: ReadRequest, first: bytes, source: DocumentSource) -> bytes:
-        """Return the answer to `request`. Raises ReaderLost, or the fault of `source`."""
+        """Send `request` and return the response. Raises ReaderLost, or any error from `source`."""
         self.page = 0
         asked = framed(ReaderFrame.REQUEST, json.dumps(request).encode())
         with trio.move_on_after(ANSWER_S_MAX):
@@ -122,7 +126,7 @@ class _ReaderProcess:
                     case ReaderFrame.WANT, number:
                         piece = await source.read(number * BLOCK_BYTES, BLOCK_BYTES)
                         if (piece.size, piece.stamp) != (request.size, request.stamp):
-                            why = f"{request.name} has changed while it was read"
+                            why = f"{request.name} changed while it was being read"
                             raise ActFailed(FaultCode.UNAVAILABLE, why)
                         await self._send(framed(ReaderFrame.BLOCK, piece.data))
                     case ReaderFrame.ANSWER, size if size <= TEXT_BYTES_MAX:
@@ -148,11 +152,11 @@ class _ReaderProcess:
 
 
 class Readers:
-    """The readers of a node: construct, then `await nursery.start(readers.run)`.
+    """The node's pool of document readers. Start it with `await nursery.start(readers.run)`.
 
     Args:
-        hidden: paths of the node that no jail may reveal.
-        jail: the jail of native programs on this host; if None, the first call probes it.
+        hidden: The node's own paths, which no jail may expose.
+        jail: This host's native jail. If None, it is probed on first use.
     """
 
     def __init__(self, hidden: Sequence[str] = (), jail: NativeJail | None = None) -> None:
@@ -165,7 +169,7 @@ class Readers:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Keep the processes until cancelled."""
+        """Host the reader processes until cancelled."""
         async with trio.open_nursery() as self._nursery:
             task_status.started()
             await trio.sleep_forever()
@@ -190,7 +194,7 @@ class Readers:
                 else:
                     self._rest(user, process)
                     return answer
-                if not is_new:  # an earlier file may have harmed it
+                if not is_new:  # an earlier file may be to blame, so retry in a new process
                     continue
                 if not process.page or len(request.broken) >= BROKEN_PAGES_MAX:
                     given_up = {"kind": "broken", "pages": 0, "next": None, "sections": []}
@@ -204,11 +208,11 @@ class Readers:
         self._idle[user] = process
 
     async def _start(self) -> _ReaderProcess:
-        assert self._nursery is not None, "the service runs"
+        assert self._nursery is not None, "the service is running"
         try:
             process: _ReaderProcess = await self._nursery.start(self._keep)
         except (ProgramNotStarted, OSError) as failure:
-            why = f"the reader of documents does not start: {failure}"
+            why = f"could not start the document reader: {failure}"
             raise ActFailed(FaultCode.UNAVAILABLE, why) from failure
         return process
 
@@ -220,7 +224,7 @@ class Readers:
 
     @asynccontextmanager
     async def _started(self, scope: trio.CancelScope) -> AsyncIterator[_ReaderProcess]:
-        """Run a reader in the jail of native programs; where that fails, in that of workers."""
+        """Run a reader in the native jail, falling back to the worker jail."""
         if self._jail is None or not self._jail.is_known:
             self._jail = await trio.to_thread.run_sync(program.probe)
         policy = await trio.to_thread.run_sync(

@@ -1,7 +1,7 @@
-"""Repeat an ended task with the answers in its trace, and compare the results.
+"""Replay a finished task against its recorded trace, and compare the outcomes.
 
-The guest's calls have no effects and are not recorded. The task runs in a fresh worker, with the
-current limits of the agent for fuel and time.
+The guest's calls have no side effects and are not audited. The task runs in a fresh worker, under
+the agent's current fuel and time limits.
 """
 
 import contextlib
@@ -22,11 +22,11 @@ from sandbox.runtimes.base import Worker
 
 @dataclass(frozen=True, slots=True)
 class Replayed:
-    """The result of a repeated task.
+    """The result of replaying a task.
 
     Attributes:
-        differs: the first difference to the trace, or empty.
-        calls: the number of answered calls.
+        differs: A description of the first difference from the trace, or empty.
+        calls: The number of host calls that were replayed.
     """
 
     differs: str
@@ -34,7 +34,7 @@ class Replayed:
 
 
 class Rerun:
-    """Answers a guest's calls from a trace; takes the place of an `Attempt`."""
+    """A substitute for `Attempt` that serves a guest's host calls from a trace."""
 
     def __init__(self, agent_context: AgentContext, trace: Trace) -> None:
         self.agent_context = agent_context
@@ -55,39 +55,46 @@ class Rerun:
         self._trace = trace
 
     async def answer(self, call: Call) -> Answer:
-        """Return the answer in the trace.
+        """Return the recorded result of `call`.
 
         Raises:
-            AgentFault: the trace has another call here.
+            AgentFault: The call does not match the trace.
         """
         await trio.lowlevel.checkpoint()
         if call.number >= len(self._trace.calls):
-            raise AgentFault(f"call {call.number} is {call.function}, and then there was none")
-        then = self._trace.calls[call.number]
+            raise AgentFault(
+                f"call {call.number} is {call.function}, but the trace has no more calls"
+            )
+        recorded = self._trace.calls[call.number]
         request = read_request(call, is_held=False)
-        if request.function.name != then.function:
-            raise AgentFault(f"call {call.number} is {call.function}, then it was {then.function}")
-        if request.hash != then.request_hash:
-            raise AgentFault(f"call {call.number} of {call.function} has other arguments")
+        if request.function.name != recorded.function:
+            raise AgentFault(
+                f"call {call.number} is {call.function}, but the trace has {recorded.function}"
+            )
+        if request.hash != recorded.request_hash:
+            raise AgentFault(
+                f"call {call.number} to {call.function} has different arguments than in the trace"
+            )
         self.answered += 1
-        if (spec := self.agent_context.spec).has_renewing_clock:  # the trace bounds the calls
+        # safe, because the trace is finite
+        if (spec := self.agent_context.spec).has_renewing_clock:
             self.timer.deadline = trio.current_time() + spec.wall_clock_s
-        return then.answer
+        return recorded.answer
 
     def accept(self, call: Call) -> None:
-        """Do nothing: `answer` compares the call with the trace."""
+        """Do nothing, because `answer` checks the call against the trace."""
 
     def taken(self, number: int) -> None:
-        """Do nothing: the trace has the order of started calls."""
+        """Do nothing, because the trace fixes the order of asynchronous calls."""
 
     def abandon(self) -> None:
-        """Do nothing: no call here waits."""
+        """Do nothing, because replayed calls never wait."""
 
 
 async def rerun(
     worker: Worker, agent_context: AgentContext, trace: Trace, limits: AttemptLimits
 ) -> Replayed:
-    """Repeat the task of `trace` in `worker`, which cannot be used again."""
+    """Replay `trace` in `worker`, and kill the worker afterward."""
     again = Rerun(agent_context, trace)
     session = WorkerSession(worker, again)
     outcome: Outcome | WorkerBroken | None = None
@@ -112,12 +119,12 @@ def _difference(outcome: Outcome | WorkerBroken | None, answered: int, trace: Tr
         case AttemptFailed(code, why):
             end = (code, why)
         case _:
-            return f"its worker was lost: {getattr(outcome, 'why', 'for no known reason')}"
+            return f"the replay's worker was lost: {getattr(outcome, 'why', 'unknown reason')}"
     if answered < len(trace.calls):
         then = trace.calls[answered].function
-        return f"it ended after {answered} calls, and then went on with {then}"
+        return f"the replay ended after {answered} calls, but the original continued with {then}"
     if end[0] != trace.end[0]:
-        return f"it ended with {end[0]}, then with {trace.end[0]}"
+        return f"the replay ended with {end[0]}, but the original with {trace.end[0]}"
     if end != trace.end:
-        return "all calls are the same, and the answer is another"
+        return "all calls are the same, but the result differs"
     return ""

@@ -1,7 +1,7 @@
-"""Find out whether agents work on this machine: run a small one, which runs one SQL statement.
+"""Check that agents work on this machine, by running a tiny agent that makes one SQL query.
 
-The zygote, the compiler, the worker and the process of the database are those of a node, each in
-its jail. Nothing stays on the disk.
+The test uses the real zygote, compiler, worker and database process, each in its jail. It leaves no
+files behind.
 """
 
 import json
@@ -20,7 +20,7 @@ from sandbox.rules.sql import Statement
 from sandbox.runtimes.wasm.runtime import KEY_BYTES, Compiler, start_worker
 from sandbox.runtimes.wasm.zygote import WorkerProcess, Zygote
 
-TIMEOUT_S: Final = 120.0  # it needs less than a second, and a slow, busy machine far more
+TIMEOUT_S: Final = 120.0  # normally under a second, but far longer on a slow, busy machine
 _AGENT: Final = Path(__file__).with_name("self_test.wat")
 _LIMITS: Final = AttemptLimits(fuel=1_000)
 _SQL: Final = "SELECT 6 * 7"
@@ -29,14 +29,17 @@ _ROWS: Final = [[42]]
 
 @dataclass(slots=True)
 class SelfTestErrors:
-    """Why each part has failed; empty if it has not. Without the agent, no statement is run."""
+    """The error from each part of the self-test, or empty.
+
+    If the agent cannot start, no SQL runs.
+    """
 
     agent: str = ""
     database: str = ""
 
 
 async def self_test(*, jail_required: bool) -> SelfTestErrors:
-    """Run the agent, and return what has failed."""
+    """Run the test agent and return any errors."""
     errors = SelfTestErrors()
     try:
         with tempfile.TemporaryDirectory() as folder, trio.move_on_after(TIMEOUT_S) as timeout:
@@ -46,7 +49,7 @@ async def self_test(*, jail_required: bool) -> SelfTestErrors:
                 await _run_agent(zygote, Path(folder), errors)
                 nursery.cancel_scope.cancel()
         if timeout.cancelled_caught:
-            errors.agent = f"no answer within {TIMEOUT_S:g} s"
+            errors.agent = f"no response within {TIMEOUT_S:g} s"
     except* (SandboxError, OSError) as failures:
         errors.agent = str(first_of(failures))
     return errors
@@ -64,7 +67,7 @@ async def _run_agent(zygote: Zygote, folder: Path, errors: SelfTestErrors) -> No
         try:
             await _run_task(worker, Databases(folder, zygote), errors)
         except WorkerLost:
-            errors.agent = f"its process ended: {(await worker.wait()).explained}"
+            errors.agent = f"its process exited: {(await worker.wait()).explained}"
 
 
 async def _run_task(worker: WorkerProcess, databases: Databases, errors: SelfTestErrors) -> None:
@@ -85,4 +88,4 @@ async def _run_task(worker: WorkerProcess, databases: Databases, errors: SelfTes
     if isinstance(frame, Faulted):
         errors.agent = frame.why
     elif not (isinstance(frame, GuestReturned) and frame.ok and frame.text == rows):
-        errors.agent = f"expected the rows as its answer, got {frame}"
+        errors.agent = f"expected the test agent to return the query's rows, got {frame}"

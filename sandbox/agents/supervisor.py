@@ -1,4 +1,4 @@
-"""All agents of a node: adds and removes them, passes tasks on, and stops them together."""
+"""Manages a node's agents: adds and removes them, dispatches tasks, and stops them together."""
 
 import contextlib
 from collections.abc import Callable, Sequence
@@ -15,18 +15,18 @@ from sandbox.pacing.signal import Signal
 from sandbox.ports import AttemptFailed, AttemptInterrupted, Outcome, TaskRun
 from sandbox.runtimes.base import CodePort, Runtime
 
-FLUSH_S = 1.1  # pause between two writes of merged audit records, which collect for a second
+FLUSH_S = 1.1  # interval for flushing audit records, which are coalesced for one second
 
 
 class Supervisor:
-    """Runs all agents: construct, then ``await nursery.start(supervisor.run)``.
+    """Runs all agents. Start it with ``await nursery.start(supervisor.run)``.
 
     Args:
-        agents: the configured agents; their names are distinct.
-        host_context: the node's side of host calls.
-        runtime: runs their code.
-        codes: keeps the code of tasks that have begun; without it, each attempt has the newest.
-        refusal: why no agent may start on this host (the jail is missing), or None.
+        agents: The configured agents, with distinct names.
+        host_context: The node's side of host calls.
+        runtime: Runs the agents' code.
+        codes: Pins the code of started tasks. Without it, every attempt uses the latest code.
+        refusal: Why no agent may start on this host (the jail is unavailable), or None.
     """
 
     def __init__(
@@ -47,19 +47,23 @@ class Supervisor:
         self._runners: dict[str, Agent] = {}
         self._contexts: list[AgentContext] = []
         self._nursery: trio.Nursery | None = None
-        self._scopes: dict[str, trio.CancelScope] = {}  # of the agents that run
+        self._scopes: dict[str, trio.CancelScope] = {}  # one per running agent
         self._stopped_why: str | None = None
         self._held_why = ""
-        self.on_room: Callable[[str], None] = lambda _agent: None  # `task_slots` of it has grown
+        # Called when an agent's `task_slots` grows.
+        self.on_room: Callable[[str], None] = lambda _agent: None
         self._ran = Signal()  # a task has run since the last write of audit records
 
     @property
     def acts(self) -> drain.OpenActs:
-        """The acts outside the node that an orderly end waits for."""
+        """The in-flight external calls that a graceful shutdown waits for."""
         return self._host_context.ports.acts
 
     def hold_all(self, why: str) -> None:
-        """Start no agent until its owner does; `why` is for the status. Call this before `run`."""
+        """Keep all agents paused until the owner starts them, with status `why`.
+
+        Call before `run`.
+        """
         self._held_why = why
 
     async def run(
@@ -96,7 +100,7 @@ class Supervisor:
         return runner
 
     async def add(self, spec: AgentSpec) -> None:
-        """Run one more agent, or run it with another `spec` from now on; see `Agent.change`."""
+        """Add and start an agent, or reconfigure an existing one with `Agent.change`."""
         assert self._nursery is not None, "agents are added while the node runs"
         runner = self._runners.get(spec.name)
         if runner is not None:
@@ -113,15 +117,15 @@ class Supervisor:
             await runner.run(task_status=task_status)
 
     def remove(self, name: str, why: str) -> None:
-        """Stop an agent, and forget it. Its tasks fail with `why`."""
+        """Stop and remove an agent. Its tasks fail with `why`."""
         runner = self._runners.pop(name, None)
         if runner is None:
             return
         runner.stop(why)
         if scope := self._scopes.pop(name, None):
             scope.cancel()
-        gone = [one for one in self._contexts if one.spec.name == name]
-        self._contexts = [one for one in self._contexts if one.spec.name != name]
+        gone = [context for context in self._contexts if context.spec.name == name]
+        self._contexts = [context for context in self._contexts if context.spec.name != name]
         self._close_audit(gone)
 
     async def run_task(self, task: TaskRun, *, is_begun: bool = False) -> Outcome:
@@ -157,11 +161,11 @@ class Supervisor:
         self._runtime.kill_all()
 
     async def wait_stopped(self) -> None:
-        """Return when the processes that `stop_now` killed have ended, which takes a few ms."""
+        """Wait for the processes killed by `stop_now` to exit, which takes a few milliseconds."""
         await self._runtime.wait_killed()
 
     def capacity(self, agent: str) -> int:
-        """Return how many tasks an agent works on at a time."""
+        """Return how many tasks the agent can have in progress concurrently."""
         runner = self._runners.get(agent)
         return 0 if runner is None else runner.capacity
 
@@ -171,21 +175,21 @@ class Supervisor:
         return 0 if runner is None else runner.task_slots
 
     def storing(self, agent: str, task_id: bytes) -> contextlib.AbstractContextManager[None]:
-        """Do as `Agent.storing`, around `run_task` and the transaction with its outcome."""
+        """Return `Agent.storing`, which should wrap `run_task` and the commit of its outcome."""
         runner = self._runners.get(agent)
         return contextlib.nullcontext() if runner is None else runner.storing(task_id)
 
     def blocks_others(self, task_id: bytes) -> bool:
-        """Return whether other tasks of its agent may have to wait until this one has ended."""
+        """Return whether the same agent's other tasks may have to wait for `task_id` to finish."""
         return any(runner.blocks_others(task_id) for runner in self._runners.values())
 
     def is_ready(self, agent: str) -> bool:
-        """Return True if the agent has a worker, idle or at work, or rests."""
+        """Return whether the agent has a worker, or has only released its workers while idle."""
         runner = self._runners.get(agent)
         return runner is not None and runner.condition is Condition.READY
 
     def waiting(self) -> list[bytes]:
-        """Return the tasks that were passed to `run_task`, and that no worker has begun."""
+        """Return the tasks passed to `run_task` that are not yet running in a worker."""
         return [task_id for runner in self._runners.values() for task_id in runner.waiting]
 
     def conditions(self) -> dict[str, Condition]:
@@ -208,7 +212,7 @@ class Supervisor:
         return runner
 
     async def _write_audit(self) -> NoReturn:
-        """Write merged records while tasks run and until all are written; sleep otherwise."""
+        """Periodically flush coalesced audit records during and just after task activity."""
         while True:
             await self._ran.wait()
             if any(runner.is_busy for runner in self._runners.values()):

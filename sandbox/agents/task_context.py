@@ -1,20 +1,20 @@
-"""The context of host calls: the state that they share in a node, in an agent, and in one task.
+"""The state that host calls share, at three levels.
 
-    HostContext    of all agents: the node's ports, the clock, the risk table
-    AgentContext   of one agent: its audit budget, its share of the loop, its mounts
-    TaskContext    of one task: its rules, its time, its answers, and its open calls
+    HostContext    per node: ports, clock and risk table
+    AgentContext   per agent: audit budget, event loop share and mounts
+    TaskContext    per task: rules, time limit, stored results and open calls
 
-A call counts against its rate limit when it is first checked. The time of a call counts against the
-guest's wall clock, except while it waits for a model, a person, another agent or a slot.
-The default clock measures silence: it also stands still for servers, and begins anew with progress.
+A call counts toward its rate limit when it is first checked. Its duration counts toward the guest's
+time limit, except while it waits for a model, a user, another agent or a slot. The default time
+limit is an inactivity timeout: it also pauses for servers, and resets on progress.
 
-A thread enforces the deadlines of guests, so that they hold even if the loop is busy:
+A separate thread enforces guest deadlines, so that they apply even when the event loop is busy:
 
-    the loop   ── watch, moved ──▶ the thread ── deadline ──▶ SIGKILL to the worker
-        ▲                              │
-        └──── `abandon`, when it can ──┘   and the reason for the end
+    event loop ── watch, moved ──▶ thread ── deadline ──▶ SIGKILL to the worker
+        ▲                             │
+        └──── schedules `abandon` ────┘
 
-The thread sleeps until the earliest deadline, and while no guest runs it does not wake at all.
+The thread sleeps until the earliest deadline, and never wakes while no guest is running.
 """
 
 import math
@@ -64,38 +64,39 @@ from sandbox.runtimes.base import ProcessLabel
 # with calls gets less than half a core.
 LOOP_SHARE = 0.4
 LOOP_BURST_MS = 400.0
-# The time to send or receive a frame, which no call measures (measured here: 2 to 4 ms).
+# The estimated event loop time to send or receive a frame, which is not metered directly. It was
+# measured at 2 to 4 ms per MiB.
 MS_PER_MIB = 5.0
-# What one agent may write into the node's log: at most 5 GB a day.
+# The rate limit on each agent's log output, about 5 GB per day.
 LOG_CHARS_BURST = 1 << 20
 LOG_CHARS_PER_S = float(64 << 10)
 LOG_LINE_CHARS = 200  # length of a log line without the agent's text
 THREADS_PER_AGENT = 2  # a hanging file system blocks only these threads, not those of other agents
 AnswerT = TypeVar("AnswerT")
 SUMMARY_CHARS_MAX: Final = 200
-FORMER_RULES_MAX: Final = 64  # of one agent, for its parked tasks
+FORMER_RULES_MAX: Final = 64  # old rule versions kept per agent, for its parked tasks
 _NOTHING_SPENT: Final = Account()
-EXPIRY_GRACE_S: Final = 5.0  # a wait that ends with the expiry of its task first says so itself
-# Their calls wait for somebody outside of the node, and have time limits of their own.
+EXPIRY_GRACE_S: Final = 5.0  # lets a wait report the task's expiry before the guest is killed
+# Calls with these capabilities wait for an external server, and have their own timeouts.
 _OF_SERVERS: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
 
 
 class Watched(Protocol):
-    """A task in a worker, as the thread sees it."""
+    """The interface through which the deadline thread monitors a running task."""
 
     @property
     def deadline_s(self) -> float:
-        """The deadline on trio's clock. Read by the thread."""
+        """The deadline on trio's clock. Read by the deadline thread."""
 
     def expire(self) -> None:
-        """Kill the worker. Called by the thread, so this must not use the loop."""
+        """Kill the worker. Runs in the deadline thread, so it must not use the event loop."""
 
     def abandon(self) -> None:
         """Cancel the waiting call. Called on the loop, after `expire`."""
 
 
 class TaskLease(Protocol):
-    """What a task holds of its agent: `sandbox.agents.worker_lease`."""
+    """A task's hold on its slot and process. Implemented in `sandbox.agents.worker_lease`."""
 
     async def take_turn(self) -> None: ...
 
@@ -107,7 +108,7 @@ class TaskLease(Protocol):
 
 
 class Deadlines:
-    """The deadlines of all agents of a node. `running` runs the thread."""
+    """Enforces the deadlines of all guests from a background thread, started by `running`."""
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -117,7 +118,7 @@ class Deadlines:
     @contextmanager
     def running(self) -> Iterator[None]:
         """Run the thread within the block; deadlines use the clock of the current loop."""
-        # The difference to the clock that threads can read.
+        # Threads cannot read trio's clock, so pass its offset from the monotonic clock.
         ahead_s = trio.current_time() - time.monotonic()
         token = trio.lowlevel.current_trio_token()
         over = threading.Event()
@@ -134,19 +135,19 @@ class Deadlines:
             thread.join()
 
     @contextmanager
-    def watch(self, one: Watched) -> Iterator[None]:
-        """Expire `one` if its deadline passes within the block."""
+    def watch(self, session: Watched) -> Iterator[None]:
+        """Expire `session` if its deadline passes within the block."""
         with self._changed:
-            self._watched.add(one)
-        self.moved(one.deadline_s)
+            self._watched.add(session)
+        self.moved(session.deadline_s)
         try:
             yield
         finally:
             with self._changed:
-                self._watched.discard(one)
+                self._watched.discard(session)
 
     def moved(self, deadline_s: float) -> None:
-        """Report a changed deadline. This is only needed for an earlier one."""
+        """Notify the thread of a changed deadline. Only required if the deadline moved earlier."""
         with self._changed:
             if deadline_s < self._wakes_s:
                 self._changed.notify_all()
@@ -155,26 +156,30 @@ class Deadlines:
         with self._changed:
             while not over.is_set():
                 now_s = time.monotonic() + ahead_s
-                for one in [one for one in self._watched if one.deadline_s <= now_s]:
-                    self._watched.discard(one)
-                    one.expire()
-                    token.run_sync_soon(one.abandon)
-                self._wakes_s = min((one.deadline_s for one in self._watched), default=math.inf)
+                for session in [
+                    session for session in self._watched if session.deadline_s <= now_s
+                ]:
+                    self._watched.discard(session)
+                    session.expire()
+                    token.run_sync_soon(session.abandon)
+                self._wakes_s = min(
+                    (session.deadline_s for session in self._watched), default=math.inf
+                )
                 pause_s = self._wakes_s - now_s
                 self._changed.wait(None if math.isinf(pause_s) else max(0.0, pause_s))
 
 
 @dataclass(slots=True)
 class Usage:
-    """Counters of one agent.
+    """Usage counters for one agent.
 
     Attributes:
-        fuel: used by all attempts that were not killed.
-        run_s: wall-clock time in which guests were running or waiting for an answer.
-        calls: the number of calls of each function.
-        refused: the number of its calls that returned a fault.
-        unlogged: lines that were not logged, because the agent exceeded its limit.
-        failed_in_row: its last tasks that have failed; the latest did at `failed_s`.
+        fuel: Fuel used by all attempts that were not killed.
+        run_s: Wall-clock time that guests spent running or waiting for a call.
+        calls: The number of calls per host function.
+        refused: The number of calls per host function that returned a fault.
+        unlogged: Log lines dropped by the rate limit.
+        failed_in_row: The number of consecutive failed tasks, the latest at `failed_s`.
     """
 
     completed: int = 0
@@ -189,24 +194,24 @@ class Usage:
     failed_s: float = 0.0
 
     def add_fuel(self, fuel: int) -> None:
-        """Add the fuel of an ended attempt."""
+        """Add the fuel used by a finished attempt."""
         self.fuel += fuel
         self.fuel_last = fuel
 
 
 class HostContext:
-    """The parts of the node that all host calls use.
+    """The node-wide state and services that host calls use.
 
     Args:
-        ports: the node.
-        me: the DID of this node.
-        resolve: returns the DID of a petname, from the current trust store.
-        wall_ms: the wall clock.
-        random_bytes: the node's source of randomness.
-        did_of: the DID of an agent of this node, by name.
-        settled_ms: a clock that follows a step of the wall clock late; if None, the wall clock.
-        risks: the risk table.
-        hidden: directories that no agent may see, such as the node's home.
+        ports: The interfaces to the rest of the node.
+        me: This node's DID.
+        resolve: Looks up a petname's DID in the current trust store.
+        wall_ms: The wall clock.
+        random_bytes: The node's source of randomness.
+        did_of: Looks up a local agent's DID by name.
+        settled_ms: A wall clock that follows sudden jumps with a delay. Defaults to `wall_ms`.
+        risks: The risk table.
+        hidden: Directories that no agent may see, such as the node's home.
     """
 
     def __init__(
@@ -233,8 +238,9 @@ class HostContext:
         self.hidden = tuple(str(Path(path).resolve()) for path in hidden)
         self.stopped: str | None = None
         self.deadlines = Deadlines()
-        self.processes = 0  # that tasks have
-        self.kept: set[bytes] = set()  # waiting tasks that keep theirs, since a replay costs more
+        self.processes = 0  # worker processes currently leased to tasks
+        # Waiting tasks that keep their process to avoid a costly replay.
+        self.kept: set[bytes] = set()
         self._watchers: dict[bytes, set[Callable[[], None]]] = {}
 
     @contextmanager
@@ -257,11 +263,11 @@ class HostContext:
 
     @property
     def spend_halted(self) -> bool:
-        """Return whether the kill switch of spending is on, or there is no wallet."""
+        """Whether the spending service has halted all payments, as the kill switch does."""
         return self.ports.spend is not None and self.ports.spend.halted
 
     def stop(self, why: str) -> None:
-        """Refuse every further call of every agent."""
+        """Refuse all host calls from now on."""
         self.stopped = why
         alarm.ring()
 
@@ -271,7 +277,7 @@ class HostContext:
 
 
 class AgentContext:
-    """The shared state of one agent's calls: audit budget, share of the loop, mounts."""
+    """The state shared by one agent's calls: audit budget, event loop share and mounts."""
 
     def __init__(self, host_context: HostContext, spec: AgentSpec) -> None:
         now_s = trio.current_time()
@@ -286,10 +292,10 @@ class AgentContext:
         self.usage = Usage()
         self.module_cid = ""  # the CID of the running component, once it is compiled
         self.threads = trio.CapacityLimiter(THREADS_PER_AGENT)
-        self.former_rules: dict[str, Rules] = {}  # of calls that wait, by `name_rules`
+        self.former_rules: dict[str, Rules] = {}  # for waiting calls; see `name_rules`
 
     def name_rules(self, rules: Rules) -> str:
-        """Return a name by which a later attempt finds `rules` while the node runs."""
+        """Return a key under which a later attempt can look up `rules`, until the node restarts."""
         for name, known in self.former_rules.items():
             if known.agent is rules.agent and known.risks is rules.risks:
                 return name
@@ -301,14 +307,14 @@ class AgentContext:
 
     @property
     def rules(self) -> Rules:
-        """The current rules for the calls of the agent."""
+        """The agent's current configuration and risk table."""
         return Rules(self.spec, self.host_context.risks)
 
     def change(self, spec: AgentSpec) -> None:
-        """Use another `spec` from now on, also for calls of running tasks."""
+        """Apply a new configuration, including to calls made by running tasks."""
         if spec.rates != self.spec.rates:
             self.rates = budgets(spec.rates, now_s=trio.current_time())
-        for root in spec.filesystem_allowed:  # earlier ones stay, since a call may be using them
+        for root in spec.filesystem_allowed:  # keep old mounts, which a call may still be using
             self.mounts.setdefault(root, Mount(root, self.host_context.hidden))
         self.spec = spec
         alarm.ring()
@@ -330,16 +336,15 @@ class AgentContext:
 
 
 class TaskContext:
-    """The state that the calls of one task share.
-
-    `agent` holds the rules with which the attempt began; see `gate.decide` for later changes.
-    `deadline_s` is the time on trio's clock when `sandbox.agents.task_context` kills the guest.
+    """The state shared by one task's host calls.
 
     Attributes:
-        calls: the open calls, by number.
-        ended: the started calls that have ended, and that the guest has not heard of.
-        is_abandoned: the answers to its calls are not needed any more.
-        has_turn: no other task uses the agent's database or journal until this one ends.
+        agent: The configuration at the start of the attempt. See `gate.decide` for later changes.
+        deadline_s: The time on trio's clock at which the guest is killed.
+        calls: The open calls, by number.
+        ended: Finished asynchronous calls whose results the guest has not collected.
+        is_abandoned: The results of the task's calls are no longer needed.
+        has_turn: The task has exclusive use of the agent's database and journal.
     """
 
     def __init__(self, agent_context: AgentContext, task: TaskRun) -> None:
@@ -357,13 +362,13 @@ class TaskContext:
         self.worker_lease: TaskLease | None = None
         self.is_abandoned = self.has_turn = False
         self._node = agent_context.host_context
-        self._scopes: set[trio.CancelScope] = set()  # of the calls that wait
-        self._pauses = 0  # of the guest's wall clock
+        self._scopes: set[trio.CancelScope] = set()  # one per waiting call
+        self._pauses = 0  # nesting depth of `clock_paused`
         self._paused_left_s = 0.0
         self._clock_s = math.inf
         self._end_by_s = math.inf
         self._progress = ProgressTracker()
-        self._in_vain_s = 0.0  # in failed calls to servers, since the last progress
+        self._in_vain_s = 0.0  # time spent in failed server calls since the last progress
         self._tracker = None if self.agent.labels is None else self._new_tracker()
         if self._tracker is None and self.ports.labels is not None:
             self.ports.labels.leave(task.id)  # an earlier attempt may have had labels
@@ -371,18 +376,19 @@ class TaskContext:
 
     @property
     def tracker(self) -> LabelTracker | None:
-        """The label of the task; None while its agent has had no labels in this attempt."""
+        """The task's label tracker, or None if labels have been off throughout this attempt."""
         if self._tracker is None and (self.agent_context.spec.labels or self.agent.labels):
+            # Labels were turned on mid-task, so nothing is known about what the task already read.
             self._tracker = self._new_tracker()
             self._tracker.grow(Label.unknown("calls from before its labels"), "earlier calls")
         return self._tracker
 
     def _new_tracker(self) -> LabelTracker:
-        assert self.ports.labels is not None, "a node that has agents has labels"
+        assert self.ports.labels is not None, "a node with agents has a label store"
         return LabelTracker(self.task, self.ports.labels, lambda: self.agent_context.spec)
 
     def join_process(self, process: ProcessLabel) -> None:
-        """Share the label with the native process that gets the task."""
+        """Share the task's label with the native process that runs it."""
         if self._tracker is None:
             process.label |= Label.unknown("tasks from before its labels")
         else:
@@ -394,7 +400,7 @@ class TaskContext:
         return call
 
     def may_resume(self) -> bool:
-        """Return whether a task in a workspace would go on after an interruption now."""
+        """Return whether this workspace task would resume if it were interrupted now."""
         try:
             mark = self.ports.memory.recall(self.task.id, 0) if self.agent.resume else None
         except PortRefused:
@@ -403,7 +409,7 @@ class TaskContext:
         return resumes is not None and resumes < RESUMES_MAX
 
     def use_rules(self, name: str) -> None:
-        """Go on by the rules of an earlier attempt, so that its question to a person holds."""
+        """Restore an earlier attempt's rules, so that its approval request stays valid."""
         self._rules = self.agent_context.former_rules.get(name, self._rules)
         self.agent = self._rules.agent
 
@@ -457,7 +463,7 @@ class TaskContext:
         return replace(state, label=tracker.label, exit=exit, typed=typed)
 
     def _is_asked(self, number: int) -> bool:
-        """Return whether a call has asked a person, was parked, and wakes under newer rules."""
+        """Return whether a resumed call has an outstanding approval from before a rule change."""
         call = self.calls.get(number)
         approvals = self.ports.approvals
         if call is None or not call.is_marked or approvals is None or self.newer is None:
@@ -472,7 +478,7 @@ class TaskContext:
         return None if is_same else current
 
     def question(self, request: Request, verdict: NeedApproval, state: NodeState) -> Question:
-        """Return the question for a person; it expires with the task at the latest."""
+        """Build the approval request for a call. It expires no later than the task."""
         shown = canonical(request, verdict.target)
         objection = verdict.objection
         tracker = self._tracker
@@ -496,13 +502,13 @@ class TaskContext:
     def subject(
         self, request: Request, state: NodeState, target: str, shown: bytes | None = None
     ) -> Subject:
-        """Return the exact act that would happen now, at the target that the gate has checked.
+        """Return the exact action that an approval is bound to, with the gate-checked `target`.
 
-        `shown` is its canonical form, if that is known: of many values, it takes 15 ms.
+        Pass the call's canonical form as `shown` if available, since computing it can take 15 ms.
         """
         task = self.task
         capability = request.function.capability
-        assert capability is not None, "what reaches nothing asks nobody"
+        assert capability is not None, "only calls with a capability need approval"
         body = request.call.approved_body
         return Subject(
             agent=task.agent,
@@ -522,23 +528,23 @@ class TaskContext:
         )
 
     def permissions(self) -> tuple[Permissions, ...]:
-        """Return the permissions of the nodes that this work is for, as they are now."""
+        """Return the current permissions of the parties on whose behalf the task runs."""
         port = self.ports.permissions
         return () if port is None else port.permissions(self.task)
 
     def grants(self) -> Grants:
-        """Return the grants whose daily caps apply to the work."""
-        return tuple((one.who, one.spend_per_day) for one in self.permissions())
+        """Return the grants whose daily spending limits apply to the task."""
+        return tuple((party.who, party.spend_per_day) for party in self.permissions())
 
     def _account(self, cost: Cost | None, permissions: tuple[Permissions, ...]) -> Account:
         spend = self.ports.spend
         if cost is None or spend is None:
             return _NOTHING_SPENT
-        grants = tuple((one.who, one.spend_per_day) for one in permissions)
+        grants = tuple((party.who, party.spend_per_day) for party in permissions)
         return spend.account(self.task.agent, grants)
 
     def _count(self, capability: Capability, number: int) -> bool:
-        """Return whether the rate limit allows the call. It is checked often but counts once."""
+        """Return whether the rate limit allows the call. Repeated checks count only once."""
         call = self.calls.get(number)
         if call is not None and call.has_rate is not None:
             return call.has_rate
@@ -556,12 +562,12 @@ class TaskContext:
 
     def left_s(self) -> float:
         """Return the time that remains until the task expires."""
-        # After a step of the clock, one of them is ahead: it must not end a running task.
+        # Use the earlier of the two clocks, so that a clock jump does not expire a running task.
         now_ms = min(self._node.wall_ms(), self._node.settled_ms())
         return (self.task.expires_ms - now_ms) / 1_000
 
     def extend_deadline(self) -> None:
-        """Give the guest its full wall-clock limit again, at most until the task expires."""
+        """Reset the guest's time limit, but not past the task's expiry."""
         wall_clock_s = min(self.agent.wall_clock_s, self.left_s())
         if self._pauses:
             self._paused_left_s = wall_clock_s
@@ -569,7 +575,7 @@ class TaskContext:
             self._clock_s = trio.current_time() + wall_clock_s
 
     def note_answer(self, call: Call, answer: str | Fault) -> None:
-        """Begin the default wall clock anew if the task has made progress with this call."""
+        """Reset the default time limit if this call counts as progress."""
         renews = self.agent.has_renewing_clock
         if renews and self._progress.is_made(call.function, call.arguments, answer):
             self._in_vain_s = 0.0
@@ -577,10 +583,10 @@ class TaskContext:
 
     @contextmanager
     def performing(self, call: OpenHostCall) -> Iterator[None]:
-        """Stop the default wall clock while the guest waits for a server.
+        """Pause the default time limit while the guest waits for a server.
 
-        After failed calls have taken as long as that clock, it runs again: so a task ends that
-        keeps asking a silent server.
+        Pausing stops once failed calls have taken as long as the limit itself, so a task that keeps
+        retrying an unresponsive server eventually times out.
         """
         agent = self.agent
         began_s = trio.current_time()
@@ -603,7 +609,7 @@ class TaskContext:
 
     @contextmanager
     def clock_paused(self) -> Iterator[None]:
-        """Do not use up the guest's wall clock within the block; the task still expires."""
+        """Pause the guest's time limit within the block. The task can still expire."""
         if not self._pauses:
             self._paused_left_s = self._clock_s - trio.current_time()
             self._clock_s = trio.current_time() + max(0.0, self.left_s()) + EXPIRY_GRACE_S
@@ -619,14 +625,16 @@ class TaskContext:
     # --- waiting ----------------------------------------------------------------------------------
 
     def waits(self, call: OpenHostCall) -> None:
-        """Tell the task's worker lease that `call` begins to wait."""
+        """Notify the task's worker lease that `call` has started waiting."""
         if self.worker_lease is not None:
             if not call.is_started or self.agent.command:
                 self.worker_lease.waits()
             self.worker_lease.notify()
 
     async def store_earlier_answers(self) -> None:
-        """Store the answers that wait in turns, before a transaction stores all of them at once."""
+        """Write buffered results in small batches, so the next transaction does not stall the
+        loop.
+        """
         share = self.agent_context.share
         has_more = True
         while has_more:
@@ -637,9 +645,13 @@ class TaskContext:
 
     @contextmanager
     def storing(self, calls: Sequence[OpenHostCall]) -> Iterator[None]:
-        """Store the answers so far, and that `calls` wait, in one transaction with the block."""
+        """Store buffered results and wait marks for `calls` in the same transaction as the
+        block.
+        """
         rules = self.agent_context.name_rules(self._rules)
-        marks = [(one.request, WaitMark(one.began_ms, rules)) for one in calls if not one.is_marked]
+        marks = [
+            (call.request, WaitMark(call.began_ms, rules)) for call in calls if not call.is_marked
+        ]
         with self.answers.storing(marks):
             self.note_turn()
             yield
@@ -647,12 +659,14 @@ class TaskContext:
             call.is_marked = True
 
     def note_turn(self) -> None:
-        """Store in the open transaction that the task has the turn, if it has."""
+        """If the task has exclusive use of the agent's data, record that in the open
+        transaction.
+        """
         if self.has_turn and self.ports.parking is not None:
             self.ports.parking.note_turn(self.task.agent, self.task.id)
 
     def abandon(self) -> None:
-        """Cancel the open calls, because their answers are not needed any more."""
+        """Cancel the open calls, because their results are no longer needed."""
         self.is_abandoned = True
         self.answers.is_closed = not self.is_cancelled
         if self.calls:
@@ -662,20 +676,20 @@ class TaskContext:
 
     @property
     def why_abandoned(self) -> str:
-        """The reason why the open calls were cut off."""
+        """The reason why the open calls were interrupted."""
         if self.is_cancelled:
             return "the task is being cancelled"
-        return self._node.stopped or "the agent's work on the task has ended"
+        return self._node.stopped or "the agent is no longer working on the task"
 
     async def waited(
         self, answer: Coroutine[Any, Any, AnswerT], *, leaves: bool = False
     ) -> AnswerT:
-        """Wait for `answer`, and cancel it if the attempt is abandoned.
+        """Await `answer`, raising ActFailed if the attempt is abandoned first.
 
         Args:
-            answer: the coroutine to wait for.
-            leaves: whether a cancelled request may have left the node, with an unknown outcome;
-                then it does not start if the attempt is abandoned.
+            answer: The coroutine to run.
+            leaves: Whether it sends an external request. If so, an interruption has an unknown
+                outcome, and the coroutine is not started once the attempt is abandoned.
         """
         if leaves and self.is_abandoned:
             answer.close()
@@ -689,7 +703,7 @@ class TaskContext:
             finally:
                 self._scopes.remove(scope)
         if leaves:
-            raise ActFailed(FaultCode.UNKNOWN, f"it was cut off: {self.why_abandoned}")
+            raise ActFailed(FaultCode.UNKNOWN, f"the call was interrupted: {self.why_abandoned}")
         raise ActFailed(FaultCode.CANCELLED, self.why_abandoned)
 
     def log(self, level: str, text: str) -> None:
@@ -722,6 +736,6 @@ def canonical(request: Request, target: str) -> bytes:
 
 
 def summary(request: Request) -> str:
-    """Return one line for people. The text comes from a guest, so escape it for display."""
-    words = f"{request.function.name} {request.call.target}".rstrip()
-    return truncate(words, SUMMARY_CHARS_MAX)
+    """Return a one-line summary of a call. It contains guest text, so escape it for display."""
+    text = f"{request.function.name} {request.call.target}".rstrip()
+    return truncate(text, SUMMARY_CHARS_MAX)

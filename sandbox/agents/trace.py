@@ -1,8 +1,8 @@
-"""The record of a task from which it can be repeated.
+"""Task traces, from which a finished task can be replayed.
 
-A trace contains the task, the hash and the answer of every host call, and the outcome. So the task
-can be repeated and compared, without effects: all answers come from the trace.
-docs/spec/agent-abi.md, "Traces", has the CBOR map.
+A trace contains the task, the request hash and result of every host call, and the outcome. Replay
+takes all results from the trace, so it has no side effects. The CBOR format is in
+docs/spec/agent-abi.md, under "Traces".
 """
 
 from dataclasses import dataclass
@@ -18,7 +18,7 @@ CALLS_MAX: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class AnsweredCall(Record):
-    """One host call: its function, the hash of the request, and `ok` or a code with the answer."""
+    """A recorded host call. `code` is `ok` or a fault code, and `text` is the result or reason."""
 
     function: str
     request_hash: bytes
@@ -45,9 +45,9 @@ class Trace(Record):
     """The trace of one task.
 
     Attributes:
-        sender, principal, message_json: the arguments of the guest's `run`, besides the id.
-        module_cid: of the component that ran.
-        end: `ok` with the parts as JSON, or the code of the failure with its reason.
+        sender, principal, message_json: The arguments to the guest's `run`, besides the id.
+        module_cid: The CID of the component that ran.
+        end: `ok` and the result parts as JSON, or a failure code and its reason.
     """
 
     BYTES_MAX: ClassVar = TRACE_BYTES_MAX

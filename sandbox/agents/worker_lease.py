@@ -1,26 +1,27 @@
-"""What a task holds of its agent, and how it gives that up while it waits.
+"""The resources that a task holds, and how it releases them while it waits.
 
-    computes   has a slot and a process
-       │ its guest waits for a call
+    running    holds a concurrency slot and a process
+       │ the guest blocks on a host call
        ▼
-    waits      has a process; its answer needs a slot again
-       │ after LINGER_S; at once if the wait is long, or the node has many processes
+    waiting    holds a process; needs a slot again to receive the result
+       │ after LINGER_S; immediately if the wait is long or the node has many processes
        ▼
-    suspended  has its open calls and its frames, which a new process gets when the answer comes
-       │ all open calls can be made anew: after LINGER_S, or at once if the wait is open-ended
+    suspended  holds its open calls and a frame log, which is replayed into a new process
+       │ if all open calls can be reissued: after LINGER_S, or immediately if open-ended
        ▼
-    parked     is a row, and its next attempt is a replay
+    parked     exists only in the database; the next attempt is a replay
 
-A task that has made many calls or has computed long is *kept* at `waits`, the longer the more it
-has computed: each new process repeats that, so its steps would cost the square of their number.
+A task that has made many calls or used much CPU is *kept* in the waiting state, for a time
+proportional to its work. Each new process repeats that work, so the total cost would otherwise be
+quadratic in the number of steps.
 
-Three things hold a task back. With `workers` in its configuration, it keeps its slot. Without, the
-first use of the agent's database or journal takes the agent's *turn*, which one task has at a time.
-A task gives up both only for an open-ended wait; if it is kept, its turn only when another asks for
-it. A task with staged SQL keeps its turn and process.
+Three things limit what a task releases. If `workers` is configured, the task keeps its slot.
+Otherwise, its first use of the database or journal takes the agent's *turn*, an exclusive lock.
+Both are only released for an open-ended wait, and a kept task releases the turn only when another
+task needs it. Finally, a task with staged SQL keeps its turn and its process.
 
-Native programs cannot be replayed, so they keep their process. Their worker decides whether a task
-that waits gives up its slot, and the task does not take it again.
+Native agents cannot be replayed, so they keep their process. Their worker decides whether a waiting
+task releases its slot, which the task never reacquires.
 """
 
 import math
@@ -45,25 +46,26 @@ from sandbox.pacing.signal import Signal
 from sandbox.runtimes.base import Assignment, Exit, ProgramWorker
 
 LINGER_S = LONG_WAIT_MS / 1_000
-# Of all tasks of a node; beyond this, one that waits gives up its own. Each takes three files.
+# Above this many worker processes per node, waiting tasks release theirs. Each process uses three
+# file descriptors.
 PROCESSES_MAX = 256
-KEPT_MAX = 64  # of these processes, so that most are left for tasks that wait for seconds
-# With more calls or more CPU time, a task is kept.
+KEPT_MAX = 64  # kept processes; leaves most of the total for short waits
+# A task that exceeds either limit is costly to replay, so it keeps its process.
 REPLAYED_CALLS_MAX: Final = 32
 REPLAYED_S_MAX: Final = 1.0
-KEEP_FACTOR: Final = 500  # then a replay takes at most 0.2 % of the wait before it
-KEEP_S_MIN: Final = 120.0  # for a task that looks at something once a minute
+KEEP_FACTOR: Final = 500  # a replay then costs at most 0.2% of the preceding wait
+KEEP_S_MIN: Final = 120.0  # covers a task that polls once a minute
 KEEP_S_MAX: Final = 3_600.0
-# A task that finds the turn taken keeps its slot for this long: the other is mostly just ending.
+# How long a task keeps its slot while waiting for the turn. Usually the holder is about to finish.
 TURN_TIMEOUT_S: Final = 0.05
-CONVERSATIONS_AT_ONCE: Final = 4  # of an agent with a workspace; each may need gigabytes
+CONVERSATIONS_AT_ONCE: Final = 4  # per workspace agent; each can need gigabytes of memory
 
 
 def slots_of(spec: AgentSpec) -> int:
-    """Return how many tasks of the agent may compute at a time.
+    """Return how many of the agent's tasks may run concurrently.
 
-    A Python task takes milliseconds, and for half of them its process waits for the node. With one
-    slot, tasks reach the agent's database and journal in the order in which they came.
+    A Python task takes milliseconds and spends half of that waiting for the node, hence two slots
+    per CPU. With one slot, tasks access the agent's database and journal in arrival order.
     """
     if spec.workspace and not spec.keeps_slots:
         return CONVERSATIONS_AT_ONCE
@@ -74,14 +76,14 @@ def slots_of(spec: AgentSpec) -> int:
 
 
 class Slots:
-    """Slots that tasks get in the order in which they ask; urgent tasks go first."""
+    """A FIFO semaphore keyed by task id, in which urgent tasks go first."""
 
     def __init__(self, total: int) -> None:
         self.total = total
         self._holders: dict[bytes, trio.Event] = {}
         self._urgent: dict[bytes, trio.Event] = {}
         self._others: dict[bytes, trio.Event] = {}
-        self._given = trio.Event()  # of all tasks that did not have to wait
+        self._given = trio.Event()  # shared by all tasks that get a slot immediately
         self._given.set()
         self.on_wanted: Callable[[], None] = lambda: None  # called when a task has to wait
 
@@ -96,11 +98,14 @@ class Slots:
         return task_id in self._urgent or task_id in self._others
 
     def ask(self, task_id: bytes, *, is_urgent: bool = False) -> trio.Event:
-        """Return an event that is set when the task has a slot. It waits until `give_back`."""
+        """Request a slot, and return an event that is set once granted.
+
+        `give_back` withdraws it.
+        """
         for tasks in (self._holders, self._urgent, self._others):
             if task_id in tasks:
                 return tasks[task_id]
-        if len(self._holders) < self.total:  # then nobody waits
+        if len(self._holders) < self.total:  # a free slot implies an empty queue
             self._holders[task_id] = self._given
             return self._given
         given = (self._urgent if is_urgent else self._others)[task_id] = trio.Event()
@@ -108,7 +113,7 @@ class Slots:
         return given
 
     def give_back(self, task_id: bytes) -> None:
-        """Free the slot of the task, or end its wait for one; do nothing if it has neither."""
+        """Release the task's slot, or remove the task from the queue. Safe to call repeatedly."""
         if self._holders.pop(task_id, None) is not None:
             self._hand_out()
         elif self._urgent or self._others:
@@ -120,22 +125,22 @@ class Slots:
         self._hand_out()
 
     def _hand_out(self) -> None:
-        while len(self._holders) < self.total and (line := self._urgent or self._others):
-            task_id = next(iter(line))
-            self._holders[task_id] = line.pop(task_id)
+        while len(self._holders) < self.total and (queue := self._urgent or self._others):
+            task_id = next(iter(queue))
+            self._holders[task_id] = queue.pop(task_id)
             self._holders[task_id].set()
 
 
 class WorkerLease:
-    """The `Worker` of one attempt, whose process may be replaced.
+    """A `Worker` for one attempt, whose underlying process can be released and replaced.
 
     Args:
-        attempt: answers the calls.
-        lease: the first process.
-        pool: takes processes back.
-        slots, turn: of the agent; the task has a slot.
-        lease_again: returns another process with the task's code, or None if there is none.
-        on_overlap: called when the task gives up its slot, so that another task may begin.
+        attempt: Handles the host calls.
+        lease: The initial process.
+        pool: Takes back released processes.
+        slots, turn: The agent's slots and data lock. The task already holds a slot.
+        lease_again: Returns a new process with the task's code, or None on failure.
+        on_overlap: Called when the task releases its slot, so that another task can start.
     """
 
     def __init__(
@@ -150,13 +155,13 @@ class WorkerLease:
         on_overlap: Callable[[], None],
     ) -> None:
         self.session = WorkerSession(self, attempt)
-        self.computed_s = 0.0  # the time with a slot, until the last wait
+        self.computed_s = 0.0  # time spent holding a slot, up to the latest wait
         self._attempt = attempt
         self._id = attempt.task.id
         self._spec = attempt.agent_context.spec
         self._node = attempt.agent_context.host_context
         self._lease: Lease | None = lease
-        self.process = lease.worker  # the last one
+        self.process = lease.worker  # the most recent process
         self._pool = pool
         self._slots = slots
         self._turn = turn
@@ -164,7 +169,7 @@ class WorkerLease:
         self._on_overlap = on_overlap
         self._frames = FrameLog(None if self._spec.command else attempt.stored_from)
         self._is_killed = False
-        self._is_behind = False  # it gave up its process, and no new one has got all frames
+        self._is_behind = False  # the process was released, and no new one has caught up yet
         self._since_s = trio.current_time()
         self._lingering: trio.CancelScope | None = None  # while the guest waits
         self._changed = Signal()
@@ -194,7 +199,7 @@ class WorkerLease:
         )
 
     def cancel(self) -> None:
-        """Tell a native program that its task is cancelled."""
+        """Notify a native agent that its task was cancelled."""
         if self._program is not None:
             self._program.cancel()
 
@@ -204,7 +209,7 @@ class WorkerLease:
 
     @property
     def blocks_others(self) -> bool:
-        """True if other tasks of the agent may have to wait until this one has ended."""
+        """Whether the agent's other tasks may have to wait for this task to finish."""
         return self._turn.holds(self._id) or (self._spec.keeps_slots or self._is_native_alone)
 
     @property
@@ -212,7 +217,7 @@ class WorkerLease:
         return bool(self._spec.command) and self._slots.holds(self._id)
 
     def leave(self) -> None:
-        """Give back the process, after the session has ended."""
+        """Return the process to the pool once the session is over."""
         if self._slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
         self._node.kept.discard(self._id)
@@ -237,7 +242,7 @@ class WorkerLease:
         self._turn.on_wanted = self._changed.notify
 
     def waits(self) -> None:
-        """Begin to give up what the task holds, because its guest waits for a call."""
+        """Start releasing the task's resources, because its guest is blocked on a call."""
         if self._spec.command:
             self._attempt.rest_if_long()
             if self._program is not None and not self._spec.keeps_slots:
@@ -250,7 +255,7 @@ class WorkerLease:
                 self._free_slot()
 
     def notify(self) -> None:
-        """Look again whether the task can be parked, because a started call has begun to wait."""
+        """Recheck whether the task can be parked, because a call started waiting or finished."""
         self._changed.notify()
 
     async def _linger(self, scope: trio.CancelScope) -> None:
@@ -259,7 +264,7 @@ class WorkerLease:
         kept_s = now_s + self._keep_s()
         if kept_s > now_s and not scope.cancel_called:
             self._node.kept.add(self._id)
-        # If the disk refuses, the task waits in memory.
+        # If a write fails, the task keeps waiting in memory.
         with scope, suppress(PortRefused):
             while not scope.cancel_called:
                 self._changed.clear()
@@ -273,7 +278,7 @@ class WorkerLease:
                     await self._changed.wait()
 
     def _keep_s(self) -> float:
-        """Return the time for which keeping the process costs less than a replay."""
+        """Return how long to keep the process of a task that is costly to replay, or 0."""
         is_costly = self._frames.calls > REPLAYED_CALLS_MAX or (
             self.computed_s > REPLAYED_S_MAX and _cpu_s(self.pid) > REPLAYED_S_MAX
         )
@@ -282,7 +287,7 @@ class WorkerLease:
         return min(max(KEEP_FACTOR * self.computed_s, KEEP_S_MIN), KEEP_S_MAX)
 
     def _sleeps_beyond(self, seconds: float) -> bool:
-        """Return True if nothing can end the guest's wait within this time."""
+        """Return whether the guest is only waiting on timers that are more than `seconds` away."""
         waiting = self._attempt.waiting()
         calls = self._attempt.context.calls.values()
         if waiting is None or waiting.keys:
@@ -290,7 +295,10 @@ class WorkerLease:
         return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
 
     async def _give_up(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
-        """Give up what the wait is long enough for; return True if the task is parked."""
+        """Release as much as the length of the wait justifies.
+
+        Return True if the task was parked.
+        """
         attempt = self._attempt
         is_kept = self._id in self._node.kept
         waiting = attempt.waiting()
@@ -301,6 +309,7 @@ class WorkerLease:
         if waiting is None or not is_long:
             return False
         await attempt.context.store_earlier_answers()
+        # Storing may have yielded to the event loop, so check that the task is still waiting.
         if (
             (waiting := attempt.waiting()) is None
             or scope.cancel_called
@@ -318,7 +327,7 @@ class WorkerLease:
         return False
 
     def _may_leave(self, waiting: WaitTerms, *, is_late: bool) -> bool:
-        """Return True if the task may be parked, unless it is kept."""
+        """Return whether the wait permits parking, regardless of the cost of a replay."""
         is_due = waiting.is_open_ended or (is_late and not self.blocks_others)
         return is_due and not self._attempt.has_staged_sql
 
@@ -344,16 +353,21 @@ class WorkerLease:
             self._pool.give_back(lease, is_whole=is_whole)
 
     def stop_waiting(self) -> None:
-        """Give up nothing more: the guest's call has its answer, or the session ends."""
+        """Stop releasing resources, because the guest's call has finished or the session is
+        ending.
+        """
         if self._lingering is not None:
             self._lingering.cancel()
             self._lingering = None
             self._node.kept.discard(self._id)
 
     async def _go_on(self) -> None:
-        """Get a slot and a process for the answer. Raises WorkerLost, Nondeterministic."""
+        """Reacquire a slot and a process to deliver a result.
+
+        Raises WorkerLost, Nondeterministic.
+        """
         context = self._attempt.context
-        with context.clock_paused(), suppress(ActFailed):  # a cancelled guest ends without a slot
+        with context.clock_paused(), suppress(ActFailed):  # a cancelled guest needs no slot to exit
             if not self._slots.holds(self._id):
                 given = self._slots.ask(self._id, is_urgent=True)
                 if not given.is_set():
@@ -365,12 +379,12 @@ class WorkerLease:
         if self._is_behind:
             if self._attempt.is_cancelled:
                 self.session.expire()
-            raise WorkerLost(why="the task has ended while it had no process")
+            raise WorkerLost(why="the task was interrupted while it was suspended")
 
     async def _replace_process(self) -> None:
         lease = await self._lease_again()
         if lease is None:
-            raise WorkerLost(why="no process could be started for its answer")
+            raise WorkerLost(why="could not start a process to resume the task")
         self._lease = lease
         self.process = lease.worker
         self._node.processes += 1
@@ -388,8 +402,8 @@ class WorkerLease:
     async def send(self, frame: Frame) -> None:
         if self._lease is None or not (self._spec.command or self._slots.holds(self._id)):
             await self._go_on()
-        if self._is_killed and self._program is None:  # it may have made further calls ahead
-            raise WorkerLost(why="it was killed")
+        if self._is_killed and self._program is None:  # its pipelined calls must not be processed
+            raise WorkerLost(why="the worker was killed")
         try:
             await self._frames.send(self.process, frame)
         except PortRefused as refused:
@@ -410,11 +424,11 @@ class WorkerLease:
         return Exit() if self._is_behind and self._lease is None else await self.process.wait()
 
     def close(self) -> None:
-        """Do nothing: `leave` gives the process to the pool."""
+        """Do nothing, because `leave` returns the process to the pool."""
 
 
 def _cpu_s(pid: int) -> float:
-    """Return the CPU time of a process, which a busy machine does not lengthen; 0 if it is gone."""
+    """Return a process's CPU time, or 0 if it has exited. Unlike wall time, this ignores load."""
     try:
         return time.clock_gettime(~pid << 3 | 2) if pid else 0.0  # as clock_getcpuclockid(3)
     except OSError:

@@ -1,10 +1,10 @@
-"""Run a task in the workspace of its conversation: in its turn, and with the right.
+"""Runs tasks in their conversation's workspace, one at a time and with permission checks.
 
-    its turn ─▶ may the sender read the repository? ─▶ the clone ─▶ label ─▶ mark ─▶ the prompt
+    wait in line ─▶ check repository access ─▶ clone ─▶ label ─▶ job mark ─▶ prompt
 
-The node remembers host calls, but not what a program has done to its files, so it cannot replay
-such a task. An attempt that finds the mark goes on in the same files if `job_mark.py` allows that
-and the agent has `resume`; else it fails.
+The node records host calls but not file changes, so it cannot replay such a task. An attempt that
+finds a job mark resumes with the existing files, if `job_mark.py` allows it and the agent has
+`resume` set. Otherwise the task fails.
 """
 
 import json
@@ -29,21 +29,24 @@ from sandbox.rules.permissions import Use, refusal
 from sandbox.runtimes.native.in_jail.acp.akshi_git import is_fetch
 from sandbox.runtimes.native.loopback.last_prompt import KEPT
 
-POLL_S: Final = 1.0  # between two polls of the rights of a running task; their end rings no alarm
-_ONLY_ONCE: Final = "it was interrupted, and a prompt never runs twice"
+POLL_S: Final = 1.0  # permissions are polled, because their expiry raises no alarm
+_ONLY_ONCE: Final = "the task was interrupted, and a prompt never runs twice"
 _INTERRUPTED: Final = {
-    ACTED: "it was interrupted after a call that may have acted outside, which must not repeat",
-    STOPPED: "it was interrupted when its node was stopped or restored",
-    mark_of(RESUMES_MAX): f"it was interrupted {RESUMES_MAX + 1} times",
+    ACTED: (
+        "the task was interrupted after a call that may have had side effects, which must not "
+        "be repeated"
+    ),
+    STOPPED: "the task was interrupted when its node was stopped or restored",
+    mark_of(RESUMES_MAX): f"the task was interrupted {RESUMES_MAX + 1} times",
 }
-_HALTED: Final = "payments are stopped; to go on, on its node, run: akshi-node spend resume"
+_HALTED: Final = "payments are stopped; to continue, on its node, run: akshi-node spend resume"
 
 
 class ConversationTurns:
-    """Lets the tasks of each conversation run one after the other, in the order of arrival."""
+    """Serializes each conversation's tasks in arrival order."""
 
     def __init__(self) -> None:
-        self._tasks: dict[bytes, Path] = {}  # those that wait or have their turn
+        self._tasks: dict[bytes, Path] = {}  # queued and running tasks
         self._waiting: dict[Path, dict[bytes, int]] = {}
         self._holders: dict[Path, bytes] = {}
         self._changed = Signal()
@@ -51,18 +54,23 @@ class ConversationTurns:
     async def take(
         self, task_id: bytes, directory: Path, number: int, *, on_wait: Callable[[], None]
     ) -> None:
-        """Return when no task has `directory`, and none with a lower number waits for it."""
+        """Acquire `directory`, once it is free and no task with a lower `number` is queued for
+        it.
+        """
         self._tasks[task_id] = directory
-        line = self._waiting.setdefault(directory, {})
-        line[task_id] = number
-        await trio.lowlevel.checkpoint()  # tasks that begin together come in any order
-        while directory in self._holders or min(line.values()) < number:
+        queue = self._waiting.setdefault(directory, {})
+        queue[task_id] = number
+        await trio.lowlevel.checkpoint()  # let tasks that start together all join the queue first
+        while directory in self._holders or min(queue.values()) < number:
             on_wait()
             await self._changed.watch().wait()
         self._holders[directory] = task_id
 
     def leave(self, task_id: bytes) -> None:
-        """End the turn of the task, or its wait; do nothing if it has neither."""
+        """Release the task's directory, or remove the task from the queue.
+
+        Safe to call repeatedly.
+        """
         if (directory := self._tasks.pop(task_id, None)) is None:
             return
         if self._holders.get(directory) == task_id:
@@ -73,7 +81,7 @@ class ConversationTurns:
         self._changed.notify()
 
     def ahead_of(self, task_id: bytes) -> bytes | None:
-        """Return the task whose turn this one waits behind, or None."""
+        """Return the task holding the directory that `task_id` is waiting for, or None."""
         directory = self._tasks.get(task_id)
         holder = None if directory is None else self._holders.get(directory)
         return None if holder == task_id else holder
@@ -82,15 +90,17 @@ class ConversationTurns:
 async def outcome_in_workspace(
     session: WorkerSession[Attempt], limits: AttemptLimits, directory: str
 ) -> Outcome | WorkerBroken:
-    """Do as `session.outcome`, if the task may run. It has the turn of `directory`.
+    """Check permissions, open the workspace and run the session. The task must hold `directory`.
 
     Raises:
-        PortRefused: the workspace or the mark could not be stored.
+        PortRefused: The workspace or the job mark could not be stored.
     """
     context = session.attempt.context
     port = context.ports.workspaces
     if port is None or not directory:
-        return AttemptFailed("agent-stopped", "the agent had no workspace for it; send it again")
+        return AttemptFailed(
+            "agent-stopped", "the agent had no workspace for this task; send it again"
+        )
     resumes = 0
     if (found := context.ports.memory.recall(context.task.id, 0)) is not None:
         is_wanted = context.agent.resume
@@ -107,14 +117,15 @@ async def outcome_in_workspace(
             with context.clock_paused():
                 opening = stack.enter_async_context(port.open(context.task, context.agent))
                 workspace = await context.waited(opening)
-                if context.ports.acts.is_draining(context.agent.name):  # it would be cut off
+                # Do not start a job that the shutdown would interrupt.
+                if context.ports.acts.is_draining(context.agent.name):
                     await context.waited(context.ports.acts.wait_admitted(context.agent.name))
         except PortRefused:
             if not context.is_abandoned:
                 raise
         if context.is_abandoned:
             session.end(Ending.CANCELLED if context.is_cancelled else Ending.TIMEOUT)
-            return await session.outcome(limits)  # it tells the first reason
+            return await session.outcome(limits)  # reports the first reason passed to `end`
         _begin(context, workspace, resumes)
         if resumes:
             _note_resumed(context, resumes)
@@ -123,7 +134,7 @@ async def outcome_in_workspace(
 
 
 def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None:
-    """Store the label and the mark, which must outlast a power cut. Raises PortRefused."""
+    """Durably store the label and the job mark. Raises PortRefused."""
     if (tracker := context.tracker) is not None:
         tracker.join_workspace(workspace)
     elif workspace.label is not None:
@@ -139,11 +150,11 @@ def _begin(context: TaskContext, workspace: OpenWorkspace, resumes: int) -> None
 
 
 def _note_resumed(context: TaskContext, resumes: int) -> None:
-    """Take back what the last attempt has asked, and say that the task goes on."""
+    """Withdraw the previous attempt's approval requests and questions, and record the resume."""
     ports = context.ports
     task = context.task
     if ports.approvals is not None:
-        with suppress(AuditUnavailable):  # then the request expires; no call waits for it
+        with suppress(AuditUnavailable):  # the request will expire; no call is waiting for it
             ports.approvals.withdraw(task.id, "the task was interrupted")
     if ports.conversations is not None:
         ports.conversations.withdraw(task.id, None)
@@ -156,9 +167,10 @@ def _note_resumed(context: TaskContext, resumes: int) -> None:
 async def _while_allowed(
     session: WorkerSession[Attempt], limits: AttemptLimits
 ) -> Outcome | WorkerBroken:
-    """Run the task, and kill it when it loses a right: such agents work on after a refusal.
+    """Run the task, and kill it if a permission is revoked, since coding agents ignore refusals.
 
-    An orderly end waits for it, unless it can do nothing by itself.
+    A graceful shutdown waits for the task, unless it is blocked on a user or on the shutdown
+    itself.
     """
     context = session.attempt.context
     refused = None
@@ -181,12 +193,12 @@ async def _while_allowed(
 
 
 def _record(context: TaskContext, event: AuditEvent, code: str, why: str) -> None:
-    with suppress(AuditUnavailable):  # the task has ended, even if the log cannot store that
+    with suppress(AuditUnavailable):  # an audit failure must not change the outcome
         context.agent_context.note(event, code=code, detail=why, task=context.task)
 
 
 def _refusal(context: TaskContext) -> AttemptFailed | None:
-    """Return the end of a task that may not run now, or None."""
+    """Return the failure for a task that is currently not permitted to run, or None."""
     agent = context.agent
     use = Use(Capability.FILESYSTEM, agent.repository_name)
     if found := refusal(context.permissions(), None):
