@@ -230,7 +230,7 @@ class Agent:
         Reports as started when the agent's files have been compared with the approved ones.
         """
         try:
-            await self._look_at_file()
+            await self._check_files()
             task_status.started()
             while not self._node_stops:
                 if self._is_paused:  # until `start` or `change`
@@ -240,11 +240,11 @@ class Agent:
                         self.try_again()
                 else:
                     await self._serve()
-                await self._look_at_file()
+                await self._check_files()
         finally:
             self._pool.close()
 
-    async def _look_at_file(self) -> None:
+    async def _check_files(self) -> None:
         """Hold the agent before it is prepared if its files are not the approved ones."""
         if self._is_paused:
             return
@@ -416,11 +416,11 @@ class Agent:
         """Let tasks that already started continue with their old code when the block pauses the
         agent.
         """
-        may_go_on = not self._is_paused
+        may_continue = not self._is_paused
         yield
         with contextlib.suppress(AuditUnavailable):  # on failure, they pause with the rest
             self._change_code(None)
-            self._lacks_code = may_go_on
+            self._lacks_code = may_continue
 
     def _change_code(self, image: Image | None) -> None:
         if self._codes is not None:
@@ -546,7 +546,7 @@ class Agent:
         try:
             return await rerun(lease.worker, self._agent_context, trace, self._pool.limits)
         finally:
-            self._pool.give_back(lease, is_whole=False)
+            self._pool.give_back(lease, is_reusable=False)
 
     def _end_sessions(self, ending: Ending) -> None:
         for session in list(self.sessions.values()):
@@ -726,7 +726,7 @@ class Agent:
         # The task or the agent may have changed state while the worker was starting.
         is_stopped = self._is_paused and not (was_pinned and self._lacks_code)
         if self._admitted[task.id] or is_stopped or was_pinned != self._is_pinned(task):
-            self._pool.give_back(lease, is_whole=False)
+            self._pool.give_back(lease, is_reusable=False)
             return None
         return lease
 

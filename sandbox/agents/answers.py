@@ -90,7 +90,8 @@ class AnswerMemory:
             found = self._store.recall(self._task_id, number)
             if found is None or found.answer[:1] not in (b"o", b"f"):
                 return
-            self._ahead[number], answer = found, read_kept(found.answer)
+            self._ahead[number] = found
+            answer = read_kept(found.answer)
             assert not isinstance(answer, Kept), "the result is not a hash"
             yield Answer(number, answer)
 

@@ -125,7 +125,7 @@ _EXPIRY_SLACK_S = 2.0  # lets an approval request report its own expiry first
 # Retries for storing a result. They take about an hour, during which the task keeps its worker.
 DISK_TRIES_MAX = 1_000
 _DISK_BACKOFF = Backoff(0.1, 4.0, jitter=0)
-_TOO_MUCH = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
+_CALL_LIMIT = Fault(FaultCode.BUDGET_EXCEEDED, "this task has made the maximum number of calls")
 
 WHY_CHARS_MAX = 2_000  # length of a guest's error message, which goes into a signed result
 _CODES = {
@@ -241,8 +241,8 @@ class Attempt:
         if call.number >= CALLS_PER_TASK_MAX or self._answers.size_bytes > KEPT_BYTES_MAX:
             # Refuse the call even if the audit log is unavailable.
             with contextlib.suppress(AuditUnavailable):
-                self._record(AuditEvent.REFUSED, request, _TOO_MUCH)
-            return _TOO_MUCH
+                self._record(AuditEvent.REFUSED, request, _CALL_LIMIT)
+            return _CALL_LIMIT
         self.agent_context.usage.calls[request.function.name] += 1
         opened = self.context.open(request, is_started=call.is_started)
         try:
@@ -685,7 +685,7 @@ class WorkerSession(Generic[CallerT]):
     attempt: CallerT
     ending: Ending | None = None
     fuel_used: int = 0
-    is_whole: bool = False  # the worker finished the task normally and can be reused
+    is_reusable: bool = False  # the worker finished the task normally and can be reused
     nursery: trio.Nursery | None = None  # runs started calls; opened at the first call
     _started: dict[int, _StartedCall] = field(default_factory=dict)  # until the guest collects them
     _failure: Exception | None = None  # the first exception from any call
@@ -724,7 +724,7 @@ class WorkerSession(Generic[CallerT]):
         """Run the task and return its outcome. After `WorkerBroken`, the worker is dead."""
         try:
             outcome = await self._serve_worker(limits)
-            self.is_whole = not isinstance(outcome, WorkerBroken | AttemptParked)
+            self.is_reusable = not isinstance(outcome, WorkerBroken | AttemptParked)
             return outcome
         except Nondeterministic as broken:
             self.worker.kill()
@@ -911,7 +911,8 @@ def task_json(task: TaskRun, *, by_owner: bool = False) -> str:
     """
     sender, principal = map(guest_json.write, (task.sender, task.principal or task.sender))
     head = f'"id":"{task.id.hex()}","from":{sender},"principal":{principal}'
-    head += ',"by_owner":true' * by_owner
+    if by_owner:
+        head += ',"by_owner":true'
     return f'{{{head},"message":{task.message_json}}}'
 
 

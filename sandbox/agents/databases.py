@@ -431,13 +431,13 @@ class Databases:
 
     def finish(self, task_id: bytes) -> None:
         """Delete the task's hidden result row. Call this once its outcome in node.db is fsynced."""
-        self._let_go(task_id, is_settled=True)
+        self._close_session(task_id, is_settled=True)
 
     def roll_back(self, task_id: bytes) -> None:
         """Drop the staged changes of a task, and stop its current statement."""
-        self._let_go(task_id, is_settled=False)
+        self._close_session(task_id, is_settled=False)
 
-    def _let_go(self, task_id: bytes, *, is_settled: bool) -> None:
+    def _close_session(self, task_id: bytes, *, is_settled: bool) -> None:
         session = self._sessions.pop(task_id, None)
         if session is None:
             return
@@ -465,7 +465,7 @@ class Databases:
         Raises:
             ActFailed: The database cannot be read.
         """
-        answer = await self._ask_outside(agent, Verb.CHECK)
+        answer = await self._ask_without_task(agent, Verb.CHECK)
         if not isinstance(answer, list):
             raise _unavailable("its process sent an invalid response")
         error = self._database(agent).error
@@ -494,7 +494,7 @@ class Databases:
             ActFailed: The database cannot be read.
         """
         ended: dict[bytes, bytes] = {}
-        answer = await self._ask_outside(agent, Verb.ENDED)
+        answer = await self._ask_without_task(agent, Verb.ENDED)
         for pair in answer if isinstance(answer, list) else [None]:
             match pair:
                 case [bytes(task_id), bytes(result)]:
@@ -505,7 +505,7 @@ class Databases:
 
     async def forget(self, agent: str, task_ids: Iterable[bytes]) -> None:
         """Delete result rows returned by `ended`, once node.db has them. Raises ActFailed."""
-        await self._ask_outside(agent, Verb.FORGET, list(task_ids))
+        await self._ask_without_task(agent, Verb.FORGET, list(task_ids))
 
     def forget_later(self, agent: str) -> None:
         """Delete all hidden result rows when the process next starts, as node.db already has
@@ -584,7 +584,7 @@ class Databases:
         finally:
             database.end_turn()
 
-    async def _ask_outside(self, agent: str, verb: Verb, *arguments: object) -> object:
+    async def _ask_without_task(self, agent: str, verb: Verb, *arguments: object) -> object:
         """Send a request that does not belong to a task. Raises ActFailed."""
         database = self._database(agent)
         await database.take_turn()

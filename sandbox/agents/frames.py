@@ -123,7 +123,8 @@ def take_batch(answers: Iterable[Answer]) -> list[Answer]:
     size = 0
     for answer in islice(answers, AHEAD_MAX):
         batch.append(answer)
-        if (size := size + _size(answer)) >= AHEAD_BYTES:
+        size += _size(answer)
+        if size >= AHEAD_BYTES:
             break
     return batch
 

@@ -17,12 +17,12 @@ PROMPTED: Final = hashlib.sha256(b"akshi: the agent has the prompt").digest()  #
 RESUMES_MAX: Final = 3  # prevents a crash loop if a job brings down its machine
 ACTED: Final = b"x"
 STOPPED: Final = b"s"  # sync/tasks/running.py overwrites every resumable mark with this
-_MAY_GO_ON: Final = b"r"  # followed by the resume count
+_RESUMABLE: Final = b"r"  # followed by the resume count
 
 
 def mark_of(resumes: int) -> bytes:
     """Return the job mark for a resumable task that has resumed `resumes` times."""
-    return b"%s%d" % (_MAY_GO_ON, resumes)
+    return b"%s%d" % (_RESUMABLE, resumes)
 
 
 def resumes_in(mark: bytes) -> int | None:
@@ -30,7 +30,7 @@ def resumes_in(mark: bytes) -> int | None:
 
     Marks written by release 0.3 are never resumable.
     """
-    return int(mark[1:]) if mark[:1] == _MAY_GO_ON else None
+    return int(mark[1:]) if mark[:1] == _RESUMABLE else None
 
 
 def may_act(request: Request) -> bool:

@@ -53,7 +53,9 @@ class LabelTracker:
         self._workspace: OpenWorkspace | None = None
         self._sender = ""
         self._typed = ""
-        self._looks: dict[str, int] = {}  # user-typed value -> number of the first call using it
+        self._exempted_calls: dict[
+            str, int
+        ] = {}  # user-typed value -> number of the first call using it
         self._lasting: set[str] = set()  # the stores that contributed to the label
         try:
             self._begin()
@@ -98,7 +100,8 @@ class LabelTracker:
         if new == old:
             return
         added = (tuple(sorted(new.outside - old.outside)), tuple(sorted(new.private - old.private)))
-        self._label, self._provenance = new, (*self._provenance, LabelStep(what, *added))
+        self._label = new
+        self._provenance = (*self._provenance, LabelStep(what, *added))
         if self._process is not None:
             self._process.label |= new
 
@@ -135,9 +138,9 @@ class LabelTracker:
         word = exit.only_word
         if not destinations.is_typed(word, self._typed):
             return self._typed
-        if len(self._looks) < LOOKS_MAX:
-            self._looks.setdefault(word, number)
-        return self._typed if self._looks.get(word) == number else ""
+        if len(self._exempted_calls) < LOOKS_MAX:
+            self._exempted_calls.setdefault(word, number)
+        return self._typed if self._exempted_calls.get(word) == number else ""
 
     def note_question(self, call: HostCall, exit: Egress) -> None:
         """Record in the provenance that the label caused `call` to need approval."""

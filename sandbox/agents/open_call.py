@@ -229,7 +229,8 @@ class OpenHostCall:
             waiting = replace(waiting, is_long=False, is_open_ended=False)
         with self.parkable(waiting), trio.move_on_after(max(0.0, wait_s)):
             while answer is None:
-                self.is_woken, self._woken = False, trio.Event()
+                self.is_woken = False
+                self._woken = trio.Event()
                 await self._woken.wait()
                 answer = poll()
         if answer is None and is_expiry:
@@ -278,7 +279,7 @@ class OpenHostCall:
         """Add the result's label to the task and return `answer`, or a fault if storing fails."""
         if (tracker := self._shared.tracker) is None:
             return answer
-        if isinstance(answer, Fault) and not self._may_have_words(answer):
+        if isinstance(answer, Fault) and not self._may_have_external_text(answer):
             return answer
         text = answer if isinstance(answer, str) else ""
         try:
@@ -289,7 +290,7 @@ class OpenHostCall:
             )
         return answer
 
-    def _may_have_words(self, fault: Fault) -> bool:
+    def _may_have_external_text(self, fault: Fault) -> bool:
         """Return whether `fault` may contain text from an external source."""
         return self._is_performed or (self.is_replayed and fault.code not in _OWN_REFUSALS)
 

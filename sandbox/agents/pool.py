@@ -160,7 +160,8 @@ class WorkerPool:
             image.end_process()
 
     def _note_use(self) -> None:
-        self.is_resting, self._used_s = False, trio.current_time()
+        self.is_resting = False
+        self._used_s = trio.current_time()
         self._used.notify()
 
     async def lease(self, whose: str) -> Lease:
@@ -196,14 +197,14 @@ class WorkerPool:
         self._leased.append(worker)
         return Lease(worker, whose, self._image, served)
 
-    def give_back(self, lease: Lease, *, is_whole: bool) -> None:
+    def give_back(self, lease: Lease, *, is_reusable: bool) -> None:
         """Return a worker to the pool, or kill it if it is unusable, outdated or due for
         recycling.
         """
         self._note_use()
         self._leased.remove(lease.worker)
         served = 0 if self._spec.command else lease.served + 1  # a native server keeps its state
-        if not is_whole or lease.image is not self._image or served >= WORKER_TASKS_MAX:
+        if not is_reusable or lease.image is not self._image or served >= WORKER_TASKS_MAX:
             _dismiss(lease.worker)
             self._want_fresh.notify()
             return

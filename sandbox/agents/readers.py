@@ -233,10 +233,12 @@ class Readers:
         async with AsyncExitStack() as stack:
             try:
                 pipes: Any = await stack.enter_async_context(running(policy, require(self._jail)))
-                await (process := _ReaderProcess(pipes, scope)).wait_ready()
+                process = _ReaderProcess(pipes, scope)
+                await process.wait_ready()
             except (JailMissing, ProgramNotStarted) as failure:
                 log.info("reader.in_worker_jail", why=failure.why)
                 alone = policy._replace(argv=(*policy.argv, "shut"), env=())
                 pipes = await stack.enter_async_context(without_jail(alone))
-                await (process := _ReaderProcess(pipes, scope)).wait_ready()
+                process = _ReaderProcess(pipes, scope)
+                await process.wait_ready()
             yield process

@@ -78,7 +78,7 @@ FORMER_RULES_MAX: Final = 64  # old rule versions kept per agent, for its parked
 _NOTHING_SPENT: Final = Account()
 EXPIRY_GRACE_S: Final = 5.0  # lets a wait report the task's expiry before the guest is killed
 # Calls with these capabilities wait for an external server, and have their own timeouts.
-_OF_SERVERS: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
+_SERVER_CAPABILITIES: Final = frozenset({Capability.HTTP_FETCH, Capability.MCP, Capability.SPEND})
 
 
 class Watched(Protocol):
@@ -368,7 +368,7 @@ class TaskContext:
         self._clock_s = math.inf
         self._end_by_s = math.inf
         self._progress = ProgressTracker()
-        self._in_vain_s = 0.0  # time spent in failed server calls since the last progress
+        self._failed_calls_s = 0.0  # time spent in failed server calls since the last progress
         self._tracker = None if self.agent.labels is None else self._new_tracker()
         if self._tracker is None and self.ports.labels is not None:
             self.ports.labels.leave(task.id)  # an earlier attempt may have had labels
@@ -578,7 +578,7 @@ class TaskContext:
         """Reset the default time limit if this call counts as progress."""
         renews = self.agent.has_renewing_clock
         if renews and self._progress.is_made(call.function, call.arguments, answer):
-            self._in_vain_s = 0.0
+            self._failed_calls_s = 0.0
             self.extend_deadline()
 
     @contextmanager
@@ -591,15 +591,17 @@ class TaskContext:
         agent = self.agent
         began_s = trio.current_time()
         is_waiting = agent.command or not call.is_started
-        is_patient = agent.has_renewing_clock and self._in_vain_s < agent.wall_clock_s
-        if not (is_waiting and is_patient and call.request.function.capability in _OF_SERVERS):
+        is_patient = agent.has_renewing_clock and self._failed_calls_s < agent.wall_clock_s
+        if not (
+            is_waiting and is_patient and call.request.function.capability in _SERVER_CAPABILITIES
+        ):
             yield
             return
         try:
             with self.clock_paused():
                 yield
         except PortRefused:
-            self._in_vain_s += trio.current_time() - began_s
+            self._failed_calls_s += trio.current_time() - began_s
             raise
 
     def end_in(self, grace_s: float) -> None:

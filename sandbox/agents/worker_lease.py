@@ -221,7 +221,7 @@ class WorkerLease:
         if self._slots.holds(self._id):
             self.computed_s += trio.current_time() - self._since_s
         self._node.kept.discard(self._id)
-        self._give_back(is_whole=self.session.is_whole and self.session.ending is None)
+        self._give_back(is_reusable=self.session.is_reusable and self.session.ending is None)
 
     # --- for the calls of the task ----------------------------------------------------------------
 
@@ -271,7 +271,7 @@ class WorkerLease:
                 now_s = trio.current_time()
                 if now_s >= kept_s or self._is_crowded or self._sleeps_beyond(kept_s - now_s):
                     self._node.kept.discard(self._id)
-                if await self._give_up(scope, is_late=now_s >= late_s):
+                if await self._release_resources(scope, is_late=now_s >= late_s):
                     return
                 next_s = min((at for at in (late_s, kept_s) if at > now_s), default=math.inf)
                 with trio.move_on_at(next_s):
@@ -294,7 +294,7 @@ class WorkerLease:
             return False
         return min(call.until_ms for call in calls) - self._node.wall_ms() > 1_000 * seconds
 
-    async def _give_up(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
+    async def _release_resources(self, scope: trio.CancelScope, *, is_late: bool) -> bool:
         """Release as much as the length of the wait justifies.
 
         Return True if the task was parked.
@@ -305,7 +305,7 @@ class WorkerLease:
         is_long = is_late or (waiting is not None and waiting.is_long)
         if self._may_suspend and not is_kept and (is_long or self._is_crowded):
             self._is_behind = True
-            self._give_back(is_whole=False)
+            self._give_back(is_reusable=False)
         if waiting is None or not is_long:
             return False
         await attempt.context.store_earlier_answers()
@@ -345,12 +345,12 @@ class WorkerLease:
             self._slots.give_back(self._id)
             self._on_overlap()
 
-    def _give_back(self, *, is_whole: bool) -> None:
+    def _give_back(self, *, is_reusable: bool) -> None:
         if self._lease is not None:
             lease = self._lease
             self._lease = None
             self._node.processes -= 1
-            self._pool.give_back(lease, is_whole=is_whole)
+            self._pool.give_back(lease, is_reusable=is_reusable)
 
     def stop_waiting(self) -> None:
         """Stop releasing resources, because the guest's call has finished or the session is
@@ -361,7 +361,7 @@ class WorkerLease:
             self._lingering = None
             self._node.kept.discard(self._id)
 
-    async def _go_on(self) -> None:
+    async def _resume(self) -> None:
         """Reacquire a slot and a process to deliver a result.
 
         Raises WorkerLost, Nondeterministic.
@@ -401,7 +401,7 @@ class WorkerLease:
 
     async def send(self, frame: Frame) -> None:
         if self._lease is None or not (self._spec.command or self._slots.holds(self._id)):
-            await self._go_on()
+            await self._resume()
         if self._is_killed and self._program is None:  # its pipelined calls must not be processed
             raise WorkerLost(why="the worker was killed")
         try:
