@@ -167,7 +167,7 @@ async def test_redirect_that_needs_an_approval(agent_for: AgentFor) -> None:
         rule = f"private redirects {server.url}"
         agent = agent_for(rule, approval="always", approves=True)
         fault = await agent.refused(server.url)
-        assert "approval of its own" in fault.why
+        assert "separate approval" in fault.why
         assert len(server.requests) == 1
 
 

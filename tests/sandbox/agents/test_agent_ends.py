@@ -108,7 +108,7 @@ async def test_stop_ends_an_agent_at_once_and_keeps_its_tasks(start: ...) -> Non
     assert sorted(
         outcome.why for outcome in outcomes if isinstance(outcome, AttemptInterrupted)
     ) == [
-        *["the node stops"] * 4,
+        *["the node is stopping"] * 4,
         *["the operator said stop"] * 2,
     ]
     assert world.host_context.stopped == "the operator said stop"

@@ -148,7 +148,7 @@ async def test_unreadable_answer_fails_the_call_only(
     node = FakeNode()
     node.refuse = failure  # type: ignore[assignment]
     name = type(first_of(failure)).__name__
-    fault = Fault(FaultCode.UNKNOWN, f"the answer cannot be read ({name})")
+    fault = Fault(FaultCode.UNKNOWN, f"the call failed with an unexpected error ({name})")
     assert await guest(node)(*SEND) == fault
     assert not node.state.sent
 

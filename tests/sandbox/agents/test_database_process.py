@@ -69,7 +69,7 @@ async def test_hanging_process_is_killed(tmp_path: Path, monkeypatch: pytest.Mon
         monkeypatch.setattr("sandbox.agents.databases.STATEMENT_S_MAX", 0.2)
         with (
             structlog.testing.capture_logs() as logs,
-            pytest.raises(ActFailed, match="no answer within"),
+            pytest.raises(ActFailed, match="no response within"),
         ):
             await home.query(A, "SELECT 1")
         assert [(line["event"], line["agent"]) for line in logs] == [

@@ -88,7 +88,7 @@ async def test_it_goes_on_three_times_after_reads_and_refusals(job):
 async def test_it_does_not_go_on_after_a_call_that_may_act_outside(job, call):
     await job.attempt(call)
     assert set(job.sent) <= {job_mark.ACTED}, "the mark is stored before the request leaves"
-    assert "may have acted outside" in (await job.attempt()).why
+    assert "may have had side effects" in (await job.attempt()).why
 
 
 async def test_it_does_not_go_on_without_the_setting_or_with_a_mark_of_an_older_release(job):

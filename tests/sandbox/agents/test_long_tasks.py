@@ -95,7 +95,7 @@ async def test_a_kept_task_has_its_files_after_a_restart(
     world = await World(nursery, guest).begin(filesystem_allowed=(str(tmp_path),))
     world.kill_all = lambda: None
     nursery.start_soon(stop)
-    assert await world.run(1) == ([AttemptInterrupted("the node stops")], 1)
+    assert await world.run(1) == ([AttemptInterrupted("the node is stopping")], 1)
     (tmp_path / "note").write_text("new" * 1_000)
     again = await World(nursery, guest, world.node).begin(filesystem_allowed=(str(tmp_path),))
     assert (await again.run(1))[0] == ["done"]

@@ -85,7 +85,7 @@ def test_openat2_refuses_dot_dot(root: Path) -> None:
     """The second lock: were the first open, openat2 would refuse."""
     climbing = object.__new__(GuestPath)
     object.__setattr__(climbing, "parts", ("shelf", "..", "secret"))
-    with pytest.raises(ActFailed, match="leads out of its root") as refusal:
+    with pytest.raises(ActFailed, match="leads outside the allowed directory") as refusal:
         Mount(str(root)).read(climbing)
     assert refusal.value.code is FaultCode.NOT_ALLOWED
 

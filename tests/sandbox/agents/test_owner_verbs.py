@@ -72,7 +72,7 @@ async def test_a_task_may_be_cancelled_while_its_agent_is_stopped(start: ...) ->
 async def test_agent_does_not_start_while_the_node_stops(start: ...) -> None:
     world = await start(echo())
     world.supervisor.agent("echo").hold("its owner said stop")
-    world.supervisor.stop_now("the node stops")
+    world.supervisor.stop_now("the node is stopping")
     world.supervisor.agent("echo").start()
     assert world.status("echo").condition is Condition.STOPPED
 

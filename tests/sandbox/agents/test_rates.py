@@ -81,6 +81,6 @@ async def test_questions_that_nobody_could_read_count_for_the_share_of_the_agent
         long = "x" * (SHOWN_BYTES_MAX + 1)
         fault = await attempt.answer(Call(number, "journal.append", ("tag", long)))
         assert isinstance(fault, Fault)
-        assert fault.why.startswith("a person must read the request")
+        assert fault.why.startswith("the request is too large to show for approval")
     # Looked at, decided, written out, refused and remembered: 5 ms a call.
     assert trio.current_time() == pytest.approx(100 * 0.005 / 0.5, rel=0.05)

@@ -43,18 +43,23 @@ async def test_replay_names_where_it_diverges(start: ...) -> None:
         return (await agent.replay(trace)).differs
 
     fewer = replace(trace, calls=trace.calls[:2])
-    assert await differs(fewer) == "call 2 is inference.prompt, and then there was none"
+    assert await differs(fewer) == "call 2 is inference.prompt, but the trace has no more calls"
     more = replace(trace, calls=(*trace.calls, trace.calls[0]))
-    assert await differs(more) == ("it ended after 3 calls, and then went on with inference.prompt")
+    assert await differs(more) == (
+        "the replay ended after 3 calls, but the original continued with inference.prompt"
+    )
     other = replace(trace, calls=(AnsweredCall.of("task.now", bytes(32), "1"), *trace.calls[1:]))
-    assert await differs(other) == "call 0 is inference.prompt, then it was task.now"
+    assert await differs(other) == "call 0 is inference.prompt, but the trace has task.now"
     first = replace(trace.calls[0], request_hash=bytes(32))
     asked = replace(trace, calls=(first, *trace.calls[1:]))
-    assert await differs(asked) == "call 0 of inference.prompt has other arguments"
+    assert (
+        await differs(asked)
+        == "call 0 to inference.prompt has different arguments than in the trace"
+    )
     ended = replace(trace, end=("ok", "[]"))
-    assert await differs(ended) == "all calls are the same, and the answer is another"
+    assert await differs(ended) == "all calls are the same, but the result differs"
     failed = replace(trace, end=("guest-error", "no"))
-    assert await differs(failed) == "it ended with ok, then with guest-error"
+    assert await differs(failed) == "the replay ended with ok, but the original with guest-error"
 
 
 async def test_replay_that_takes_too_long_is_ended(start: ...) -> None:
@@ -64,7 +69,7 @@ async def test_replay_that_takes_too_long_is_ended(start: ...) -> None:
     await world.wait_until(lambda: world.supervisor.is_ready("hostile"))
     message = trace.message_json.replace("deny 1", "spin")
     replayed = await world.supervisor.agent("hostile").replay(replace(trace, message_json=message))
-    assert "timeout" in replayed.differs or "then went on" in replayed.differs
+    assert "timeout" in replayed.differs or "original continued" in replayed.differs
     assert world.status().running == 0
 
 

@@ -315,12 +315,12 @@ async def test_an_agent_starts_by_itself_once_its_start_can_be_recorded(
     agent = world.supervisor.agent("echo")
     world.node.audit_full = True
     agent.change(echo())
-    await world.wait_until(lambda: "tries again" in agent.status.why)
+    await world.wait_until(lambda: "retrying in" in agent.status.why)
     world.node.audit_full = False
     await world.wait_until(lambda: agent.status.condition is Condition.READY)
 
     world.node.audit_full = True
     agent.change(echo())
-    await world.wait_until(lambda: "tries again" in agent.status.why)
+    await world.wait_until(lambda: "retrying in" in agent.status.why)
     agent.stop("violation")
     assert agent._retry_at_s == float("inf"), "another reason to stop does not end by itself"

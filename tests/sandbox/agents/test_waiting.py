@@ -251,7 +251,7 @@ async def test_a_stop_cuts_off_every_open_call(autojump_clock, nursery, slow_web
 
     world.kill_all = lambda: None
     nursery.start_soon(stop)
-    assert await world.run(1) == ([AttemptInterrupted("the node stops")], 0)
+    assert await world.run(1) == ([AttemptInterrupted("the node is stopping")], 0)
     assert world.node.events.count("unknown:http-fetch.fetch") == 3
     assert len(world.node.state.calls) == 3, "the fault of task.next is no answer"
 

@@ -141,7 +141,7 @@ async def test_reason_of_a_lost_worker_is_reported() -> None:
     [
         (Ending.TIMEOUT, AttemptFailed("timeout", "no result and no progress within 30 s")),
         (Ending.CANCELLED, AttemptCancelled()),
-        (Ending.NODE_STOPS, AttemptInterrupted("the node stops")),
+        (Ending.NODE_STOPS, AttemptInterrupted("the node is stopping")),
         (Ending.AGENT_STOPPED, AttemptFailed("agent-stopped", "the agent was stopped")),
     ],
 )

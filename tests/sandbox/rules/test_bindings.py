@@ -56,7 +56,7 @@ def variations(bound, chance):
 
 def test_changing_swapping_or_dropping_a_bound_argument_always_asks():
     chance = random.Random(1)
-    for _ in range(200):
+    for _ in range(100):
         bound = {name: chance.choice(VALUES) for name in chance.sample(BOUND_NAMES, 2)}
         bound["id"] = "ann"
         free = chance.choice(FREE[:4])

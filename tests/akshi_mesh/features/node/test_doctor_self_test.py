@@ -50,12 +50,12 @@ def test_database_that_crashes_is_found(doctor_after):
     found = doctor_after(f"guest_sql.GuestSql.query = {CRASH}")
     assert found["test agent"][0]
     assert not found["test database"][0]
-    assert "its process ended (SIGSEGV)" in found["test database"][1]
+    assert "its process exited (SIGSEGV)" in found["test database"][1]
 
 
 def test_worker_that_crashes_is_found(doctor_after):
     found = doctor_after(f"guest.Guest.run = {CRASH}")
-    assert found == {"test agent": (False, "its process ended: SIGSEGV")}
+    assert found == {"test agent": (False, "its process exited: SIGSEGV")}
 
 
 def test_zygote_that_does_not_start_is_found(doctor_after):
