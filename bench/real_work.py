@@ -59,7 +59,7 @@ class Rig:
 
     def __init__(self, running: ExitStack, scale: float, only: Sequence[str] = ()) -> None:
         self.scale = scale
-        url = os.environ[model.URL_VARIABLE] = running.enter_context(_model())
+        url = os.environ[model.URL_VARIABLE] = running.enter_context(model_server())
         folder = running.enter_context(temporary_directory())
         here = NodeProcess.create("here", folder / "here", "")
         routes = '[[router.routes]]\nname = "m"\nprovider = "openai"\nmodel = "m"\n'
@@ -243,7 +243,7 @@ def promises(rig: Rig) -> tuple[Promise, ...]:
 
 
 @contextmanager
-def _model() -> Iterator[str]:
+def model_server() -> Iterator[str]:
     command = [sys.executable, "-m", model.__name__]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as server:
         assert server.stdout is not None, "asked for"
