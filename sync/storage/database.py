@@ -14,7 +14,9 @@ Every page carries a checksum (SQLite's "cksmvfs"): a flipped bit on the disk ra
 
 import contextlib
 import os
+import threading
 import time
+import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from importlib.util import find_spec
@@ -123,6 +125,10 @@ class Database:
         self._is_flush_required = self._is_flush_deferred = False  # of the open transaction
         self._make_room: MakeRoom | None = None  # for the commit, if an urgent act is part of it
         self._failure: Exception | None = None
+        # After a failed fsync, Linux may drop the dirty pages and report success the next time. So
+        # the failure is permanent: every later flush raises it, which shuts down the node.
+        self._flush_failure: Exception | None = None
+        self._flush_lock = threading.Lock()
         self._knows_vectors = False
         self._log: int | None = None  # descriptor of the write-ahead log, if it is open for writing
         self._is_checkpointing = False  # a checkpoint of this process may keep writers out
@@ -306,7 +312,7 @@ class Database:
     @property
     def is_flushed(self) -> bool:
         """True if all commits are on the disk."""
-        return self.flushed >= self.written
+        return self.flushed >= self.written and self._flush_failure is None
 
     def flush(self) -> None:
         """Block until all commits are on the disk. Raises StoreError."""
@@ -319,14 +325,22 @@ class Database:
         Raises:
             StoreError: the disk has failed.
         """
-        if self._log is not None:
-            try:
-                flush_to_disk(self._log, only_data=True)
-            except OSError as error:
-                raise store_error(self._path, error) from error
+        # The kernel reports an error to only one of two concurrent calls. Without the lock, the
+        # other could return before the failure is recorded.
+        with self._flush_lock:
+            if self._flush_failure is not None:
+                raise self._flush_failure
+            if self._log is not None:
+                try:
+                    flush_to_disk(self._log, only_data=True)
+                except OSError as error:
+                    self._flush_failure = store_error(self._path, error)
+                    raise self._flush_failure from error
 
     def note_flushed(self, position: int) -> None:
         """Note the end of a `flush_log` that began at `position`."""
+        if self._flush_failure is not None:
+            raise self._flush_failure
         self.flushed = max(self.flushed, position)
 
     @contextlib.contextmanager
@@ -465,7 +479,7 @@ class Database:
                     return True
             return False
         except apsw.Error as error:
-            raise _explained(error, connection) from error
+            raise self._translate(error, connection) from error
         finally:
             connection.close()
 
@@ -560,9 +574,16 @@ class Database:
         return go_on
 
     def _failed(self, error: apsw.Error) -> Exception:
-        self._failure = _explained(error, self._connection)
+        self._failure = self._translate(error, self._connection)
         self.failures += isinstance(self._failure, StoreError)
         return self._failure
+
+    def _translate(self, error: apsw.Error, connection: apsw.Connection) -> Exception:
+        """Convert an SQLite error, and remember it if one of SQLite's own fsync calls failed."""
+        failure = _explained(error, connection)
+        if getattr(error, "extendedresult", 0) == apsw.SQLITE_IOERR_FSYNC:
+            self._flush_failure = failure
+        return failure
 
     def _undo(self, depth: int) -> None:
         _call_all(self.after_rollback)
@@ -652,6 +673,11 @@ def _is_at_rest(path: Path) -> bool:
     return not os.access(path.parent, os.W_OK) and not (log.exists() and log.stat().st_size)
 
 
+def _casefold(*values: Any) -> str:
+    """Implement the SQL function `casefold(text)`. SQLite's own `lower` only handles ASCII."""
+    return unicodedata.normalize("NFC", values[0].casefold())
+
+
 def _connect(path: str, *, writes: bool) -> apsw.Connection:
     if path == MEMORY:
         connection = apsw.Connection(MEMORY, statementcachesize=STATEMENTS_CACHED)
@@ -683,6 +709,7 @@ def _connect(path: str, *, writes: bool) -> apsw.Connection:
         except apsw.Error as error:
             raise _explained(error, path) from error
     connection.cursor_factory = Rows
+    connection.create_scalar_function("casefold", _casefold, 1, deterministic=True)
     return connection
 
 

@@ -31,7 +31,7 @@ _BRIEF: Final = "json_remove(result, '$.artifacts', '$.history')"
 _SENT_BRIEF = RecordRows(SentTask, **SENT_COLUMNS, result=_BRIEF)
 _RECEIVED_BRIEF = RecordRows(ReceivedTask, provenance="chain", result=_BRIEF, message="''")
 _WANTED: Final = """number < ?1 AND number >= ?2 AND created_ms < ?3 AND (?4 = '' OR agent = ?4)
-    AND (?5 = '' OR instr(lower(title), ?5) OR instr(lower(hex(id)), ?5) = 1)
+    AND (?5 = '' OR instr(casefold(title), casefold(?5)) OR instr(lower(hex(id)), ?5) = 1)
     AND (?6 = '' OR {state} = ?6) ORDER BY number DESC LIMIT ?7"""
 OPEN: Final = "open"  # in place of a state: any that is not final
 _SENT_WANTED: Final = _WANTED.format(state=f"iif(ended_ms IS NULL, '{OPEN}', {SENT_STATE})")

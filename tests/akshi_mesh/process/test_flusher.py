@@ -3,7 +3,9 @@
 import errno
 import threading
 import time
+from unittest.mock import Mock
 
+import apsw
 import pytest
 import trio
 import trio.testing
@@ -133,3 +135,26 @@ def test_a_deferred_flush_does_not_block_and_is_still_required(disk):
             database.execute("INSERT INTO t VALUES (1)")
     assert disk.threads == []
     assert database.flushed < database.required
+
+
+@pytest.mark.parametrize("path", ["transaction", "checkpoint"])
+async def test_a_single_failed_fsync_elsewhere_ends_the_service(
+    disk, monkeypatch, mock_clock, path
+):
+    database = disk.database
+    if path == "transaction":
+        flush = Mock(side_effect=[OSError(errno.EIO, "Input/output error"), None])
+        monkeypatch.setattr(storage, "flush_to_disk", flush)
+        with pytest.raises(StoreError), database.transaction(fsync=True):
+            disk.write()
+    else:
+        failure = apsw.exception_for(apsw.SQLITE_IOERR_FSYNC)
+        monkeypatch.setattr(storage, "_configure", Mock(side_effect=failure))
+        with pytest.raises(StoreError):
+            database.checkpoint()
+
+    mock_clock.rate = 100
+    with trio.move_on_after(1_000), pytest.RaisesGroup(StoreError):
+        await disk.flusher.run()
+    with pytest.raises(StoreError):
+        await disk.flusher.wait()

@@ -264,3 +264,11 @@ def test_repeated_result_counts_once() -> None:
     bob.wire.clear()
     bob.handle(AttemptEnded(task_id, Completed(text_parts("again"))))
     assert not bob.wire
+
+
+@pytest.mark.parametrize("query", ["Überweisung", "überweisung", "PRÜFEN", "u\u0308berweisung"])
+def test_search_ignores_case_outside_ascii(query):
+    ann, bob = pair()
+    wanted = ann.submit(bob, text="Überweisung prüfen")
+    ann.submit(bob, text="something else")
+    assert [view.id for view in ann.tasks.views.list("sent", Wanted(text=query)).tasks] == [wanted]
