@@ -48,7 +48,9 @@ def now() -> Moment:
 def slept_s() -> float:
     """Return the seconds that this machine was suspended since its boot; 0 if unknown."""
     boot = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-    return time.clock_gettime(boot) - time.clock_gettime(time.CLOCK_MONOTONIC)
+    # CLOCK_MONOTONIC stops during sleep on Linux. On macOS it keeps running, and UPTIME_RAW stops.
+    awake = getattr(time, "CLOCK_UPTIME_RAW", time.CLOCK_MONOTONIC)
+    return time.clock_gettime(boot) - time.clock_gettime(awake)
 
 
 def now_with_sleep() -> Moment:

@@ -21,6 +21,11 @@ from identity.errors import AkshiError
 # The reason of a dial or a link that an unexpected exception has ended. The peer reads it, too.
 BUG: Final = "internal error; see `link.bug` in the log"
 ELSEWHERE: Final = "from another network: akshi-node invite --anywhere"
+# Without this permission, macOS 15 fails connections to private addresses with EHOSTUNREACH.
+LOCAL_NETWORK_PERMISSION = (
+    "check that the app that starts the node is allowed under"
+    " System Settings > Privacy & Security > Local Network"
+)
 
 
 class AddressMissing(AkshiError):

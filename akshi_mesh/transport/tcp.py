@@ -10,6 +10,7 @@ import errno
 import math
 import os
 import socket
+import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -23,7 +24,13 @@ from akshi_mesh.transport.address import Address, WildcardAddress
 from akshi_mesh.transport.authenticator import Authenticator
 from akshi_mesh.transport.base import Connection
 from akshi_mesh.transport.dialer import MakeTransport
-from akshi_mesh.transport.errors import ELSEWHERE, AddressMissing, HostUnreachable, NoAddressAnswers
+from akshi_mesh.transport.errors import (
+    ELSEWHERE,
+    LOCAL_NETWORK_PERMISSION,
+    AddressMissing,
+    HostUnreachable,
+    NoAddressAnswers,
+)
 from identity.errors import AkshiError
 from sandbox.pacing.socket_stream import FastSocketStream
 
@@ -204,6 +211,8 @@ def _failure(why: str, address: Address) -> NoAddressAnswers:
     """Return the error of a connection that has failed for this reason, with its remedy."""
     hint = _LOOK
     if why == os.strerror(errno.EHOSTUNREACH).lower():
+        if sys.platform == "darwin" and address.is_private:
+            hint = f"{LOCAL_NETWORK_PERMISSION}; {hint}"
         return HostUnreachable(f"{address}: {why}", hint=hint, is_private=address.is_private)
     if why == os.strerror(errno.ECONNREFUSED).lower():
         # A machine that refuses is on. Its node is not, or listens elsewhere, such as on loopback.

@@ -86,19 +86,57 @@ def _resolved(root: str, below: str, hidden: Sequence[str]) -> Iterator[FoundPat
 
 
 class _WalkedPlace:
-    def __init__(
-        self, descriptor: int, way: Sequence[os.stat_result], hidden: Sequence[str]
-    ) -> None:
-        self._descriptor = descriptor
+    """The current position of a walk that opens one path component at a time.
+
+    Closing any descriptor of a file drops all of this process's POSIX locks on it, including
+    SQLite's. So the walk must not open a file that may belong to the node.
+    """
+
+    def __init__(self, root: str, hidden: Sequence[str], opened: ExitStack) -> None:
+        self._opened = opened
         self._hidden: list[os.stat_result] = []
         for path in hidden:
             with suppress(FileNotFoundError):
                 self._hidden.append(Path(path).stat())
-        self.found = way[-1]
-        self.is_hidden = any(map(self._is_one_of_hidden, way))
+        self._descriptor = os.open(root, _READ | os.O_DIRECTORY)
+        opened.callback(os.close, self._descriptor)
+        self._unopened_name: str | None = None
+        self.found = os.fstat(self._descriptor)
+        parents = [parent.stat() for parent in Path(root).resolve().parents]
+        self.is_hidden = any(map(self._is_one_of_hidden, [*parents, self.found]))
+
+    def descend(self, name: str) -> None:
+        if not stat.S_ISDIR(self.found.st_mode):
+            raise _error(errno.ENOTDIR)
+        if name in {"", ".."}:
+            raise _error(errno.EXDEV)
+        found = os.stat(name, dir_fd=self._descriptor, follow_symlinks=False)
+        if stat.S_ISLNK(found.st_mode):
+            raise _error(errno.ELOOP)
+        # A file with several hard links may be one of the node's, which the caller checks first.
+        is_plain_file = stat.S_ISREG(found.st_mode) and found.st_nlink <= 1
+        if (stat.S_ISDIR(found.st_mode) or is_plain_file) and not self._is_one_of_hidden(found):
+            self._descriptor = self._open_child(name)
+            found = os.fstat(self._descriptor)  # the name may refer to another file by now
+        else:
+            self._unopened_name = name
+        if found.st_dev != self.found.st_dev:
+            raise _error(errno.EXDEV)
+        self.found = found
+        self.is_hidden = self._is_one_of_hidden(found)
 
     def open(self) -> int:
-        return os.dup(self._descriptor)
+        if self._unopened_name is None:
+            return os.dup(self._descriptor)
+        descriptor = self._open_child(self._unopened_name)
+        if not os.path.samestat(os.fstat(descriptor), self.found):  # replaced since the check
+            raise _error(errno.ENOENT)
+        return os.dup(descriptor)
+
+    def _open_child(self, name: str) -> int:
+        descriptor = os.open(name, _READ | os.O_NOFOLLOW, dir_fd=self._descriptor)
+        self._opened.callback(os.close, descriptor)
+        return descriptor
 
     def hides(self, entry: os.DirEntry[str]) -> bool:
         try:
@@ -113,26 +151,12 @@ class _WalkedPlace:
 @contextmanager
 def _walked(root: str, below: str, hidden: Sequence[str]) -> Iterator[FoundPath]:
     with ExitStack() as opened:
-        descriptor = os.open(root, _READ | os.O_DIRECTORY)
-        opened.callback(os.close, descriptor)
-        top = os.fstat(descriptor)
-        way = [*(above.stat() for above in Path(root).resolve().parents), top]
-        for part in below.split("/"):
-            if not stat.S_ISDIR(way[-1].st_mode):
-                raise _error(errno.ENOTDIR)
-            if part in {"", ".."}:
-                raise _error(errno.EXDEV)
-            found = os.stat(part, dir_fd=descriptor, follow_symlinks=False)
-            if stat.S_ISLNK(found.st_mode):
-                raise _error(errno.ELOOP)
-            if stat.S_ISDIR(found.st_mode) or stat.S_ISREG(found.st_mode):
-                descriptor = os.open(part, _READ | os.O_NOFOLLOW, dir_fd=descriptor)
-                opened.callback(os.close, descriptor)
-                found = os.fstat(descriptor)  # the name may have been given to another file
-            if found.st_dev != top.st_dev:
-                raise _error(errno.EXDEV)
-            way.append(found)
-        yield _WalkedPlace(descriptor, way, hidden)
+        place = _WalkedPlace(root, hidden, opened)
+        for name in below.split("/"):
+            if place.is_hidden:
+                break
+            place.descend(name)
+        yield place
 
 
 def _error(number: int) -> OSError:

@@ -159,6 +159,18 @@ async def test_failed_connection_says_whose_turn_it_is(
     assert who in (failure.value.hint or "")
 
 
+@pytest.mark.parametrize("platform", ["darwin", "linux"])
+async def test_only_macos_mentions_the_local_network_permission(platform, monkeypatch):
+    async def fail(_host, _port):
+        raise OSError(errno.EHOSTUNREACH, "")
+
+    monkeypatch.setattr(trio, "open_tcp_stream", fail)
+    monkeypatch.setattr("sys.platform", platform)
+    with pytest.raises(NoAddressAnswers) as failure:
+        await _connect(Address("192.168.1.7", 4820))
+    assert ("Local Network" in failure.value.hint) == (platform == "darwin")
+
+
 @pytest.mark.parametrize("host", ["::1%a..b", f"::1%{'a' * 64}"])
 async def test_a_host_that_no_resolver_takes_fails_only_its_dial(host: str) -> None:
     with pytest.raises(NoAddressAnswers):

@@ -1,6 +1,7 @@
 """What an agent can read is what lies below its shelf: attacks, one by one."""
 
 import base64
+import fcntl
 import json
 import os
 import socket
@@ -287,3 +288,15 @@ def test_the_home_stays_hidden_on_a_disk_that_ignores_case(
 def test_missing_openat2_is_reported(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(libc, "SYS_OPENAT2", 100_000)
     assert refused(root, "note.md") is FaultCode.UNAVAILABLE
+
+
+@pytest.mark.parametrize("path", ["akshi/node.db", "hard-link"])
+def test_a_refused_read_keeps_the_posix_locks_of_the_node(root, path):
+    database = root / "akshi" / "node.db"
+    database.parent.mkdir()
+    with database.open("w") as file:
+        if path == "hard-link":
+            (root / path).hardlink_to(database)
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        assert refused(root, path, hidden=(str(database.parent),)) is FaultCode.NOT_ALLOWED
+        assert "POSIX" in Path(f"/proc/self/fdinfo/{file.fileno()}").read_text()
