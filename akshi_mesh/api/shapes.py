@@ -169,6 +169,13 @@ class OwnMembership(TypedDict):
     until_ms: int
 
 
+class CrashInfo(TypedDict):
+    """The time of a node's crash, and the exception that caused it, with secrets removed."""
+
+    at_ms: int
+    why: str
+
+
 class NodeStatus(TypedDict):
     """The state of the whole node.
 
@@ -198,6 +205,7 @@ class NodeStatus(TypedDict):
     log_lines_dropped: int
     approvals_waiting: int
     tasks_held: int
+    last_crash: NotRequired[CrashInfo | None]
     warnings: list[str]
 
 

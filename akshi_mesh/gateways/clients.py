@@ -114,11 +114,13 @@ async def serve_clients(
             answer = partial(
                 answer_requests,
                 ClientsApp(clients, protocols, origins=_origins(url, port)),
-                tls=tls,
+                tls=tls.context if tls else None,
                 connections_max=CONNECTIONS_MAX,
                 share=LoopShare(takes_idle_time=_always),  # anybody can connect
             )
             task_status.started(url)
+            if tls:
+                nursery.start_soon(tls.watch)
             for listener in listeners:
                 nursery.start_soon(answer, listener)
 

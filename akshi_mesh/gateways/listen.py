@@ -2,16 +2,16 @@
 
 import errno
 import socket
-import ssl
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import Final, NoReturn
+from typing import Final
 
 import structlog
 
 from akshi_mesh.api.errors import Unavailable
 from akshi_mesh.api.listeners import strangers_at
 from akshi_mesh.config.listener import ListenerConfig
+from akshi_mesh.process.certificate import ServerCertificate
 from akshi_mesh.process.late_address import bind_or_await, is_missing
 
 log = structlog.get_logger()
@@ -64,24 +64,13 @@ def listening(
     raise Unavailable(f"[{section}] {what}")
 
 
-def tls_of(config: ListenerConfig, section: str) -> ssl.SSLContext | None:
-    """Return the TLS context of the configured certificate, or None without one.
+def tls_of(config: ListenerConfig, section: str) -> ServerCertificate | None:
+    """Load the listener's TLS certificate, or return None if it has none.
 
     Raises:
-        Unavailable: the certificate is unusable.
+        Unavailable: The certificate is unusable.
     """
-    if config.tls_cert is None:
-        return None
-
-    def refuse_to_ask() -> NoReturn:  # OpenSSL would wait at the terminal, and so would the loop
-        raise Unavailable(f"[{section}] tls_key has a passphrase; name a key without one")
-
-    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    try:
-        tls.load_cert_chain(config.tls_cert, config.tls_key, refuse_to_ask)
-    except OSError as failure:  # also of ssl
-        raise Unavailable(f"[{section}] tls_cert, tls_key: {failure}") from failure
-    return tls
+    return None if config.tls_cert is None else ServerCertificate(config, section)
 
 
 def _bound(host: str, port: int) -> socket.socket:

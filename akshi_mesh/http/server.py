@@ -76,7 +76,7 @@ async def answer_requests(
     app: ASGIApp,
     listener: socket.socket,
     *,
-    tls: ssl.SSLContext | None = None,
+    tls: Callable[[], ssl.SSLContext] | None = None,
     connections_max: int,
     share: LoopShare | None = None,
 ) -> NoReturn:
@@ -85,7 +85,7 @@ async def answer_requests(
     Args:
         app: The ASGI application.
         listener: A non-blocking listening socket.
-        tls: If given, clients must use TLS.
+        tls: Returns the TLS context for a new connection. If given, clients must use TLS.
         connections_max: At this limit, a new client evicts the connection that has been idle the
             longest, or waits if none is idle.
         share: The event loop budget for all clients together. Unlimited by default.
@@ -487,14 +487,18 @@ class _TlsConnection(_Connection):
     """
 
     def __init__(
-        self, connected: socket.socket, *, tls: ssl.SSLContext, handshakes: _Handshakes
+        self,
+        connected: socket.socket,
+        *,
+        tls: Callable[[], ssl.SSLContext],
+        handshakes: _Handshakes,
     ) -> None:
         super().__init__(connected)
         self._handshakes = handshakes.lock
         self._source = handshakes.lock_of(connected)
         self._received = ssl.MemoryBIO()
         self._to_send = ssl.MemoryBIO()
-        self._tls = tls.wrap_bio(self._received, self._to_send, server_side=True)
+        self._tls = tls().wrap_bio(self._received, self._to_send, server_side=True)
         self._is_ready = False
 
     async def _read(self) -> bytes:

@@ -270,6 +270,10 @@ class Home:
         return self.run_path / "config"
 
     @property
+    def crash_path(self) -> Path:
+        return self.run_path / "crash.json"
+
+    @property
     def log_path(self) -> Path:
         """Return the path of the log of a node that runs in the background."""
         return self.path / "node.log"

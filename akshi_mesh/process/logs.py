@@ -68,15 +68,19 @@ def search_logs(cleaned: Callable[[str], str]) -> None:
     _searches.append(cleaned)
 
 
+def redact(text: str) -> str:
+    """Return `text` with the node's secrets removed."""
+    for cleaned in _searches:
+        text = cleaned(text)
+    return text
+
+
 def _without_secrets(_logger: Any, _method: str, event: MutableMapping[str, Any]) -> Any:
     """Remove secrets from all values before they are cut, since half a secret is not found."""
     for key, value in event.items():
         if not isinstance(value, int | float | bytes | None):
             start = -SEARCHED_CHARS_MAX if key == "exception" else 0
-            text = str(value)[start:][:SEARCHED_CHARS_MAX]
-            for cleaned in _searches:
-                text = cleaned(text)
-            event[key] = text
+            event[key] = redact(str(value)[start:][:SEARCHED_CHARS_MAX])
     return event
 
 

@@ -7,6 +7,7 @@ import os
 import shlex
 import signal
 import sys
+import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, NoReturn
@@ -15,14 +16,41 @@ from akshi_mesh.process.home import Home
 from akshi_mesh.process.queued_stream import QueuedStream
 
 _VARIABLE: Final = "_AKSHI_RESTARTED"
+_CRASHES_VARIABLE: Final = "_AKSHI_CRASHES"
+FIRST_DELAY_S: Final = 1.0
+DELAY_S_MAX: Final = 60.0
 
 
 @dataclass(slots=True)
 class Restart:
-    """The wish for a restart. `refusal` returns the reason why the start would fail, or None."""
+    """Tracks whether the node should restart once it has shut down.
 
-    refusal: Callable[[], str | None] = lambda: "another program runs this node"
+    Attributes:
+        refusal: Returns the reason why a restart would fail, or None.
+        after_crash: Whether the node restarts itself after a crash.
+        crashes: The number of consecutive crashes so far, which determines the backoff.
+        is_cancelled: Whether `stop` or a signal has ruled out any restart.
+    """
+
+    refusal: Callable[[], str | None] = lambda: "it is embedded in another program"
     is_wanted: bool = False
+    after_crash: bool = False
+    crashes: int = 0
+    is_cancelled: bool = False
+    _has_crashed: bool = False
+
+    def cancel(self) -> None:
+        """Rule out a restart, even if the node crashes while shutting down. Thread-safe."""
+        self.is_cancelled = True
+        self.is_wanted = False
+
+    def request_after_crash(self) -> None:
+        """Request a delayed restart, if this node restarts itself and is not being stopped."""
+        if self.after_crash and self.refusal() is None:
+            self._has_crashed = True
+            self.is_wanted = True
+            if self.is_cancelled:  # checked last, because the watchdog thread can cancel any time
+                self.is_wanted = False
 
     def perform(self) -> NoReturn:
         """Replace this process. Any thread may call this. Raises OSError."""
@@ -31,7 +59,9 @@ class Restart:
                 stream.end()
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         argv = [sys.executable, *sys.orig_argv[1:]]
-        os.execve(sys.executable, argv, {**os.environ, _VARIABLE: "1"})  # noqa: S606 - no shell
+        crashes = self.crashes + 1 if self._has_crashed else 0
+        environment = {**os.environ, _VARIABLE: "1", _CRASHES_VARIABLE: str(crashes)}
+        os.execve(sys.executable, argv, environment)  # noqa: S606 - no shell
 
 
 def restart_by_hand(home: Home, pid: int) -> str:
@@ -45,3 +75,19 @@ def restart_by_hand(home: Home, pid: int) -> str:
 def was_restarted() -> bool:
     """Return whether `Restart.perform` has started this program. Ask once."""
     return os.environ.pop(_VARIABLE, None) is not None
+
+
+def wait_after_crash() -> int:
+    """Sleep for the backoff delay if a crash caused this start; return the consecutive crashes.
+
+    Call this once, holding the home's lock, so that `stop` can find and signal the process.
+    """
+    from sandbox.pacing.backoff import Backoff
+
+    crashes = int(os.environ.pop(_CRASHES_VARIABLE, "0"))
+    if crashes:
+        # SIGHUP asks for a reload, but its default action would kill the process.
+        previous = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        time.sleep(Backoff(FIRST_DELAY_S, DELAY_S_MAX, jitter=0).pause_s(crashes))
+        signal.signal(signal.SIGHUP, previous)
+    return crashes

@@ -20,7 +20,7 @@ from akshi_mesh.errors import OperatorError, UsageError
 from akshi_mesh.process.background import fork_until_ready, logging_to
 from akshi_mesh.process.home import HomeBusy
 from akshi_mesh.process.late_address import MAY_COME_LATE, is_missing
-from akshi_mesh.process.restart import Restart, was_restarted
+from akshi_mesh.process.restart import Restart, wait_after_crash, was_restarted
 
 if TYPE_CHECKING:
     from akshi_mesh.api.shapes import NodeStatus, PeerAdded
@@ -151,7 +151,7 @@ def _run_locked(
         _print_missing_addresses(config)
         if leave is not None:
             leave()
-        if log is not None:
+        if log is not None and not crashes:
             log.take_over()
         _notify_systemd()
 
@@ -159,11 +159,16 @@ def _run_locked(
         is_stuck = has_prompted() and not sys.stdin.isatty()
         return "it has no terminal to ask for its passphrase" if is_stuck else None
 
+    crashes = wait_after_crash()
+    if crashes:
+        config = options.config()  # the file may have changed during the delay
     note_other_config(session)
     output.detach()
     session.home.remember_config(config.source)
     with logging_to(session.home.log_path) if detach else nullcontext() as log:
         configure_logs(config.telemetry, log.stream if log else None)
+        if log is not None and crashes:
+            log.take_over()  # there is no terminal, and a restart only flushes the standard streams
         run_node(
             config,
             session.home,
@@ -171,7 +176,7 @@ def _run_locked(
             token=session.home.api_token(),
             passphrase=ask,
             ready=ready,
-            restart=Restart(refusal),
+            restart=Restart(refusal, after_crash=detach, crashes=crashes),
             hold=hold,
         )
 

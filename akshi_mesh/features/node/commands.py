@@ -33,6 +33,7 @@ from akshi_mesh.feature import has
 from akshi_mesh.features.node import operations
 from akshi_mesh.features.node.doctor import apparmor, doctor, microvm
 from akshi_mesh.features.node.operations import ConfigChange, Reloaded
+from akshi_mesh.process.crash import crash_warnings, last_crash
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import LINUX, Home, HomeBusy
 
@@ -88,7 +89,12 @@ def status(
     if approvals:
         command_hooks().print_approvals(session)
         return
-    now = session.call(operations.status)
+    try:
+        now = session.call(operations.status)
+    except Unreachable:
+        for warning in crash_warnings(last_crash(session.home)):
+            output.note(warning)
+        raise
     if session.as_json:
         output.print_json(now)
         return

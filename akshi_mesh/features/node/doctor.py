@@ -113,6 +113,7 @@ def _findings(session: Session) -> "Iterator[Finding]":
         yield failed("configuration", str(failure), failure.hint or "akshi-node config check")
     else:
         yield check_config(config)
+        yield from network_checks.certificate_findings(config)
         yield from home_hooks().model_findings(config)
         yield from _labels(session, config)
     yield from _isolation(config)

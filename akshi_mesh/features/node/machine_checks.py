@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from akshi_mesh.errors import OperatorError
+from akshi_mesh.features.node.network_checks import certificate_findings
+from akshi_mesh.process.crash import describe_crash, last_crash
 from akshi_mesh.process.home import DATABASE_LOST, LOSS_REMEDY, shared_cache
 from identity.errors import AkshiError
 
@@ -39,6 +41,7 @@ def examined(home: "Home", config: "Config", *, at_ms: int) -> "MachineReport":
         *check_files(),
     ]
     findings += _control_group()
+    findings += certificate_findings(config)
     findings += check_advisories(home, config)
     return {"at_ms": at_ms, "isolation": isolation_at_start(config, host), "findings": findings}
 
@@ -73,6 +76,8 @@ def check_home(home: "Home") -> "Iterator[Finding]":
     yield run_check("api token", lambda: "there" if home.api_token() else "")
     if home.has_lost_database:
         yield failed("database", DATABASE_LOST, LOSS_REMEDY)
+    if crash := last_crash(home):  # a past crash does not mean that anything is wrong now
+        yield passed("last crash", describe_crash(crash))
     free = shutil.disk_usage(home.path).free
     enough = free >= DISK_FREE_BYTES_MIN
     text = f"{free >> 20} MiB free"

@@ -79,6 +79,19 @@ def address_findings(status: "NodeStatus", config: "Config | None") -> "Iterator
         yield {"what": "address", "ok": False, "why": why, "remedy": remedy}
 
 
+def certificate_findings(config: "Config") -> "Iterator[Finding]":
+    """Yield a finding for the TLS certificate of each enabled listener."""
+    from akshi_mesh.config.listener import ListenerConfig
+    from akshi_mesh.feature import each
+    from akshi_mesh.process.certificate import certificate_finding
+
+    for feature in each("config"):
+        for name, shape in getattr(feature, "SECTIONS", {}).items():
+            section = config.sections.get(shape)
+            if isinstance(section, ListenerConfig) and section.enabled and section.tls_cert:
+                yield certificate_finding(section, name)
+
+
 def broker_finding(url: str, version: str, *, is_unsafe: bool) -> "Finding":
     """Return the version of a connected broker. An unsafe one is a fault unless it is private."""
     from akshi_mesh.transport.broker_url import BrokerUrl

@@ -1,6 +1,7 @@
 """Tell the status of a running node and of the links to its peers, check its files, and stop it."""
 
 import os
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -32,6 +33,7 @@ from akshi_mesh.features.node.ending import NodeEnding
 from akshi_mesh.features.node.fsck import REPAIR, check_databases, find_in_store, report_of
 from akshi_mesh.features.node.operations import MachineReport
 from akshi_mesh.features.node.reload import ConfigReload
+from akshi_mesh.process.crash import crash_warnings, last_crash
 from akshi_mesh.process.disk_reserve import DiskReserve
 from akshi_mesh.process.home import Home
 from akshi_mesh.process.logs import dropped_lines
@@ -40,7 +42,13 @@ from akshi_mesh.process.machine_clock import now
 from akshi_mesh.process.restart import Restart, restart_by_hand
 from akshi_mesh.transport.address import Address, AddressBook, PeerAddress
 from akshi_mesh.transport.base import LinkInfo, LinkState
-from akshi_mesh.transport.errors import ELSEWHERE, DialFailed, HostUnreachable, no_address
+from akshi_mesh.transport.errors import (
+    ELSEWHERE,
+    LOCAL_NETWORK_PERMISSION,
+    DialFailed,
+    HostUnreachable,
+    no_address,
+)
 from akshi_mesh.transport.limits import THROUGH
 from akshi_mesh.transport.links import Links
 from identity.keys import Did
@@ -285,6 +293,7 @@ class NodeService:
         self.ready_s = 0.0
         self.new_start = Restart()
         self._home = home
+        self._last_crash = last_crash(home)
         self.config = config
         self._isolation = isolation
         self._database = database
@@ -339,6 +348,7 @@ class NodeService:
             "log_lines_dropped": dropped_lines(),
             "approvals_waiting": self._approvals_waiting(),
             "tasks_held": len(self._running.waiting()),
+            "last_crash": self._last_crash,
             "warnings": [*self._warnings(), *self._own_warnings()],
         }
 
@@ -347,6 +357,7 @@ class NodeService:
         await self._disk.measure()
 
     def _own_warnings(self) -> Iterator[str]:
+        yield from crash_warnings(self._last_crash)
         yield from self._disk.warnings()
         yield from (f"{one['why']}: {one['remedy']}" for one in check_presence(self._home))
         for agent, why in self._databases.errors().items():
@@ -364,7 +375,7 @@ class NodeService:
 
     async def stop(self) -> Done:
         """Kill every agent; the node ends when the answer is out."""
-        self.new_start.is_wanted = False
+        self.new_start.cancel()
         done = await self.ending.at_once()
         return {"note": done["note"] + self._not_held}
 
@@ -521,6 +532,8 @@ def _hint_if_moved(node: NodeContext, peer: bytes, failure: HostUnreachable) -> 
     ways = ["see that the other machine is on, and lets the port in"]
     ways.append(f"if its address has changed: {command}")
     if failure.is_private:
+        if sys.platform == "darwin":
+            ways.append(LOCAL_NETWORK_PERMISSION)
         ways += [node.hooks.lan_hint(), ELSEWHERE]
     return "; ".join(filter(None, ways))
 

@@ -156,11 +156,13 @@ async def serve_dashboard(
         answer = partial(
             answer_requests,
             dashboard,
-            tls=tls,
+            tls=tls.context if tls else None,
             connections_max=CONNECTIONS_MAX,
             share=LoopShare(takes_idle_time=lambda: True),  # anybody can connect
         )
         async with trio.open_nursery() as nursery:
+            if tls:
+                nursery.start_soon(tls.watch)
             for listener in listeners:
                 nursery.start_soon(answer, listener)
 

@@ -282,7 +282,7 @@ async def test_handshakes_of_strangers_are_computed_beside_the_loop(tmp_path: Pa
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setblocking(False)
         async with trio.open_nursery() as nursery:
-            serve_tls = partial(answer_requests, echo, listener, tls=tls, connections_max=2)
+            serve_tls = partial(answer_requests, echo, listener, tls=lambda: tls, connections_max=2)
             nursery.start_soon(serve_tls)
             port = listener.getsockname()[1]
             async with await trio.open_tcp_stream("127.0.0.1", port) as stranger:
@@ -310,7 +310,7 @@ async def test_a_source_has_one_place_in_the_queue_of_handshakes(tmp_path: Path)
     async with handshakes.lock, trio.open_nursery() as nursery:
         for host in ("192.0.2.1", "192.0.2.1", "192.0.2.2", "2001:db8::1", "2001:db8:0:1::1"):
             connected: Any = SimpleNamespace(getpeername=partial(tuple, (host, 1)))
-            connection = _TlsConnection(connected, tls=tls, handshakes=handshakes)
+            connection = _TlsConnection(connected, tls=lambda: tls, handshakes=handshakes)
             connection.falls_silent = partial(silent.append, host)
             nursery.start_soon(connection.request)
             await trio.testing.wait_all_tasks_blocked()
