@@ -83,7 +83,7 @@ def test_it_reads_by_itself_answers_several_at_once_and_forgets_a_denied_folder(
             assert "year 0/note 0.md:\n> Parcel code77 is lost.\n\nNot read" in ask("code77")
 
             node.must("models", "add", "ollama", "--model", "nomic-embed-text", "--url", url)
-            wait_reading(f"vectors for {NOTES + 2} of {NOTES + 2} passages")
+            wait_reading(f"embeddings for {NOTES + 2} of {NOTES + 2} passages")
             node.must("models", "add", url, "--model", "talker", "--name", "talker", "--no-test")
             with ThreadPoolExecutor(AT_ONCE) as pool:
                 answers = list(pool.map(ask, ("May I keep a dog?", "code5", "code6")))

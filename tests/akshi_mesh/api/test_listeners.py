@@ -89,7 +89,7 @@ def test_the_program_for_assistants_sends_nothing_to_another_user(
     monkeypatch.setattr(assistant, "TIMEOUT_S", 1.0)  # if it does, nobody answers
     url, answers = f"http://127.0.0.1:{taken.getsockname()[1]}/mcp", io.StringIO()
     assistant.serve(url, "secret", io.StringIO('{"id": 1, "method": "ping"}\n'), answers)
-    assert f"user {STRANGER} listens" in json.loads(answers.getvalue())["error"]["message"]
+    assert f"user {STRANGER} is listening" in json.loads(answers.getvalue())["error"]["message"]
     assert received(taken) == b""
 
 

@@ -147,7 +147,7 @@ def test_words_and_meaning_are_merged_whatever_the_baseline_of_the_model(desk, c
     assert desk.ask("May I keep a dog?") == NOTHING
     desk.embed, desk.model = lambda text: topics(text, common=common), "small#1f"
     assert desk.let_read() == "2 of 2 files read; embeddings for 2 of 2 passages"
-    assert desk.ask("status").endswith("by meaning with small.")
+    assert desk.ask("status").endswith("semantic search with small.")
     assert desk.sources("May I keep a dog?") == ["lease.md"]
     assert desk.sources("When does the ferry leave?") == ["ferry.md"]
     assert desk.ask("How far is the moon?") == NOTHING
