@@ -29,6 +29,7 @@ TICK_S = 1.0
 BUSY_TICK_S = 0.5  # used while the node is writing, to keep the WAL short
 COMMITS_A_CHECKPOINT = 2_000  # about 8 MiB of WAL for small commits
 ATTESTED_MS = 365 * DAY_MS  # peers accept an agent's entries this long after the last attestation
+RENEW_AFTER_MS = 30 * DAY_MS  # so that attestations never expire on a node that is not restarted
 
 
 class Maintenance:
@@ -41,6 +42,7 @@ class Maintenance:
         self._written = 0  # the number of written rows at the last tick
         self._is_idle = False
         self._is_attested = False
+        self._renew_at_ms = 0
         node.runs.append(self.run)
 
     async def run(
@@ -50,7 +52,8 @@ class Maintenance:
         task_status.started()
         while True:
             try:
-                if not self._is_attested:
+                if not self._is_attested or wall_ms() >= self._renew_at_ms:
+                    self._renew_at_ms = wall_ms() + RENEW_AFTER_MS
                     self._is_attested = True
                     await self._attest_agents()
                 await wait_tick(TICK_S if self._is_idle else BUSY_TICK_S)
