@@ -10,7 +10,7 @@ from typing import Any
 
 import akshi
 
-from sandbox.builtin.documents.folders import DirectoryListing, ListedName, State
+from sandbox.builtin.documents.folders import FORMAT, DirectoryListing, ListedName, State
 from sandbox.builtin.documents.index import FOLDER_SHIFT, TABLES, Settings, rows
 from sandbox.builtin.documents.passages import Passage
 
@@ -83,14 +83,37 @@ def remove(entries: Iterable[int]) -> None:
     """Delete entries with their passages."""
     entries = iter(entries)
     while ids := list(islice(entries, _DELETED_AT_ONCE)):
-        given = json.dumps(ids)
-        some = f"IN (SELECT id FROM texts WHERE entry IN {_GIVEN} LIMIT {_DELETED_AT_ONCE})"
-        has_more = True
-        while has_more:
-            execute(f"DELETE FROM terms WHERE rowid {some}", given)
-            execute(f"DELETE FROM vectors WHERE id {some}", given)
-            has_more = execute(f"DELETE FROM texts WHERE id {some}", given).changes > 0
-        execute(f"DELETE FROM entries WHERE id IN {_GIVEN}", given)
+        _delete_passages(ids)
+        execute(f"DELETE FROM entries WHERE id IN {_GIVEN}", json.dumps(ids))
+
+
+def _delete_passages(entries: Sequence[int]) -> None:
+    given = json.dumps(entries)
+    some = f"IN (SELECT id FROM texts WHERE entry IN {_GIVEN} LIMIT {_DELETED_AT_ONCE})"
+    has_more = True
+    while has_more:
+        execute(f"DELETE FROM terms WHERE rowid {some}", given)
+        execute(f"DELETE FROM vectors WHERE id {some}", given)
+        has_more = execute(f"DELETE FROM texts WHERE id {some}", given).changes > 0
+
+
+def queue_older_formats() -> None:
+    """Queue the files that an older format indexed. Their passages stay until they are reread."""
+    execute(
+        f"UPDATE entries SET state = {State.WAITING:d}, problem = '', after = '',"
+        f" stamp = '{FORMAT}' || substr(stamp, instr(stamp, ' '))"
+        f" WHERE stamp GLOB '[0-9]* *' AND stamp NOT GLOB '{FORMAT} *'"
+    )
+
+
+def drop_replaced_passages(entries: Sequence[int]) -> None:
+    """Delete the old passages of those `entries` whose file is being reread from the start."""
+    where = f"id IN {_GIVEN} AND after = '' AND passages > 0"
+    given = json.dumps(entries)
+    replaced = [id for (id,) in rows(f"SELECT id FROM entries WHERE {where}", given)]
+    if replaced:
+        _delete_passages(replaced)
+        execute(f"UPDATE entries SET passages = 0 WHERE {where}", given)
 
 
 def forget_problems(folders: Iterable[int]) -> None:

@@ -5,7 +5,14 @@ from itertools import chain
 
 import akshi
 
-from sandbox.builtin.documents.folders import DirectoryListing, ListedName, State, stamp_of, walk
+from sandbox.builtin.documents.folders import (
+    DirectoryListing,
+    ListedName,
+    State,
+    is_same_version,
+    stamp_of,
+    walk,
+)
 from sandbox.builtin.documents.index import Index
 from sandbox.builtin.documents.passages import Passage
 from sandbox.builtin.documents.reading import TextRead, read_piece
@@ -64,7 +71,8 @@ class Documents:
                     raise
                 self.outdated.add(path)
                 continue
-            if (stamp := stamp_of(now.bytes, now.modified_ms)) != self.index.stamp_of(path):
+            stamp = stamp_of(now.bytes, now.modified_ms)
+            if not is_same_version(stamp, self.index.stamp_of(path) or ""):
                 self.outdated.add(path)
                 self.waiting += 1
                 changed.append(ListedName(path, stamp, now.bytes))

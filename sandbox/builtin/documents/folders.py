@@ -1,5 +1,6 @@
 """Walk the allowed folders and decide which files to index, with a reason for each exclusion."""
 
+import re
 import zlib
 from collections import deque
 from collections.abc import Iterator, Sequence
@@ -15,6 +16,7 @@ FORMAT = 3  # Increment this when extraction, chunking or stemming changes, to r
 DIRECTORIES_MAX, NAMES_MAX, NAMES_OF_DIRECTORY_MAX = 20_000, 100_000, 40_000
 OF_ONE_FILE = ("invalid", "not-allowed", "unavailable")  # other faults end the task
 NO_DOCUMENT = "they are no documents, but pictures, sound, video, archives or programs"
+_FORMAT_PREFIX = re.compile(r"^\d+ ")
 _OF_PROGRAMS = frozenset({"node_modules", "__pycache__", "__MACOSX", "$RECYCLE.BIN", "lost+found"})
 # fmt: off
 _MEDIA = frozenset({
@@ -90,6 +92,11 @@ class DirectoryListing:
 
 def stamp_of(size: int, modified_ms: int) -> str:
     return f"{FORMAT} {size} {modified_ms}"
+
+
+def is_same_version(stamp: str, other: str) -> bool:
+    """Return whether two stamps describe the same file contents, ignoring the index format."""
+    return _FORMAT_PREFIX.sub("", stamp) == _FORMAT_PREFIX.sub("", other)
 
 
 def allowed_folders() -> list[str]:

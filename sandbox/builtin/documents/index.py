@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import akshi
 
-from sandbox.builtin.documents.folders import DirectoryListing, ListedName, State
+from sandbox.builtin.documents.folders import DirectoryListing, ListedName, State, is_same_version
 from sandbox.builtin.documents.passages import Passage
 
 FOLDER_SHIFT = 32
@@ -93,7 +93,7 @@ class Index:
         new = {entry.path: entry for entry in listing.entries()}
         outdated = {}
         for id, known in self.entries(listing.path):
-            if known.path in new and new[known.path].stamp == known.stamp:
+            if known.path in new and is_same_version(new[known.path].stamp, known.stamp):
                 del new[known.path]
             else:
                 outdated[id] = known

@@ -122,6 +122,7 @@ class IndexUpdate:
             f"UPDATE entries SET state = {State.WAITING:d}, problem = ''"
             f" WHERE problem <> '' AND state < 4 AND state = {State.REFUSED:d} AND {self._seen}"
         )
+        changes.queue_older_formats()
         if is_full:
             raise changes.IndexFull
 
@@ -161,6 +162,7 @@ class IndexUpdate:
             found = [
                 (entry, passage) for entry, piece in pieces.items() for passage in piece.passages
             ]
+            changes.drop_replaced_passages(list(pieces))
             changes.add_passages(folder, found)
             changes.note_read(
                 [(id, p.state, p.problem, p.after, len(p.passages)) for id, p in pieces.items()]

@@ -145,3 +145,30 @@ def test_a_passage_with_a_secret_of_the_node_is_left_out(desk) -> None:
     write_pdf(desk.root / "keys.pdf", "The parrot has sk-live-4f9a.", "The parrot is green.")
     desk.let_read()
     assert desk.sources("parrot") == ["keys.pdf, page 2"]
+
+
+def test_unchanged_files_stay_searchable_while_an_older_index_is_rebuilt(desk):
+    for number in range(6):
+        desk.write(f"{number}.txt", "Nothing of interest.")
+    desk.write("largest.txt", "The parrot is green, and it lives in the kitchen.")
+    desk.let_read()
+    for statement in (
+        "UPDATE entries SET stamp = '2' || substr(stamp, 2)",
+        "UPDATE directories SET digest = 0",
+        "UPDATE texts SET text = text || ' (old)'",
+    ):
+        desk._execute(statement, "[]")
+    desk.sql.commit(b"o" * 32, b"")
+
+    desk.tick_ms = 20_000  # No question has time to read a file.
+    assert "kitchen. (old)" in desk.shown("parrot")
+    assert desk.let_read(seconds=1).startswith("1 of 7 files read")
+    assert "kitchen. (old)" in desk.shown("parrot")
+
+    desk.tick_ms = 1
+    assert desk.let_read().startswith("7 of 7 files read")
+    passages = desk.shown("parrot")
+    assert passages.count("kitchen") == 1
+    assert "(old)" not in passages
+    desk.let_read()
+    assert desk.read == set()
