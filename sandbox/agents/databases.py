@@ -46,6 +46,7 @@ from identity import cbor
 from identity.errors import Malformed
 from identity.files import replace_file
 from sandbox.agent_spec import AgentSpec
+from sandbox.builtin.documents import fault_reasons
 from sandbox.errors import (
     ActFailed,
     ChangesLost,
@@ -549,7 +550,7 @@ class Databases:
                 raise ActFailed(FaultCode.CANCELLED, "the task has ended")
             session.has_write_lock = True
             return
-        raise ActFailed(FaultCode.UNAVAILABLE, "another task of this agent is writing")
+        raise ActFailed(FaultCode.UNAVAILABLE, fault_reasons.DATABASE_BUSY)
 
     async def _ask(self, session: _Session, verb: Verb, *arguments: object) -> object:
         """Send a request for a task. Raises ActFailed; for a commit, also ProcessLost."""

@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from sandbox.builtin.documents import fault_reasons
 from sandbox.capabilities.filesystem import UNREADABLE, FilePiece, GuestPath
 from sandbox.errors import ActFailed, FaultCode
 from sandbox.formats import guest_json
@@ -209,7 +210,7 @@ def _os_errors_as_faults(path: GuestPath) -> Iterator[None]:
                 why = "leads outside the allowed directory or to another mount"
                 code = FaultCode.NOT_ALLOWED
             case errno.EACCES | errno.EPERM:
-                why = "may not be read by this node"
+                why = fault_reasons.PERMISSION_DENIED
                 code = FaultCode.NOT_ALLOWED
             case errno.ENOSYS:
                 why = "needs openat2 (Linux 5.6)"

@@ -10,6 +10,7 @@ from typing import Any
 
 import akshi
 
+from sandbox.builtin.documents.fault_reasons import DATABASE_BUSY
 from sandbox.builtin.documents.folders import FORMAT, DirectoryListing, ListedName, State
 from sandbox.builtin.documents.index import FOLDER_SHIFT, TABLES, Settings, rows
 from sandbox.builtin.documents.passages import Passage
@@ -34,7 +35,7 @@ def begin() -> bool:
         # This table and `files` are the index of release 0.2.
         execute("DROP TABLE IF EXISTS passages")
     except akshi.Fault as fault:
-        if fault.code == "unavailable" and fault.why.startswith("another task"):
+        if fault.code == "unavailable" and fault.why == DATABASE_BUSY:
             return False
         raise
     if not rows("SELECT 1 FROM sqlite_master WHERE name = 'settings'"):
@@ -210,7 +211,9 @@ def _unless_secret(sql: str, *values: Any) -> bool:
     try:
         execute(sql, *values)
     except akshi.Fault as fault:
-        if fault.code != "not-allowed" or "secret" not in fault.why:
+        if fault.code != "not-allowed":
             raise
+        # If a write without values succeeds, the values were the problem. Otherwise this raises.
+        execute("DELETE FROM settings WHERE 0")
         return False
     return True

@@ -11,6 +11,8 @@ from typing import NamedTuple
 
 import akshi
 
+from sandbox.builtin.documents.fault_reasons import PERMISSION_DENIED
+
 FORMAT = 3  # Increment this when extraction, chunking or stemming changes, to reindex all files.
 # These keep a task within the node's limits on memory, host calls and stored results.
 DIRECTORIES_MAX, NAMES_MAX, NAMES_OF_DIRECTORY_MAX = 20_000, 100_000, 40_000
@@ -135,7 +137,7 @@ def problem_of(fault: akshi.Fault, path: str) -> str:
     if fault.code not in OF_ONE_FILE:
         raise fault
     why = fault.why.replace(path, "it")
-    return f"{why}; change its permissions" if why.endswith("read by this node") else why
+    return f"{why}; change its permissions" if why.endswith(PERMISSION_DENIED) else why
 
 
 def _is_hidden(name: str) -> bool:

@@ -196,7 +196,7 @@ async def test_error_says_if_the_request_was_sent(
     context = RequestContext()
     async with serving(silent_for(60, mock_clock)) as server:
         url = server.url
-        with pytest.raises(RequestFailed, match="in time"):
+        with pytest.raises(RequestFailed, match="timed out"):
             await ask(client, url, context=context, timeout_s=60)
     assert context.has_left
     context = RequestContext()
@@ -208,7 +208,7 @@ async def test_error_says_if_the_request_was_sent(
         await trio.sleep_forever()
         return []
 
-    with closing(HttpClient(lookup=never)) as slow, pytest.raises(RequestFailed, match="in time"):
+    with closing(HttpClient(lookup=never)) as slow, pytest.raises(RequestFailed, match="timed out"):
         await ask(slow, "http://slow.example", timeout_s=0.05)
 
 

@@ -172,3 +172,13 @@ def test_unchanged_files_stay_searchable_while_an_older_index_is_rebuilt(desk):
     assert "(old)" not in passages
     desk.let_read()
     assert desk.read == set()
+
+
+def test_indexing_is_postponed_while_another_task_holds_the_write_lock(desk):
+    desk.write("a.txt", "The parrot is green.")
+    desk.is_busy = True
+    desk.let_read()
+    assert desk.read == set()
+    desk.is_busy = False
+    desk.let_read()
+    assert desk.read == {"a.txt"}
