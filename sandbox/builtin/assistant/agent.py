@@ -26,7 +26,8 @@ def answer(task: akshi.Task) -> str:
         servers = [server["name"] for server in akshi.mcp.list_tools("*")[0]]
     except akshi.Fault:  # the sender may not use tools here
         servers = []
-    tools, notes = [run_python] if settings.PYTHON else [], ""
+    tools = [run_python] if settings.PYTHON else []
+    notes = ""
     for name in servers:
         try:
             tools += akshi.mcp.tools(name).tools()

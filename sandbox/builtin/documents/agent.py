@@ -23,7 +23,8 @@ EXCHANGES_MAX = 3  # earlier exchanges included in the prompt
 EARLIER_CHARS_MAX = 1_000  # per earlier message
 FIRST_TOKENS_MAX = 600  # The answer continues past this only if the model is not looping.
 # A model is looping if the last REPEATED_CHARS of its output occur this many times.
-REPEATED_CHARS, REPETITIONS_MIN = 100, 3
+REPEATED_CHARS = 100
+REPETITIONS_MIN = 3
 REPEATS = "\n\nThe model repeats itself, so I have stopped it. A larger one may do better."
 GO_ON = "Go on exactly where you have stopped. Repeat nothing."
 INSTRUCTIONS = (
@@ -42,7 +43,8 @@ def answer(task: akshi.Task) -> str | akshi.Parts:
         return _read_for_node(order)
     if attached.has_new(task):
         return attached.answer(task)
-    question, names = task.text.strip(), allowed_folders()
+    question = task.text.strip()
+    names = allowed_folders()
     command = question.lower().strip(" .!?`\"'")
     if command in ("", "status", "read on") or asks_for_files(question):
         return _status(names, reads_on=command == "read on")
@@ -62,7 +64,8 @@ def _read_for_node(order: akshi.Json) -> akshi.Parts:
     reading.use_model(order["model"])
     reading.run(order["seconds"])
     index = Index(names)
-    counts, settings = index.counts, index.settings
+    counts = index.counts
+    settings = index.settings
     has_more = bool(counts.waiting) or (bool(settings.model) and reading.lacks_vectors)
     state = {"has_more": has_more and not settings.is_full, "is_stuck": reading.is_stuck}
     return [{"text": reports.progress(index)}, {"data": state}]

@@ -20,9 +20,11 @@ from sandbox.builtin.documents.words import terms_of
 
 # Folders up to this size are rescanned for every question. In larger folders, only the files that
 # match the question are checked for changes.
-SMALL_NAMES_MAX, SMALL_DIRECTORIES_MAX = 3_000, 200
+SMALL_NAMES_MAX = 3_000
+SMALL_DIRECTORIES_MAX = 200
 # Time for reading changed files. The shorter limit applies during background indexing.
-READ_S, BESIDE_READING_S = 10.0, 1.0
+READ_S = 10.0
+BESIDE_READING_S = 1.0
 FRESH_CHARS_MAX = 2_000_000
 PROBLEMS_MAX = 2_000
 
@@ -44,7 +46,9 @@ class Documents:
         self.fresh: list[Passage] = []
         self.outdated: set[str] = set()
         counts = self.index.counts
-        self.files, self.waiting, self.is_counted = counts.files, counts.waiting, True
+        self.files = counts.files
+        self.waiting = counts.waiting
+        self.is_counted = True
         self.trouble = ""
         self._subjects = subjects
         self._problems: dict[str, str] = {}
@@ -80,7 +84,9 @@ class Documents:
         return len(self.outdated) > before
 
     def _changed(self) -> list[ListedName]:
-        gone, changed, names = self.index.digests(), list[ListedName](), 0
+        gone = self.index.digests()
+        changed = list[ListedName]()
+        names = 0
         for number, listing in enumerate(chain.from_iterable(map(walk, self.index.names))):
             if gone.pop(listing.path, None) != listing.digest:
                 changed += self._compare(listing)

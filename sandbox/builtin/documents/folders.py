@@ -15,7 +15,9 @@ from sandbox.builtin.documents.fault_reasons import PERMISSION_DENIED
 
 FORMAT = 3  # Increment this when extraction, chunking or stemming changes, to reindex all files.
 # These keep a task within the node's limits on memory, host calls and stored results.
-DIRECTORIES_MAX, NAMES_MAX, NAMES_OF_DIRECTORY_MAX = 20_000, 100_000, 40_000
+DIRECTORIES_MAX = 20_000
+NAMES_MAX = 100_000
+NAMES_OF_DIRECTORY_MAX = 40_000
 OF_ONE_FILE = ("invalid", "not-allowed", "unavailable")  # other faults end the task
 NO_DOCUMENT = "they are no documents, but pictures, sound, video, archives or programs"
 _FORMAT_PREFIX = re.compile(r"^\d+ ")
@@ -108,7 +110,9 @@ def allowed_folders() -> list[str]:
 
 def walk(folder: str) -> Iterator[DirectoryListing]:
     """Yield the listings of a folder and all its subdirectories, breadth first."""
-    waiting, directories, names = deque([f"/{folder}"]), 1, 0
+    waiting = deque([f"/{folder}"])
+    directories = 1
+    names = 0
     while waiting:
         listing = _listing(waiting.popleft(), min(NAMES_MAX - names, NAMES_OF_DIRECTORY_MAX))
         names += len(listing.files)

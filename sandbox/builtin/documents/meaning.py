@@ -14,7 +14,8 @@ MODEL = "vectors"  # the node's alias for its embedding model
 TEXTS_MAX = 16  # per call
 CHARS_MAX = 2_000
 SENTENCES_MAX = 5 * TEXTS_MAX  # per question
-_SENTENCE_CHARS_MIN, _SENTENCES_OF_TEXT_MAX = 20, 24
+_SENTENCE_CHARS_MIN = 20
+_SENTENCES_OF_TEXT_MAX = 24
 # The cosine similarity of unrelated text ranges from 0 to 0.75, depending on the model.
 _UNRELATED = (
     "How long must rice be boiled?",

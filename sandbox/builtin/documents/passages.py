@@ -10,7 +10,8 @@ from sandbox.builtin.documents.words import terms_of
 
 PASSAGE_CHARS = 900  # four of them and a question fit a context of 2,048 tokens
 _SHORT_CHARS = 200  # Shorter fragments are merged with the following text.
-_HEADING_CHARS_MAX, _HEADER_CHARS_MAX = 200, 1_000
+_HEADING_CHARS_MAX = 200
+_HEADER_CHARS_MAX = 1_000
 _BREAKS = ("\n\n", ".\n", ". ", "。", "। ", "\n", " ")  # the best place to cut first
 _ROW_BREAKS = ("\n", " | ", " ")
 

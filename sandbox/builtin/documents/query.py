@@ -126,7 +126,8 @@ class Word:
     @cached_property
     def forms(self) -> list[Form]:
         """The word's stem, followed by fragments that match related words and compounds."""
-        base, whole = words.base_of(self.text), stem(self.text)
+        base = words.base_of(self.text)
+        whole = stem(self.text)
         if self.is_small or is_code(base) or is_unspaced(base) or len(base) < _HEAD_CHARS - 1:
             return [Form(whole, weight=0.5 if len(base) == 1 else 1.0)]
         is_whole = len(base) == _HEAD_CHARS

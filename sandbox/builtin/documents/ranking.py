@@ -12,7 +12,8 @@ SMALL_WORTH = 0.15  # weight of a stop word; a rare word weighs up to ten
 SENTENCE_WEIGHT = 0.5  # bonus for words that occur in the same sentence
 CLOSE_LOOKS = 12  # top passages that are rescored by sentence
 # A word's absence is worth reporting in a medium corpus, and conclusive in a large one.
-SOME_PASSAGES, MANY_PASSAGES = 50, 1_000
+SOME_PASSAGES = 50
+MANY_PASSAGES = 1_000
 PROOF_MIN = 0.5  # minimum confidence for a term to count as the word
 _K1, _B, _USUAL_CHARS = 1.0, 0.5, 700  # BM25 parameters
 
@@ -36,7 +37,9 @@ class WordRanking:
     """
 
     def __init__(self, words: Sequence[Word], counts: Mapping[Form, int], total: int) -> None:
-        self._words, self._counts, self._total = words, counts, max(total, 1)
+        self._words = words
+        self._counts = counts
+        self._total = max(total, 1)
         self._worth: dict[str, float] = {}  # by pattern
         for word in words:
             for form in word.forms:
@@ -104,7 +107,8 @@ class WordRanking:
                 (form.proof for form in forms if form.pattern in passage.terms), default=0.0
             )
             worth = self._telling(word, self._counts[forms[0]], is_found=proof > PROOF_MIN)
-            found, whole = found + proof * worth, whole + worth
+            found = found + proof * worth
+            whole = whole + worth
         return Fit(found / whole, found) if whole else Fit()
 
     def _telling(self, word: Word, count: int, *, is_found: bool) -> float:

@@ -21,8 +21,10 @@ from sandbox.builtin.documents.passages import Passage, passages_of
 PROGRESS_MS = 2_000
 PROBLEM_CHARS_MAX = 600
 # These keep a task within the node's limits on host calls and stored results.
-STEPS_MAX, KEPT_BYTES_MAX = 10_000, 6 << 20
-BATCH_CHARS, BATCH_FILES = 200_000, 200
+STEPS_MAX = 10_000
+KEPT_BYTES_MAX = 6 << 20
+BATCH_CHARS = 200_000
+BATCH_FILES = 200
 _SHORT_CHARS = 250  # Stop halving a passage that the embedding model rejects at this length.
 
 
@@ -65,7 +67,8 @@ class IndexUpdate:
 
     def __init__(self, names: Sequence[str], *, are_all: bool = False) -> None:
         changes.set_folders(names, are_all=are_all)
-        self.is_stuck, self.lacks_vectors = False, True
+        self.is_stuck = False
+        self.lacks_vectors = True
         self._index = Index(names)
         self._settings = self._index.settings
         self._seen = f"folder IN ({','.join(map(str, self._index.ids.values()))})"
@@ -77,13 +80,15 @@ class IndexUpdate:
         """Select the embedding model, or none, discarding embeddings from any other model."""
         if model != self._settings.model:
             changes.drop_vectors()
-            self._settings.model, self._settings.baseline = model, None
+            self._settings.model = model
+            self._settings.baseline = None
 
     def forget_problems(self) -> None:
         changes.forget_problems(self._index.ids.values())
 
     def run(self, seconds: float) -> None:
-        self._settings.is_full, self._settings.trouble = False, ""
+        self._settings.is_full = False
+        self._settings.trouble = ""
         try:
             self._list()
             self._end_ms = akshi.task.now() + round(1_000 * seconds)
@@ -105,7 +110,8 @@ class IndexUpdate:
 
     def _list(self) -> None:
         """Sync the index's file list, deleting before adding because the index may be full."""
-        gone, is_full = self._index.digests(), False
+        gone = self._index.digests()
+        is_full = False
         for name, folder in self._index.ids.items():
             for listing in walk(name):
                 if gone.pop(listing.path, None) != listing.digest:
@@ -136,7 +142,8 @@ class IndexUpdate:
         where = f"state = 0 AND {self._seen} ORDER BY size, id LIMIT {ROWS_AT_ONCE}"
         while waiting := rows(f"SELECT {columns} FROM entries WHERE {where}"):
             for folder, id, path, after, problem in waiting:
-                piece, done = TextRead(State.WAITING, problem, after), done + 1
+                piece = TextRead(State.WAITING, problem, after)
+                done = done + 1
                 while piece.state is State.WAITING:
                     has_time = self._has_time(f"reading file {done} of {files}: {path[1:]}")
                     if not has_time and self._steps > 1:
@@ -156,7 +163,9 @@ class IndexUpdate:
             self._flush()
 
     def _flush(self) -> None:
-        batch, self._batch, self._batch_chars = self._batch, [], 0
+        batch = self._batch
+        self._batch = []
+        self._batch_chars = 0
         for folder, group in groupby(sorted(batch, key=lambda item: item[0]), lambda item: item[0]):
             pieces = {entry: piece for _, entry, piece in group}
             found = [
@@ -189,7 +198,8 @@ class IndexUpdate:
         except akshi.Fault as fault:
             if fault.code == "cancelled":
                 raise
-            self._settings.trouble, self.is_stuck = fault.why, True
+            self._settings.trouble = fault.why
+            self.is_stuck = True
 
 
 def _vectors_of(texts: Sequence[str]) -> Sequence[bytes | None]:

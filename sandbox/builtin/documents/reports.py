@@ -20,7 +20,8 @@ def help_line(names: Sequence[str]) -> str:
 
 def progress(index: Index) -> str:
     """Return a one-line indexing summary for the agent's status."""
-    counts, settings = index.counts, index.settings
+    counts = index.counts
+    settings = index.settings
     line = f"{counts.files - counts.waiting} of {counts.files} files read"
     if problems := len(index.problems(PROBLEMS_MAX)):
         line += f", {problems} unreadable or incomplete (ask it for `status`)"
@@ -33,7 +34,8 @@ def progress(index: Index) -> str:
 
 
 def status(index: Index) -> str:
-    counts, settings = index.counts, index.settings
+    counts = index.counts
+    settings = index.settings
     read = counts.files - counts.waiting
     text = f"I have read {read} of {counts.files} files in {', '.join(index.names)}."
     if not settings.model:

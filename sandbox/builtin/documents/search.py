@@ -20,14 +20,19 @@ MATCHES_MAX = 5_000
 SCORE_SHARE_MIN = 0.35  # of the best score; weaker passages only confuse a small model
 # Keyword matches must reach the share or the proof of a threshold: ENOUGH without embeddings, GOOD
 # to outrank the best semantic match, and SURE if there is no semantic match.
-ENOUGH, GOOD, SURE = Fit(0.4, 1.5), Fit(0.6, 1.5), Fit(0.75, 2.5)
+ENOUGH = Fit(0.4, 1.5)
+GOOD = Fit(0.6, 1.5)
+SURE = Fit(0.75, 2.5)
 # Minimum similarity, on a scale from the model's baseline (0) to identical (1). It rises with the
 # corpus size, because chance matches get closer. Measured with all-MiniLM-L6-v2.
-NEAR_MIN, NEAR_PER_DECADE, NEAR_MIN_MAX = 0.24, 0.03, 0.36
+NEAR_MIN = 0.24
+NEAR_PER_DECADE = 0.03
+NEAR_MIN_MAX = 0.36
 NEAR_WITHOUT_NAME = 0.45  # applies if a name or number in the question occurs nowhere
 NEAR_SHARE_MIN = 0.6
 # Without a convincing match, the nearest passages are also compared sentence by sentence.
-NEAR_SURE, SENTENCE_DISCOUNT = 0.55, 0.02
+NEAR_SURE = 0.55
+SENTENCE_DISCOUNT = 0.02
 
 
 class Findings(NamedTuple):
@@ -63,7 +68,8 @@ def search(corpus: Documents, question: str, earlier: Sequence[str] = ()) -> Fin
 def _by_words(
     corpus: Documents, words: Sequence[Word], *, with_earlier: bool
 ) -> tuple[list[Passage], Fit, list[Word]]:
-    index, fresh = corpus.index, corpus.fresh
+    index = corpus.index
+    fresh = corpus.fresh
     forms = list(dict.fromkeys(form for word in words if not word.is_small for form in word.forms))
     indexed = dict(zip(forms, index.frequencies([form.phrase for form in forms]), strict=True))
     counts = {

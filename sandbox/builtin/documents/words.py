@@ -6,9 +6,11 @@ from operator import add
 
 STEM_CHARS = 6  # "cancel" finds "cancellation", and "kündigen" finds "Kündigung"
 TAIL = "~"  # marks a term that is the reversed end of a long word
-_TAIL_CHARS, _COMPOUND_CHARS = 8, 7
+_TAIL_CHARS = 8
+_COMPOUND_CHARS = 7
 _SHORT_CHARS = 3  # Suffixes are not removed from shorter words.
-_KNOWN_MAX, _KNOWN_BYTES_MAX = 50_000, 40
+_KNOWN_MAX = 50_000
+_KNOWN_BYTES_MAX = 40
 # Accents, and the vowels that Hebrew and Arabic mostly leave out.
 _MARKS = re.compile("[\u0300-\u036f\u0591-\u05c7\u0640\u064b-\u065f\u0670\u093c\u200b-\u200d\xad]")
 # Letters that NFKD does not decompose, but that people type without their diacritic.

@@ -23,7 +23,8 @@ class Output(io.TextIOBase):
 
 
 def answer(task: akshi.Task) -> str:
-    output, failure = Output(), ""
+    output = Output()
+    failure = ""
     try:
         with redirect_stdout(output), redirect_stderr(output):
             _run(task.text)
@@ -43,7 +44,8 @@ def answer(task: akshi.Task) -> str:
 
 def _run(code: str) -> None:
     """Run `code`, and print the value of a last expression, as a notebook does."""
-    tree, names = ast.parse(code, FILE), {"__name__": "__main__"}
+    tree = ast.parse(code, FILE)
+    names = {"__name__": "__main__"}
     last = tree.body.pop() if tree.body and isinstance(tree.body[-1], ast.Expr) else None
     exec(compile(tree, FILE, "exec"), names)  # noqa: S102 - this agent exists for that
     if isinstance(last, ast.Expr):
