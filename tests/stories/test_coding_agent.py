@@ -158,7 +158,8 @@ def test_each_turn_arrives_on_a_branch_and_the_owners_commit_goes_back(both, mon
         done = both.laptop.must("task", "checkout", *named)
         assert f"{commit[:12]} [SHOP-{turn}] Repair" in done.out
         assert "read it first: '.husky/post-merge'" in done.err
-        assert git(mine, "rev-parse", "coder/turns") == commit
+        # The first commit is merged with the turn that left the hooks uncommitted.
+        assert git(mine, "rev-parse", "coder/turns^2" if turn == "1" else "coder/turns") == commit
         assert git(mine, "status", "--short") == ""
         git(mine, *quiet, "switch", "-q", "coder/turns")
         (mine / "calc.py").write_text(f"# by Ann, {turn}\n    return 0\n")
@@ -168,6 +169,27 @@ def test_each_turn_arrives_on_a_branch_and_the_owners_commit_goes_back(both, mon
     assert "The user has pushed commits" in talk.recall()["told"][-1][0]
     assert "task checkout" not in str(talk.recall()["told"])
     assert (len(both.sizes), (mine / "ran").exists()) == (asked, False)
+
+
+def test_uncommitted_turns_are_published_without_force_and_outlive_the_workspace(both, monkeypatch):
+    git(both.at, "clone", "-q", "--bare", "--no-local", "shop", "origin.git")
+    git(both.at, "clone", "-q", "origin.git", "publisher")
+    monkeypatch.chdir(mine := both.at / "publisher")
+    talk = Talk(both.laptop, "grow")
+    checkout = ("task", "checkout", "server/coder", "--conversation", "grow")
+    scripts = [f"echo LIMIT {limit} > report.sql" for limit in (10, 20, 30)]
+    for script in scripts:
+        talk.sh(script)
+        both.laptop.must(*checkout)
+        git(mine, "push", "-q", "origin", "coder/grow")
+    subjects = git(both.at / "origin.git", "log", "--reverse", "--format=%s", "main..coder/grow")
+    assert subjects.split("\n") == [f"sh {script}" for script in scripts]
+
+    both.server.must("workspace", "remove", "grow")
+    talk.sh("echo new > other.py")
+    assert "git merge akshi/server/coder/grow" in both.laptop.must(*checkout).err
+    assert git(mine, "show", "coder/grow:report.sql") == "LIMIT 30"
+    assert git(mine, "show", "akshi/server/coder/grow:other.py") == "new"
 
 
 def test_files_questions_and_ends_of_a_turn_arrive(both):

@@ -17,8 +17,10 @@ from akshi_mesh.cli.arguments import span_s
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.errors import CommandFailed, OperatorError, Refused, Unreachable, UsageError
+from akshi_mesh.features.node import operations as node_operations
 from akshi_mesh.features.task import operations
 from akshi_mesh.features.task.branch_hints import BranchHints
+from akshi_mesh.features.task.fetched_history import extend, move_tracking_ref, workspace_tip
 from akshi_mesh.features.task.follow import POLL_S, wait_ended
 from akshi_mesh.features.task.repository import GitCommit, Repository
 from identity.trust import Capability
@@ -72,6 +74,20 @@ class Remote:
             why = f"no conversation {self._conversation[:40]!r} with {self._target}"
             raise UsageError(why, hint="akshi-node task conversations --all")
 
+    def require_git_support(self) -> None:
+        """Raise CommandFailed if the agent's node would mistake a git request for a prompt."""
+        call = self._session.call
+        node = self._target.partition("/")[0]
+        if node.startswith("@"):  # a conversation stays with one member of a pool
+            for turn in call(operations.turns, self._target, self._context_id, limit=1):
+                if turn["state"]:
+                    node = call(operations.get, turn["task_id"])["peer"]
+        for peer in call(node_operations.status)["peers"]:
+            release = peer["release"] or ""
+            if node in (peer["name"], peer["did"]) and release.startswith(("0.1.", "0.2.", "0.3.")):
+                why = f"{peer['name']} runs release {release}, but this command needs 0.4 or later"
+                raise CommandFailed(why, hint=peer["upgrade"])
+
     def ask(self, text: str, request: Facts, bundle: bytes = b"") -> tuple[Facts, bytes]:
         """Send a request; return the facts of the answer, and its bundle."""
         session = self._session
@@ -115,15 +131,18 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
         tracking = f"refs/remotes/{remote.tracking}"
         ref = f"refs/heads/{branch}"
         remote.require_known()
-        facts, bundle = _fetch(repository, remote, repository.offered([tracking, ref]))
-        tip = facts["tip"]
         seen = git.commit_of(tracking)
         old = git.commit_of(ref)
-        run = repository.run_unasked(repository.receive(bundle, tip, tracking))
+        sent = [workspace_tip(repository, commit) for commit in (seen, old) if commit]
+        facts = _fetch(repository, remote, repository.offered([tracking, ref, *sent]))
+        tip = facts["tip"]
+        for earlier in dict.fromkeys((seen, old)):
+            tip = extend(repository, earlier, tip, _texts(facts.get("known")))
+        run = repository.run_unasked(tip)
+        _track(repository, tracking, tip)
         new = repository.log(tip, seen, old, git.commit_of("HEAD"))
         lost = repository.log(old, tip) if old else []
-        is_safe = _are_replaced(lost, _texts(facts.get("known")))
-        is_moved = old == tip or (is_safe and not repository.is_checked_out(branch))
+        is_moved = old == tip or (not lost and not repository.is_checked_out(branch))
         if is_moved and old != tip:
             _move(repository, remote, branch, tip=tip, old=old)
         remarks = _texts(facts.get("remarks"))[:SHOWN_MAX]
@@ -140,19 +159,18 @@ def checkout(session: Session, remote: Remote, branch: str | None) -> None:
         for path in run:
             output.note(f"git or an editor may run this, so read it first: {path!r}")
         hints = _hints(repository, remote, branch, has_hooks=bool(run))
-        made = sum(not commit.is_snapshot for commit in lost)
-        if not is_moved and is_safe:
+        if tip not in (facts["tip"], seen, old):
+            earlier = (seen or old)[:12]
+            output.note(f"the agent replaced work that you fetched; it remains in commit {earlier}")
+        if not is_moved and not lost:
             output.note(f"{branch} is checked out, so it stays with its files")
             output.hint(hints.to_move())
         elif not is_moved:
-            count = output.plural(made, "commit")
+            count = output.plural(len(lost), "commit")
             output.note(f"{branch} has {count} that the conversation lacks, so it stays")
             output.hint(hints.to_join())
         elif old != tip:
-            if made or (lost and not new):
-                how = "rewritten its commits" if new else "taken work back"
-                output.note(f"the agent has {how}; {branch} was at {old[:12]}")
-            elif seen and not old:
+            if seen and not old:
                 output.note(f"{branch} is a new branch, with the commits of all turns")
             if not git.is_ancestor(tip, "HEAD"):
                 output.hint(hints.to_use())
@@ -176,16 +194,21 @@ def push(session: Session, remote: Remote, branch: str | None, *, is_forced: boo
             if (tip := _id_in(facts, "tip")) == commit:
                 break
             on = tip
-            known = git.commits_among([tip, facts.get("base")])
+            known = repository.commits_among([tip, facts.get("base")])
             if tip in known and git.is_ancestor(commit, tip) and not is_forced:
                 commit = tip
                 is_behind = True
                 break
             if not (is_forced or (tip in known and git.is_ancestor(tip, commit))):
-                raise _behind(repository, remote, branch, is_fetched=tip == git.commit_of(tracking))
+                seen = git.commit_of(tracking)
+                is_fetched = tip in (seen, workspace_tip(repository, seen))
+                raise _behind(repository, remote, branch, is_fetched=is_fetched)
         else:
             raise _behind(repository, remote, branch, is_fetched=False)
-        repository.set_ref(tracking, commit)
+        if is_forced:
+            repository.set_ref(tracking, commit)
+        else:
+            _track(repository, tracking, commit)
         sent = repository.log(commit, *known) if known else []
         result = {"branch": branch, "commit": commit, "new": [one.id for one in sent]}
         session.answer(result, text=_lines(f"pushed {branch}:", sent, "commit"))
@@ -214,25 +237,23 @@ def _repository(branch: str | None) -> Iterator[Repository]:
         raise CommandFailed(str(failure)) from failure
 
 
-def _fetch(repository: Repository, remote: Remote, have: list[str]) -> tuple[Facts, bytes]:
+def _fetch(repository: Repository, remote: Remote, have: list[str]) -> Facts:
+    """Import the workspace's commits without moving a ref, and return the response's fields."""
     facts, bundle = remote.ask("task checkout", {"fetch": {"have": have}})
     if "tip" not in facts:
         base = _id_in(facts, "base")
-        if not repository.git.commits_among([base]):
+        if not repository.commits_among([base]):
             why = f"this repository lacks commit {base[:12]}, on which the agent works"
             raise UsageError(f"{why}; run this in a clone of its repository, after git fetch")
-        facts, bundle = remote.ask("task checkout", {"fetch": {"have": [base]}})
-    _id_in(facts, "tip")
-    return facts, bundle
+        have = [base]
+        facts, bundle = remote.ask("task checkout", {"fetch": {"have": have}})
+    repository.receive(bundle, _id_in(facts, "tip"), have)
+    return facts
 
 
-def _are_replaced(lost: Sequence[GitCommit], known: Sequence[str]) -> bool:
-    """Return whether the agent has made all of `lost`, and has itself put others in their place.
-
-    A new clone does not know the commits of the one before it, which may be only here.
-    """
-    made = [one for one in lost if not one.is_snapshot]
-    return all(one.is_of_agent for one in made) and (not made or made[0].id in known)
+def _track(repository: Repository, tracking: str, tip: str) -> None:
+    if backup := move_tracking_ref(repository, tracking, tip):
+        output.note(f"the workspace no longer has the work that you fetched; saved it as {backup}")
 
 
 def _move(repository: Repository, remote: Remote, branch: str, *, tip: str, old: str) -> None:
@@ -274,8 +295,8 @@ def _behind(repository: Repository, remote: Remote, branch: str, *, is_fetched: 
     why = f"nothing is pushed: the conversation has work that {branch} lacks; --force replaces it"
     if not is_fetched:
         return Refused(why, hint=remote.to_checkout)
-    paths = repository.changed_paths(f"refs/remotes/{remote.tracking}")
-    hints = _hints(repository, remote, branch, has_hooks=bool(repository.run_unasked(paths)))
+    paths = repository.run_unasked(f"refs/remotes/{remote.tracking}")
+    hints = _hints(repository, remote, branch, has_hooks=bool(paths))
     if branch == remote.branch:
         return Refused(why, hint=hints.to_join())
     return Refused(why, hint=hints.to_replace() or hints.to_merge_into(remote.branch))

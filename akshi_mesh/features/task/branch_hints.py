@@ -33,8 +33,8 @@ class BranchHints:
 
     def to_move(self) -> str:
         """Return the hint for a branch that is checked out, and has no commit of the owner."""
-        how = "merge --ff-only" if self._git.is_ancestor(self._ref, self._tip) else "reset --keep"
-        return self._to_end_rebase() or f"to move it: {self._program()} {how} {self.tracking}"
+        merge = f"{self._program()} merge --ff-only {self.tracking}"
+        return self._to_end_rebase() or f"to update it: {merge}"
 
     def to_join(self) -> str:
         """Return the hint for the conversation's branch if it has commits of the owner."""
@@ -45,11 +45,10 @@ class BranchHints:
         if fork := self._rewritten_commit():  # a rebase would undo what the owner has done
             pick = f"{self._program()} cherry-pick {fork[:12]}..{self.tracking}"
             return f"to join both, on {self._name}: {pick} && {self.push} --force"
-        onto = self.tracking
-        own = self.repository.log(self._ref, self._tip)
-        if own and own[-1].is_snapshot:  # it is replaced, and would only conflict
-            onto = f"--onto {onto} {own[-1].id[:12]}"
-        return f"to join both: {self._program()} rebase {onto} {self._name}"
+        if any(commit.is_of_agent for commit in self.repository.log(self._ref, self._tip)):
+            # A rebase would rewrite fetched commits, which the owner may have published.
+            return f"to combine both, on {self._name}: {self._program()} merge {self.tracking}"
+        return f"to combine both: {self._program()} rebase {self.tracking} {self._name}"
 
     def to_merge_into(self, other: str) -> str:
         """Return the hint for a branch such as main, which must not get work that nobody read."""

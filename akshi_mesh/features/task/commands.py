@@ -258,6 +258,7 @@ def checkout(
     if "/" not in target:
         raise _incomplete(session, target)
     remote = branches.Remote(session, target, conversation, timeout, device)
+    remote.require_git_support()
     branches.checkout(session, remote, branch)
 
 
@@ -286,6 +287,7 @@ def push(
     if "/" not in target:
         raise _incomplete(session, target)
     remote = branches.Remote(session, target, conversation, timeout, device)
+    remote.require_git_support()
     branches.push(session, remote, branch, is_forced=force)
 
 

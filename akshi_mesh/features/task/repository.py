@@ -1,49 +1,36 @@
-"""The sender's repository, for `task checkout` and `task push`.
+"""The owner's git repository, as `task checkout` and `task push` use it.
 
-A bundle is the agent's word. It is unpacked and checked in a temporary repository that borrows the
-owner's objects, and only then fetched from there: a fetch from a bundle would skip git's checks,
-and bring tags. No command here changes a file of the work tree, or runs a hook.
+No command here changes the working tree, runs a hook or contacts a remote.
 """
 
 import os
-import shutil
-import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from akshi_mesh.errors import CommandFailed, UsageError
+from akshi_mesh.features.task.quarantine import checked_pack, quarantine
 from sandbox.runtimes.native.in_jail.acp.akshi_git import (
     ALL_CHANGES,
-    BUNDLE_REF,
     UNCOMMITTED,
     Git,
     GitFailed,
     is_run_unasked,
-    pack_in,
 )
 
 AGENT_EMAIL: Final = "agent@akshi.internal"  # of the committer in the jail
-UNPACKED_BYTES_MAX: Final = 1 << 30  # of the objects of one bundle
-OBJECT_BYTES_MAX: Final = 512 << 20  # that git takes into memory at once
-TIMEOUT_S: Final = 300.0  # of one git; a crafted tree can have endless paths
+JOINED: Final = "Merge the agent's current work"  # the subject of merges in `fetched_history.py`
+TIMEOUT_S: Final = 300.0  # per git command
+LINKS_MAX: Final = 100  # symlinks such as .vscode whose targets are looked up
 LATEST: Final = 12  # commits of a branch that are all offered; then ever fewer
 BRANCHES_MAX: Final = 20  # whose tips are offered
 _SETTINGS: Final = (
     *("core.hooksPath=/dev/null", "core.fsmonitor=false", "log.showSignature=false"),
-    *("fetch.fsckObjects=true", "fetch.writeCommitGraph=false", "protocol.file.allow=always"),
     *("gc.auto=0", "maintenance.auto=false"),
 )
 _OPTIONS: Final = tuple(word for setting in _SETTINGS for word in ("-c", setting))
-_FETCH: Final = (
-    "fetch",
-    "--quiet",
-    "--no-tags",
-    "--no-recurse-submodules",
-    "--no-write-fetch-head",
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,14 +48,20 @@ class GitCommit:
     @property
     def is_snapshot(self) -> bool:
         """True if it only holds files that the agent had; the next one replaces it."""
-        return self.is_of_agent and self.subject in {UNCOMMITTED, ALL_CHANGES}
+        return self.is_of_agent and self.subject in {UNCOMMITTED, ALL_CHANGES, JOINED}
+
+    @property
+    def is_join(self) -> bool:
+        return self.is_of_agent and self.subject == JOINED
 
 
 class Repository:
     """The repository around `folder`. Raises UsageError if there is none; methods, GitFailed."""
 
     def __init__(self, folder: Path) -> None:
-        variables = {"GIT_NO_LAZY_FETCH": "1"}  # the agent's ids must not reach a remote
+        # A partial clone would send unknown ids, which the agent can choose, to its remote. Older
+        # versions of git ignore the first variable, so the second one forbids every transport.
+        variables = {"GIT_NO_LAZY_FETCH": "1", "GIT_ALLOW_PROTOCOL": ""}
         self.git = Git(folder, variables, options=_OPTIONS, timeout_s=TIMEOUT_S)
         try:
             self._common = folder / self.git.word("rev-parse", "--git-common-dir")
@@ -84,7 +77,25 @@ class Repository:
             found += [*line[:LATEST], *older, line[-1]]
         latest = ("--sort=-committerdate", f"--count={BRANCHES_MAX}", "--format=%(objectname)")
         found += self.git.word("for-each-ref", *latest, "refs/heads", "refs/remotes").split()
-        return list(dict.fromkeys(found))
+        found = list(dict.fromkeys(found))
+        if not self._is_partial():
+            return found
+        # A treeless clone has commits without their trees. The agent must send those again.
+        with quarantine(self.git, self._common) as inner:
+            trees = "".join(f"{commit}^{{tree}} {commit}\n" for commit in found).encode()
+            present = inner.word("cat-file", "--batch-check=%(rest)", stdin=trees).split("\n")
+        return [commit for commit in found if commit in present]
+
+    def commits_among(self, ids: Sequence[object]) -> list[str]:
+        """Return the untrusted `ids` that are commits here. This also works in a partial clone."""
+        with quarantine(self.git, self._common) as inner:
+            return inner.commits_among(ids)
+
+    def _is_partial(self) -> bool:
+        return any(self._common.glob("objects/pack/*.promisor"))
+
+    def commit(self, commit_id: str) -> GitCommit:
+        return self.log(f"{commit_id}^!")[0]
 
     def log(self, tip: str, *without: str) -> list[GitCommit]:
         """Return the commits of `tip` that none of `without` has, the newest first."""
@@ -118,46 +129,39 @@ class Repository:
         """Return True if each file that `of` changes is the same in `commit`, as after a squash."""
         if not (base := self.git.word_or_none("merge-base", commit, of)):
             return False
-        paths = ("diff-tree", "-r", "-z", "--name-only", "--no-renames")
-        changed = set(self.git.names(*paths, base, of))
-        return changed.isdisjoint(self.git.names(*paths, commit, of))
+        return self.differences(base, of).isdisjoint(self.differences(commit, of))
 
-    def changed_paths(self, tip: str) -> list[str]:
-        """Return the paths that `receive` does, for a commit that is here."""
-        return _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
+    def differences(self, old: str, new: str) -> set[str]:
+        """Return the paths that differ between two commits."""
+        return set(self.git.names("diff-tree", "-r", "-z", "--name-only", "--no-renames", old, new))
 
     def set_ref(self, ref: str, commit: str, old: str | None = None) -> None:
         """Move `ref`; with `old`, only from that commit, or from nothing if it is empty."""
         expected = () if old is None else (old,)
         self.git.run("update-ref", "--create-reflog", "-m", "akshi-node", ref, commit, *expected)
 
-    def receive(self, bundle: bytes, tip: str, ref: str) -> list[str]:
-        """Check `bundle`, and point `ref` at its `tip`. Return the paths that it changes.
-
-        Those are all in which `tip`, or a commit on the way to it, differs from the current branch.
+    def receive(self, bundle: bytes, tip: str, have: Sequence[str]) -> None:
+        """Check `bundle` and import commit `tip` from it. It may omit the commits in `have`.
 
         Raises:
-            CommandFailed: the bundle is refused, and the repository is unchanged.
+            CommandFailed: the bundle was rejected, and the repository is unchanged.
         """
         head = self.git.commit_of("HEAD")
-        with self._quarantine(tip) as inner:
+        is_partial = self._is_partial()
+        with quarantine(self.git, self._common) as inner:
             try:
-                if bundle:
-                    _unpack(inner, pack_in(bundle, tip))
-                if inner.commits_among([tip]) != [tip]:
-                    raise GitFailed(f"it lacks the commit {tip[:12]}")
-                paths = _changed_paths(inner, tip, head)
-                inner.run("update-ref", BUNDLE_REF, tip)
+                pack = checked_pack(inner, bundle, tip, have=have, head=head, is_partial=is_partial)
             except GitFailed as failure:
-                why = f"the agent's bundle is refused, and nothing has changed: {failure}"
-                raise CommandFailed(why) from failure
-            self.git.run(*_FETCH, "--", str(inner.folder), BUNDLE_REF)
-        self.set_ref(ref, tip)
-        return paths
+                why = f"rejected the agent's bundle, so your repository is unchanged: {failure}"
+                hint = "if this partial clone is missing older objects, use a full clone"
+                raise CommandFailed(why, hint=hint if is_partial else "") from failure
+        if bundle:
+            self.git.run("index-pack", "--threads=1", "--stdin", stdin=pack)
 
-    def run_unasked(self, paths: Sequence[str]) -> list[str]:
-        """Return the `paths` that git or an editor may run, also by this repository's settings."""
-        own = [f"{name.casefold()}/" for name in self._files_of_git()]
+    def run_unasked(self, tip: str) -> list[str]:
+        """Return the paths changed up to `tip` that git or an editor may run automatically."""
+        paths = _changed_paths(self.git, tip, self.git.commit_of("HEAD"))
+        own = [f"{name.casefold()}/" for name in (*self._files_of_git(), *self._link_targets(tip))]
 
         def is_own(path: str) -> bool:  # or a link in place of a folder on the way to it
             name = f"{path.casefold()}/"
@@ -180,34 +184,15 @@ class Repository:
             if path.is_relative_to(top):
                 yield str(path.relative_to(top))
 
-    @contextmanager
-    def _quarantine(self, tip: str) -> Iterator[Git]:
-        """Yield a new bare repository that reads the objects of this one."""
-        with tempfile.TemporaryDirectory() as name:
-            folder = Path(name)
-            variables = self.git.variables | {
-                **dict.fromkeys(("GIT_DIR", "GIT_COMMON_DIR"), name),
-                "GIT_OBJECT_DIRECTORY": f"{name}/objects",
-                "GIT_ALLOC_LIMIT": str(OBJECT_BYTES_MAX),
-            }
-            inner = Git(folder, variables, options=_OPTIONS, timeout_s=TIMEOUT_S)
-            hashes = ("--object-format=sha256",) * (len(tip) == 64)
-            inner.run("init", "--quiet", "--bare", "--template=", *hashes)
-            borrowed = os.fsencode((self._common / "objects").resolve())
-            (folder / "objects/info/alternates").write_bytes(borrowed + b"\n")
-            with suppress(FileNotFoundError):
-                shutil.copy(self._common / "shallow", folder)
-            yield inner
-
-
-def _unpack(inner: Git, pack: bytes) -> None:
-    """Store `pack` if it is whole, its objects are well-formed, and they are not too large."""
-    name = inner.word("index-pack", "--strict", "--stdin", stdin=pack).split()[1]
-    index = (inner.folder / f"objects/pack/pack-{name}.idx").read_bytes()
-    ids = [line.split()[1] for line in inner.word("show-index", stdin=index).splitlines()]
-    sizes = inner.word("cat-file", "--batch-check=%(objectsize)", stdin="\n".join(ids).encode())
-    if sum(map(int, sizes.split())) > UNPACKED_BYTES_MAX:
-        raise GitFailed(f"its files have over {UNPACKED_BYTES_MAX >> 20:,} MiB")
+    def _link_targets(self, tip: str) -> Iterator[str]:
+        """Yield the paths that symlinks such as .vscode or .envrc point to in commit `tip`."""
+        entries = self.git.names("ls-tree", "-r", "-z", "--full-tree", tip)
+        links = (entry.split("\t", 1) for entry in entries if entry.startswith("120000"))
+        risky = [(fields.split()[2], path) for fields, path in links if is_run_unasked(path)]
+        for blob, path in risky[:LINKS_MAX]:
+            with suppress(GitFailed):  # a partial clone may not have the blob
+                target = os.fsdecode(self.git.run("cat-file", "blob", blob, bytes_max=4_096))
+                yield os.path.normpath(Path(path).parent / target)
 
 
 def _changed_paths(git: Git, tip: str, head: str) -> list[str]:

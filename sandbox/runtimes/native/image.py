@@ -153,7 +153,7 @@ class NativeImage:
         # With -EsS, neither the owner's variables nor the agent's home give the client modules.
         client = (python, "-EsS", modules[0][0], self.agent, str(self.folder.path))
         return program._replace(
-            argv=(*client, *program.argv),
+            argv=(*client, str(self.disk_bytes), *program.argv),
             run=(*program.run, *files_of(python)),
             files=(*program.files, *modules),
         )

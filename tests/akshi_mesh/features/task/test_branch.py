@@ -4,6 +4,7 @@ import hashlib
 import random
 import subprocess
 import zlib
+from contextlib import suppress
 from types import SimpleNamespace
 
 import pytest
@@ -11,7 +12,7 @@ import trio
 
 from akshi_mesh.cli import output
 from akshi_mesh.errors import CommandFailed, Refused, Unreachable, UsageError
-from akshi_mesh.features.task import branch
+from akshi_mesh.features.task import branch, bundle_limits, commands
 from akshi_mesh.features.task import repository as repository_module
 from akshi_mesh.features.workspace.clone import clone
 from sandbox.runtimes.native.in_jail.acp import akshi_git
@@ -48,6 +49,18 @@ class Ends(branch.Remote):
 
     def agent(self, script):
         self.as_agent(lambda: subprocess.run(["sh", "-ec", script], cwd=self.project, check=True))
+
+    def turn(self, script, message):
+        self.as_agent(lambda: akshi_branch.record_turn(self.project, None))
+        self.agent(script)
+        self.as_agent(lambda: akshi_branch.record_turn(self.project, message))
+
+    def publish(self):
+        """Check out, then fail unless the branch has only grown."""
+        said = self.checkout()
+        git(self.mine, "push", "-q", ".", "coder/fix:published")
+        assert len(set(git(self.mine, "rev-parse", "published", TRACKING).split())) == 1
+        return said
 
     def owner(self, script):
         subprocess.run(["sh", "-ec", script], check=True)
@@ -136,8 +149,9 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
     assert "coder/fix: 2 new commits" in ends.checkout()
     assert ends.checkout() == "coder/fix: nothing new\n"
     ends.agent("git commit -q --amend -m B; echo 2 > a")
-    assert "the agent has rewritten its commits" in ends.checkout()
-    assert ends.subjects() == ["Uncommitted changes", "B"]
+    assert "the agent replaced work" in ends.checkout()
+    assert ends.subjects("coder/fix^2") == ["Uncommitted changes", "B"]
+    assert ends.subjects("coder/fix^") == ["Uncommitted changes", "A"]
 
     ends.owner("git switch -q coder/fix; echo o > o; git add o; git commit -qm Mine")
     assert " task push server/coder --conversation fix" in ends.checkout()
@@ -149,10 +163,12 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
     assert len(ends.bundles[-1]) < 1_000, "only what the owner lacks"
     assert ends.subjects()[0] == "Mine"
     ends.obey(said)
-    assert "pushed coder/fix: 1 commit" in ends.push()
+    assert " Mine\n" in ends.push()
     assert git(ends.project, "rev-parse", "HEAD") == git(ends.mine, "rev-parse", "HEAD")
     assert git(ends.project, "status", "--short") == ""
-    assert "with: Mine. Changed files: o." in akshi_branch.take_news(ends.project)
+    news = akshi_branch.take_news(ends.project)
+    assert "with: Mine" in news
+    assert "Changed files: o." in news
     assert akshi_branch.take_news(ends.project) == ""
     assert "nothing new" in ends.push()
 
@@ -165,7 +181,7 @@ def test_the_branch_follows_the_agent_and_keeps_the_owners_commits(ends):
 
     ends.owner("git switch -q main")
     ends.agent("git reset -q --hard HEAD~")
-    assert "1 commit that the conversation lacks" in ends.checkout()
+    assert "2 commits that the conversation lacks" in ends.checkout()
     assert "Mine" in ends.subjects()
 
 
@@ -228,7 +244,7 @@ def test_the_hint_of_a_refused_push_runs_no_hook_of_the_agent(fetched):
 def test_a_branch_that_goes_back_or_cannot_be_made_is_explained(fetched):
     old = git(fetched.mine, "rev-parse", "--short=12", "coder/fix")
     fetched.agent("git reset -q --hard HEAD~")
-    assert f"taken work back; coder/fix was at {old}" in fetched.checkout()
+    assert f"it remains in commit {old}" in fetched.checkout()
     fetched.owner("git branch -m coder/fix coder")
     with pytest.raises(CommandFailed) as failed:
         fetched.checkout()
@@ -331,19 +347,18 @@ def test_a_bad_bundle_is_refused_and_the_repository_is_unchanged(ends, monkeypat
     facts, good = ends.ask("", {"fetch": {"have": []}})
     tip, line = facts["tip"], f"{facts['tip']} {BUNDLE_REF}\n".encode()
     forged = [
-        ("index-pack", facts, good[:-30]),
-        ("index-pack", facts, good[:-60] + bytes([good[-60] ^ 1]) + good[-59:]),
+        ("corrupt", facts, good[:-30]),
+        ("index-pack", facts, good[:-5]),
+        ("corrupt", facts, good[:-60] + bytes([good[-60] ^ 1]) + good[-59:]),
         ("no git bundle", facts, b"diff --git"),
         ("other refs", facts, good.replace(BUNDLE_REF.encode(), b"refs/heads/main")),
         ("other refs", facts, good.replace(line, line + f"{tip} refs/tags/v1\n".encode())),
         ("over 32 MiB", facts, good + bytes(32 << 20)),
-        ("its files have over", facts, good),
-        ("lacks the commit", facts, b""),
+        ("does not contain commit", facts, b""),
         ("expected the id of a commit", {"tip": "--all"}, good),
         ("hasDotgit", *bundle_of(b"100644 .git\0")),
         ("hasDotdot", *bundle_of(b"100644 ..\0")),
     ]
-    monkeypatch.setattr(repository_module, "UNPACKED_BYTES_MAX", 1_000_000)
     before = state_of(ends.mine)
     for why, *answer in forged:
         monkeypatch.setattr(ends, "ask", lambda *_, answer=answer: answer)
@@ -370,3 +385,145 @@ def test_any_header_gives_the_pack_of_the_one_ref_or_an_error():
 def test_any_name_of_a_conversation_gives_a_branch(name, tmp_path):
     remote = branch.Remote(None, "a/b", name, "1s", None)
     git(tmp_path, "check-ref-format", "--branch", remote.branch)
+
+
+def test_each_turn_is_a_commit_and_the_branch_only_grows(ends):
+    ends.agent("echo 0 > a")  # as under 0.4, or in a turn that was killed
+    ends.publish()
+    ends.turn("echo 1 > a", "Set\0it to 1\n\nPlease.")
+    ends.turn("true", "Explain")
+    ends.turn("echo 2 > a", "x" * 100)
+    ends.publish()
+    assert ends.subjects() == ["x" * 71 + "…", "Set it to 1", "Uncommitted changes"]
+    assert git(ends.project, "status", "--short") == "?? a"
+    for script in (f"{COMMIT} A", f"echo 3 > a; {COMMIT} B --amend", "git reset -q --hard HEAD~"):
+        ends.turn(script, "Next")
+        assert "replaced" not in ends.publish()
+        tree = git(ends.project, "rev-parse", "HEAD^{tree}")
+        assert git(ends.mine, "rev-parse", "coder/fix^{tree}") == tree
+    ends.owner(f"git switch -q coder/fix; {COMMIT} Mine")
+    assert "pushed coder/fix: 1 commit" in ends.push()
+    assert ends.checkout() == "coder/fix: nothing new\n"
+
+
+def test_the_branch_also_grows_if_the_workspace_records_no_turns(ends):
+    for number, commit in enumerate(("", "", f"{COMMIT} A", f"{COMMIT} B --amend", "")):
+        ends.agent(f"echo {number} > a; {commit}")
+        ends.publish()
+        assert git(ends.mine, "show", "coder/fix:a") == str(number)
+    assert ends.checkout() == "coder/fix: nothing new\n"
+
+
+@pytest.mark.parametrize("has_branch", [True, False])
+def test_a_fetched_snapshot_outlives_its_workspace(ends, tmp_path, has_branch):
+    ends.agent("echo a > report.py")
+    ends.checkout()
+    ends.project = tmp_path / "new"
+    trio.run(clone, str(ends.mine), ends.project)
+    ends.turn("echo b > other.py", "Other")
+    if has_branch:
+        ends.owner("git switch -q coder/fix")
+        ends.obey(ends.checkout())
+        assert git(ends.mine, "show", "HEAD:report.py", "HEAD:other.py") == "a\nb"
+    else:
+        ends.owner("git branch -qD coder/fix")
+        backup = ends.checkout().partition("saved it as ")[2].split()[0]
+        assert git(ends.mine, "show", f"{backup}:report.py") == "a"
+
+
+@pytest.mark.parametrize("options", ["blob:none --sparse", "blob:none", "tree:0"])
+def test_a_partial_clone_gets_the_branch_without_asking_its_remote(ends, tmp_path, options):
+    files = 'for f in a b .gitattributes .gitmodules; do echo "# $f $n" > src/$f; done'
+    ends.owner(f"mkdir src; n=1; {files}; {COMMIT} One; git config uploadpack.allowFilter true")
+    ends.owner(f"git clone -q --filter={options} file://{ends.mine} ../partial")
+    ends.owner(f"n=2; {files}; {COMMIT} Two; git -C ../partial fetch -q")
+    ends.project = tmp_path / "new"
+    trio.run(clone, str(ends.mine), ends.project)
+    ends.patch.chdir(partial := tmp_path / "partial")
+    git(partial, "config", "remote.origin.uploadpack", f"touch {tmp_path}/asked; git-upload-pack")
+    for number in "34":
+        ends.turn(f"echo {number} > src/a", "Edit")
+        ends.checkout()
+        assert git(partial, "show", "coder/fix:src/a") == number
+    tree = git(ends.project, "mktree", "--missing", stdin=b"100644 blob %s\ta" % (b"1" * 40))
+    offer(ends, [tree])
+    with pytest.raises(CommandFailed, match="1" * 40):
+        ends.checkout()
+    ends.ask = lambda *_: bundle_of(b"100644 .git\0")
+    with pytest.raises(CommandFailed, match="hasDotgit"):
+        ends.checkout()
+    ends.ask = lambda *_: ({"base": "1" * 40}, b"")
+    with pytest.raises(UsageError, match="1" * 12):
+        ends.checkout()
+    assert not (tmp_path / "asked").exists()
+    ends.owner("git fsck --no-dangling; git gc -q; git switch -q coder/fix")
+
+
+def test_the_users_default_hash_does_not_matter(ends):
+    ends.patch.setenv("GIT_DEFAULT_HASH", "sha256")
+    ends.turn("echo a > a", "A")
+    assert "1 new commit" in ends.checkout()
+
+
+def offer(ends, objects):
+    """Answer the next fetch with these objects, and a commit whose tree is the last of them."""
+    tip = git(ends.project, "commit-tree", "-p", "HEAD", "-m", "A", objects[-1])
+    ids = "".join(f"{name}\n" for name in (tip, *objects)).encode()
+    pack = akshi_git.Git(ends.project).run("pack-objects", "--stdout", stdin=ids)
+    ends.ask = lambda *_: ({"tip": tip}, f"# v2 git bundle\n{tip} {BUNDLE_REF}\n\n".encode() + pack)
+
+
+@pytest.mark.parametrize(("depth", "name"), [(6, "d"), (12, "d"), (5, "d" * 1_000)], ids=range(3))
+def test_nested_trees_are_rejected_without_listing_them(ends, depth, name):
+    trees = [git(ends.project, "mktree")]
+    for _ in range(depth):
+        entries = "".join(f"040000 tree {trees[-1]}\t{name}{n}\n" for n in range(10))
+        trees.append(git(ends.project, "mktree", stdin=entries.encode()))
+    offer(ends, trees)
+    with pytest.raises(CommandFailed, match="too many paths"):
+        ends.checkout()
+
+
+def test_deltas_are_rejected_by_their_declared_size(ends):
+    facts, good = bundle_of(b"100644 a\0")
+    delta = b"\x76" + bytes(20) + zlib.compress(b"\1\x80\x80\x80\x80\1")  # gives 256 MiB
+    ends.ask = lambda *_: (facts, good.partition(b"PACK")[0] + b"PACK\0\0\0\2\0\0\0\5" + delta * 5)
+    with pytest.raises(CommandFailed, match="unpacks to more than 1,024 MiB"):
+        ends.checkout()
+
+
+def test_the_size_of_a_pack_matches_git_and_any_other_bytes_are_handled(ends):
+    ends.agent(f"seq 900 > a; seq 901 > b; {COMMIT} A")
+    facts, bundle = ends.ask("", {"fetch": {"have": []}})
+    pack = pack_in(bundle, facts["tip"])
+    sizes = git(ends.project, "cat-file", "--batch-all-objects", "--batch-check=%(objectsize)")
+    ends.patch.setattr(bundle_limits, "UNPACKED_BYTES_MAX", total := sum(map(int, sizes.split())))
+    bundle_limits.check_pack_size(pack, id_bytes=20)
+    ends.patch.setattr(bundle_limits, "UNPACKED_BYTES_MAX", total - 1)
+    with pytest.raises(GitFailed, match="unpacks to"):
+        bundle_limits.check_pack_size(pack, id_bytes=20)
+    draw = random.Random(56)
+    for _ in range(500):
+        at = draw.randrange(len(pack))
+        with suppress(GitFailed):
+            bundle_limits.check_pack_size(pack[:at] + draw.randbytes(at % 9), id_bytes=20)
+        tree = b"".join(draw.choices([b"40000 a\0", b"r", b"x", b"7 ", b"\0"], k=4))
+        with suppress(GitFailed):
+            assert bundle_limits.listing_bytes({b"r": tree}, [b"r"]) < 2_000
+
+
+def test_a_symlinked_editor_directory_and_later_changes_to_its_target_are_named(ends):
+    ends.turn("mkdir -p docs/x; echo 1 > docs/x/tasks.json; ln -s docs/x .vscode", "Link")
+    assert "read it first: '.vscode'" in ends.checkout()
+    ends.owner("git merge -q coder/fix")
+    ends.turn("echo 2 > docs/x/tasks.json", "Edit")
+    assert "read it first: 'docs/x/tasks.json'" in ends.checkout()
+
+
+@pytest.mark.parametrize("command", [commands.checkout, commands.push])
+def test_nothing_is_sent_to_a_node_that_would_take_it_for_a_prompt(command, ends):
+    peer = {"name": "server", "did": "did:key:z", "release": "0.3.0", "upgrade": "upgrade it"}
+    responses = [{"peers": [peer]}]
+    ends.session.call = lambda *_, **__: responses.pop()
+    with pytest.raises(CommandFailed, match=r"server runs release 0\.3\.0"):
+        command(ends.session, "server/coder", conversation="fix")

@@ -1,6 +1,6 @@
 """Give the tasks of one conversation to an agent that speaks the Agent Client Protocol, version 1.
 
-    akshi_acp.py NAME SOURCE PROGRAM [WORD ...]
+    akshi_acp.py NAME SOURCE DISK_BYTES PROGRAM [ARGUMENT ...]
 
     a task ──▶ session/prompt                   text ──▶ task.write
     a cancel ──▶ session/cancel                 a tool call ──▶ task.progress, task.step
@@ -27,8 +27,8 @@ from pathlib import Path
 from typing import Any
 
 from akshi_agent import RefusedByNode, Task, serve
-from akshi_branch import answer_request, take_news
-from akshi_git import KEY
+from akshi_branch import TURNS, answer_request, record_turn, take_news
+from akshi_git import KEY, GitFailed
 from akshi_parts import Json, answer_parts, bundle_in, git_parts, prompt_blocks
 from akshi_patch import NoPatch, make_patch
 from akshi_refusals import RefusalWatch
@@ -68,21 +68,25 @@ class AgentFailed(Exception):
     """The agent has ended, is silent, or has answered with an error."""
 
 
-def main(name: str, source: str, *argv: str) -> None:
+def main(name: str, source: str, disk_bytes: str, *argv: str) -> None:
     """Answer the tasks of the conversation until the node ends this program."""
     for who in ("AUTHOR", "COMMITTER"):
         if os.environ.get(f"GIT_{who}_NAME", "agent") == "agent":
             os.environ[f"GIT_{who}_NAME"] = name
-    with suppress(OSError):  # a git that was killed has left it; no process runs here yet
-        Path(".git/index.lock").unlink()
-    serve(_Session(argv, Path(source)).answer, overlap=False)
+    # No other process runs in this jail yet, so any lock was left by a git that was killed.
+    for locked in ("index", TURNS):
+        with suppress(OSError):
+            Path(f".git/{locked}.lock").unlink()
+    serve(_Session(argv, Path(source), int(disk_bytes)).answer, overlap=False)
 
 
 class _Session:
     """The session of the conversation; it outlasts the agent's process."""
 
-    def __init__(self, argv: tuple[str, ...], source: Path) -> None:
+    def __init__(self, argv: tuple[str, ...], source: Path, disk_bytes: int) -> None:
         self._argv = argv
+        # Recorded turns count against the workspace's disk limit, so each gets a small share.
+        self._turn_bytes_max = disk_bytes // 64
         self._source = source
         self._project, self._home = Path.cwd(), Path.home()
         self._own = self._home / ".akshi"
@@ -96,8 +100,23 @@ class _Session:
         if KEY in task.metadata:  # of `task checkout` or `task push`
             done = answer_request(self._project, task.metadata[KEY], bundle_in(task))
             return list(git_parts(*done))
-        turn, before = _Turn(task), ""
         task.progress("reads the message")  # so `task send --save` waits for the patch
+        self._record(None)  # the owner may have fetched what an interrupted turn left behind
+        try:
+            return self._run_turn(task)
+        finally:
+            if not task.is_cancelled:  # the node kills a client that is slow to cancel
+                self._record(task.text)
+
+    def _record(self, message: str | None) -> None:
+        try:
+            record_turn(self._project, message, self._turn_bytes_max)
+        except (GitFailed, OSError) as failure:  # a fetch still gets the files, as a snapshot
+            _log(f"could not record the turn as a commit: {failure}")
+
+    def _run_turn(self, task: Task) -> list[Json]:
+        turn = _Turn(task)
+        before = ""
         if self._settings.has_changed() and self._agent is not None:
             self._agent.end()  # it reads its settings only when it starts
         had_session = (self._own / "session").is_file()

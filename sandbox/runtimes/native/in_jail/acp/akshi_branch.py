@@ -8,16 +8,30 @@ This runs in the jail; see `akshi_acp.py`. Spec: docs/spec/acp.md.
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 from typing import Any, Dict  # noqa: UP035 - of Python 3.8, too
 
-from akshi_git import BASE, BUNDLE_BYTES_MAX, Git, GitFailed, TooMuchOutput, is_id, listed, pack_in
+from akshi_git import (
+    BASE,
+    BUNDLE_BYTES_MAX,
+    UNCOMMITTED,
+    Git,
+    GitFailed,
+    TooMuchOutput,
+    is_id,
+    listed,
+    pack_in,
+)
 from akshi_snapshot import Snapshot, snapshot_of
 
 Json = Dict[str, Any]  # noqa: UP006 - likewise
 
+TURNS = "refs/akshi/turns"  # the last commit that `record_turn` made
+TURN_BYTES_MAX = 20 << 20  # new file contents in one such commit; this much fits in a bundle
+SUBJECT_CHARS_MAX = 72
 REPLACED = "refs/akshi/replaced"  # the tip before the last push by force
 _NEWS = ".git/akshi-pushed"  # what the agent is told with its next prompt
 
@@ -34,6 +48,47 @@ def answer_request(project: Path, request: object, bundle: bytes) -> tuple[str, 
     raise GitFailed("expected a request to fetch or to push")
 
 
+def record_turn(project: Path, message: str | None, bytes_max: int = TURN_BYTES_MAX) -> None:
+    """Commit the working tree to `TURNS`, leaving the agent's branch and index alone.
+
+    The subject comes from the user's `message`. Without a message, this stores the commit that a
+    fetch would produce now, so that later turns descend from it. The largest changes are left out
+    until the rest fit in `bytes_max`. Raises GitFailed.
+    """
+    with snapshot_of(project) as snapshot:
+        parents = _parents(snapshot)
+        tree, _ = snapshot.without_large_files(parents[-1], min(bytes_max, TURN_BYTES_MAX))
+        if message is None:
+            tip = snapshot.commit(tree, parents, UNCOMMITTED)
+        else:
+            tip = snapshot.commit(tree, parents, _subject(message), f"@{int(time.time())} +0000")
+        if tip in parents:
+            return
+        # This raises if the agent's own commits are too large to send. Recording them would keep
+        # them in the history even after the agent has removed them.
+        snapshot.git.bundle(snapshot.head, [snapshot.git.commit_of(TURNS) or snapshot.base])
+        pack = pack_in(snapshot.git.bundle(tip, parents), tip)
+    git = Git(project, options=("-c", "core.fsync=reference"))
+    git.run("index-pack", "--stdin", stdin=pack)  # git fsyncs packs, but not loose objects
+    git.run("update-ref", TURNS, tip)
+
+
+def _subject(message: str) -> str:
+    first_line = message.strip().partition("\n")[0][:1_000]
+    printable = "".join(char if char.isprintable() else " " for char in first_line)
+    subject = " ".join(printable.split()) or "Changes by the agent"
+    return subject if len(subject) <= SUBJECT_CHARS_MAX else f"{subject[: SUBJECT_CHARS_MAX - 1]}…"
+
+
+def _parents(snapshot: Snapshot) -> list[str]:
+    """Return the parents for the next commit: the last recorded turn, the agent's HEAD, or both."""
+    git = snapshot.git
+    recorded = git.commit_of(TURNS)
+    if not recorded or git.is_ancestor(recorded, snapshot.head):
+        return [snapshot.head]
+    return [recorded] if git.is_ancestor(snapshot.head, recorded) else [recorded, snapshot.head]
+
+
 def take_news(project: Path) -> str:
     """Return what the agent must be told of pushes since its last prompt, once."""
     news = ""
@@ -48,9 +103,10 @@ def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
     known = git.commits_among(have)
     if have and not known:  # the whole history would be the wrong answer to a wrong folder
         return "No commit is in common.", {"base": snapshot.base}, b""
-    start = git.word_or_none("merge-base", snapshot.head, *known) or snapshot.base
+    parents = _parents(snapshot)
+    start = git.word_or_none("merge-base", parents[0], *known) or snapshot.base
     remarks = snapshot.remarks()
-    for tip, lacks in snapshot.versions(start, BUNDLE_BYTES_MAX):
+    for tip, lacks in snapshot.versions(parents, start, BUNDLE_BYTES_MAX):
         with suppress(TooMuchOutput):
             bundle = git.bundle(tip, [*known, *(one for one in have if one == tip)])
             facts = {"tip": tip, "known": known, "remarks": [*lacks, *remarks]}
@@ -64,7 +120,8 @@ def _fetch(snapshot: Snapshot, have: list[object]) -> tuple[str, Json, bytes]:
 def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[str, Json]:
     """Move the clone to `commit`, if the sender has seen all its work, which is at `on`."""
     git, project = snapshot.git, snapshot.git.folder
-    tips = [tip for tip, _ in islice(snapshot.versions(snapshot.head, BUNDLE_BYTES_MAX), 2)]
+    parents = _parents(snapshot)
+    tips = [tip for tip, _ in islice(snapshot.versions(parents, parents[0], BUNDLE_BYTES_MAX), 2)]
     facts = {"tip": tips[0], "base": snapshot.base}
     if on not in tips:
         return f"Nothing is pushed yet: the work is at commit {tips[0][:12]}.", facts
@@ -83,6 +140,7 @@ def _push(snapshot: Snapshot, commit: str, on: object, bundle: bytes) -> tuple[s
         own.run("update-ref", REPLACED, on)
     own.run("reset", "--quiet", commit, "--")
     own.run("update-ref", BASE, commit)
+    own.run("update-ref", "-d", TURNS)  # the pushed commit contains those turns, or replaces them
     said = f"The branch is at commit {commit[:12]}"
     said += f", with: {listed(subjects.splitlines())}." if subjects else "."
     with (project / _NEWS).open("a", encoding="utf-8") as news:

@@ -7,11 +7,12 @@ sender's repository. So it needs nothing but Python 3.8. Spec: docs/spec/acp.md.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import tempfile
 import threading
 from collections.abc import Iterable, Mapping, Sequence
-from fnmatch import fnmatchcase
+from fnmatch import translate
 from pathlib import Path
 
 KEY = "akshi.git"  # in the metadata of a request, and of the text part of its answer
@@ -36,6 +37,7 @@ _RUN_UNASKED = (
     *(".claude/*", ".cursor/*", ".codex/*", ".qwen/*", ".gemini/*", ".opencode/*"),
     *("opencode.json*", ".mcp.json"),
 )
+_RUN_UNASKED_PATH = re.compile("|".join(translate(f"*/{pattern}") for pattern in _RUN_UNASKED))
 
 
 class GitFailed(Exception):
@@ -66,6 +68,11 @@ class Git:
         self.warnings = ""
         self._options = options
         self._timeout_s = timeout_s
+
+    def with_variables(self, **variables: str) -> Git:
+        """Return a copy that also sets these environment variables."""
+        merged = {**self.variables, **variables}
+        return Git(self.folder, merged, options=self._options, timeout_s=self._timeout_s)
 
     def run(self, *argv: str, stdin: bytes = b"", bytes_max: int = OUTPUT_BYTES_MAX) -> bytes:
         """Return the output of a command. Raises GitFailed, TooMuchOutput."""
@@ -185,7 +192,8 @@ def is_run_unasked(path: str) -> bool:
     [True, True, False]
     """
     name = f"/{path.casefold()}"
-    return any(fnmatchcase(name, f"*/{pattern}") for pattern in _RUN_UNASKED)
+    # With a trailing slash, this also matches a symlink in place of a directory such as .vscode.
+    return bool(_RUN_UNASKED_PATH.match(name) or _RUN_UNASKED_PATH.match(f"{name}/"))
 
 
 def listed(names: Sequence[str]) -> str:

@@ -40,7 +40,7 @@ def make_patch(project: Path) -> tuple[bytes, str]:
     try:
         with snapshot_of(project) as snapshot:
             remarks = snapshot.remarks()
-            for tip, lacks in snapshot.versions(snapshot.base, PATCH_BYTES_MAX):
+            for tip, lacks in snapshot.versions([snapshot.head], snapshot.base, PATCH_BYTES_MAX):
                 try:
                     patch, advice = _patch_of(snapshot, tip)
                 except TooMuchOutput:

@@ -59,19 +59,22 @@ class Snapshot:
         self._add_files(self._changed_paths())
         self.tree = git.word("write-tree")
 
-    def versions(self, start: str, bytes_max: int) -> Iterator[tuple[str, list[str]]]:
-        """Yield commits with the files, each with remarks; later ones are smaller, and lack more.
+    def versions(
+        self, parents: list[str], start: str, bytes_max: int
+    ) -> Iterator[tuple[str, list[str]]]:
+        """Yield ever smaller commits of the working tree, each with remarks on what it omits.
 
-        The first ones follow `head`. The others follow `start`, without the agent's commits.
+        The first candidates build on `parents`. The others squash everything since `start`.
         """
-        for parent, subject in ((self.head, UNCOMMITTED), (start, ALL_CHANGES)):
-            said = "The commits are too large, so one commit has all changes."
-            remarks = [said] if subject == ALL_CHANGES else []
-            yield self._commit(self.tree, parent, subject), remarks
-            tree, large = self._without_large_files(parent, bytes_max * 5 // 8)  # room for base 85
+        squashed = "The commits are too large, so one commit has all changes."
+        for onto, subject in ((parents, UNCOMMITTED), ([start], ALL_CHANGES)):
+            remarks = [squashed] if subject == ALL_CHANGES else []
+            yield self.commit(self.tree, onto, subject), remarks
+            # Leave space for the base85 encoding of binary files in a patch.
+            tree, large = self.without_large_files(onto[-1], bytes_max * 5 // 8)
             if large:
-                yield self._commit(tree, parent, subject), [*remarks, _left_out(_TOO_LARGE, large)]
-            if start == self.head:
+                yield self.commit(tree, onto, subject), [*remarks, _left_out(_TOO_LARGE, large)]
+            if parents == [start]:
                 return
 
     def remarks(self) -> list[str]:
@@ -104,17 +107,22 @@ class Snapshot:
             for at, one in enumerate(fields)
         ]
 
-    def _commit(self, tree: str, parent: str, subject: str) -> str:
-        """Return a commit of `tree` after `parent`; the same files give the same commit."""
-        its_tree, date = self.git.word(
-            *("log", "-1", "--no-show-signature", "--date=raw", "--format=%T %cd", parent, "--")
-        ).split(" ", 1)
-        if tree == its_tree:
-            return str(parent)
-        self.git.variables.update(GIT_AUTHOR_DATE=f"@{date}", GIT_COMMITTER_DATE=f"@{date}")
-        return str(self.git.word("commit-tree", "--no-gpg-sign", "-p", parent, "-m", subject, tree))
+    def commit(self, tree: str, parents: list[str], subject: str, date: str = "") -> str:
+        """Commit `tree`, or return its only parent if that has the same files.
 
-    def _without_large_files(self, parent: str, bytes_max: int) -> tuple[str, list[str]]:
+        `date` defaults to the last parent's, so that the same files give the same commit id.
+        """
+        log = ("log", "-1", "--no-show-signature", "--date=raw", "--format=%T @%cd")
+        parent_tree, parent_date = self.git.word(*log, parents[-1], "--").split(" ", 1)
+        if tree == parent_tree and len(parents) == 1:
+            return parents[0]
+        date = date or parent_date
+        git = self.git.with_variables(GIT_AUTHOR_DATE=date, GIT_COMMITTER_DATE=date)
+        options = [word for parent in parents for word in ("-p", parent)]
+        message = f"{subject}\n".encode(errors="replace")
+        return str(git.word("commit-tree", "--no-gpg-sign", *options, tree, stdin=message))
+
+    def without_large_files(self, parent: str, bytes_max: int) -> tuple[str, list[str]]:
         """Return the tree with its largest changes since `parent` undone, and their paths."""
         changes = self.changes(parent, self.tree)
         large = _largest({path: size for path, _, size in changes}, bytes_max)
