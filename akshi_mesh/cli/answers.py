@@ -5,9 +5,10 @@ import os
 import re
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from akshi_mesh.cli import output
 from akshi_mesh.cli.arguments import given_file
@@ -17,6 +18,24 @@ from identity.blobs import BLOB_BYTES_MAX, SCHEME, kind_of
 from sync.tasks.states import TaskState
 
 _PLAIN_NAME = re.compile(r"\w[\w .-]{0,59}")  # no path, no hidden file, no option
+
+
+IfExists = Literal["rename", "replace", "fail"]
+
+
+@dataclass(frozen=True, slots=True)
+class SaveOptions:
+    """The values of `--save` and `--if-exists`."""
+
+    folder: Path
+    if_exists: IfExists = "rename"
+
+
+def save_options(folder: Path | None, if_exists: IfExists) -> SaveOptions | None:
+    """Combine the two flags, or return None if nothing is to be saved. Raises UsageError."""
+    if folder is None and if_exists != "rename":
+        raise UsageError("--if-exists has no effect without --save", hint="add --save DIR")
+    return None if folder is None else SaveOptions(folder, if_exists)
 
 
 def file_part(session: Session, path: Path) -> dict[str, Any]:
@@ -74,8 +93,31 @@ def require_folder(folder: Path | None) -> None:
         raise UsageError(f"--save {folder}: {there} {why}; nothing was sent")
 
 
-def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -> None:
-    """Write the files and data of an answer into `folder`, or say how to."""
+def save_and_report(session: Session, task: Mapping[str, Any], save: SaveOptions | None) -> None:
+    """Save a task's files. With --json, print the task and the saved paths, even on failure."""
+    saved: list[str] = []
+    try:
+        if save is None:
+            save_files(session, task, None)
+        else:
+            save_files(session, task, save.folder, if_exists=save.if_exists, saved=saved)
+    finally:
+        if session.as_json:
+            output.print_json(task if save is None else {**task, "saved": saved})
+
+
+def save_files(
+    session: Session,
+    task: Mapping[str, Any],
+    folder: Path | None,
+    *,
+    if_exists: IfExists = "rename",
+    saved: list[str] | None = None,
+) -> None:
+    """Write the files and data of a task's result into `folder`; without one, print a hint.
+
+    The path of each file is appended to `saved`.
+    """
     from akshi_mesh.client import parts_of
 
     parts = [part for part in parts_of(task) if kind_of(part) in {"raw", "data"}]
@@ -93,9 +135,13 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
         name = part.get("filename", "")  # the agent chooses it
         if name in names or not _PLAIN_NAME.fullmatch(name):
             name = f"part-{number}"
+        while name in names:  # the agent may have named an earlier file "part-N"
+            name += "_"
         names.add(name)
         try:
-            _save(folder / name, session.node().download(task["id"], part), task)
+            path = _save(folder / name, session.node().download(task["id"], part), task, if_exists)
+            if saved is not None:
+                saved.append(str(path))
         except (UsageError, CommandFailed) as failure:  # the other files are still saved
             failures.append(failure)
     for later in failures[1:]:
@@ -104,24 +150,39 @@ def save_files(session: Session, task: Mapping[str, Any], folder: Path | None) -
         raise failures[0]
 
 
-def _save(path: Path, data: bytes, task: Mapping[str, Any]) -> None:
-    """Write `data` to `path`; if that is another file, beside it with a number in its name."""
-    wanted = path
-    numbers = count(2)
+def _save(wanted: Path, data: bytes, task: Mapping[str, Any], if_exists: IfExists) -> Path:
+    """Write `data` to `wanted`, or to a numbered name next to it, and return the path used."""
+    from identity.files import replace_file
+
+    path = wanted
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        while os.path.lexists(path) and not _has(path, data):
-            stem, dot, suffixes = wanted.name.partition(".")
-            path = wanted.with_name(f"{stem}-{next(numbers)}{dot}{suffixes}")
-        if not os.path.lexists(path):
+        if if_exists == "rename":
+            path = _unused_or_identical(wanted, data)
+        elif if_exists == "replace" and path.is_symlink():
+            path.unlink()  # the agent chooses the name, so never write through a link
+        if if_exists == "fail" or not os.path.lexists(path):
             with path.open("xb") as file:
                 file.write(data)
+        elif if_exists == "replace":
+            replace_file(path, data, mode=path.stat().st_mode & 0o666)
     except OSError as failure:
-        hint = f"akshi-node task get {task['id'][:8]} --save DIR"
+        hint = f"to save it elsewhere: akshi-node task get {task['id'][:8]} --save DIR"
         raise UsageError(f"cannot write {path}: {failure.strerror}", hint=hint) from failure
     output.note(f"saved {path}" + (f", since {wanted.name} exists" if path != wanted else ""))
     if path != wanted and wanted.name == "changes.patch":
-        output.note("it has the earlier changes again; `task checkout` brings only what is new")
+        output.note("this patch repeats the earlier changes; `task checkout` fetches only new ones")
+    return path
+
+
+def _unused_or_identical(wanted: Path, data: bytes) -> Path:
+    """Return the first of a.txt, a-2.txt, ... that does not exist or already contains `data`."""
+    stem, dot, suffixes = wanted.name.partition(".")
+    numbers = count(2)
+    path = wanted
+    while os.path.lexists(path) and not _has(path, data):
+        path = wanted.with_name(f"{stem}-{next(numbers)}{dot}{suffixes}")
+    return path
 
 
 def _has(path: Path, data: bytes) -> bool:

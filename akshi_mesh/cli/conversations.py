@@ -1,8 +1,10 @@
 """Refer to conversations on the command line, including those started on another device."""
 
+import sys
 from collections.abc import Callable, Mapping
 from typing import Annotated, Any
 
+from akshi_mesh.cli import output
 from akshi_mesh.cli.parameters import Option
 from akshi_mesh.cli.session import Session
 from akshi_mesh.errors import UsageError
@@ -25,6 +27,14 @@ def shown_name(conversation: Mapping[str, Any], name_of: Callable[[str], str]) -
     if "device" not in conversation:
         return str(conversation["context_id"])
     return f"{conversation['name']} (of {name_of(conversation['device'])})"
+
+
+def expiry_column(conversation: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return a column with the deletion time. Piped output has none, because scripts parse it."""
+    if not sys.stdout.isatty():
+        return ()
+    expires_ms = conversation.get("expires_ms")
+    return (f"(kept until {output.when(expires_ms)})" if expires_ms else "",)
 
 
 def options_for(session: Session, context_id: str) -> tuple[str, ...]:

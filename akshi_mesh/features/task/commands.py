@@ -11,7 +11,7 @@ import click
 from akshi_mesh.api.errors import Denied, NotFound
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_text, span_s
-from akshi_mesh.cli.conversations import Device, require_name, shown_name
+from akshi_mesh.cli.conversations import Device, expiry_column, require_name, shown_name
 from akshi_mesh.cli.derived import Given, derived_command, operation_command
 from akshi_mesh.cli.groups import CommandGroup
 from akshi_mesh.cli.hooks import command_hooks
@@ -78,6 +78,10 @@ AtLeastOnce = Annotated[
     ),
 ]
 Save = Annotated[Path | None, Option(metavar="DIR", help="Save the files of the answer in DIR.")]
+IfExists = Annotated[
+    answers.IfExists,
+    Option(help="What --save does if a file exists: number the new one, overwrite it, or fail."),
+]
 Conversation = Annotated[str, Option(metavar="NAME", help="Name of the conversation.")]
 
 
@@ -118,6 +122,7 @@ def send(
     file: Files = None,
     data: Data = None,
     save: Save = None,
+    if_exists: IfExists = "rename",
     conversation: Annotated[
         str | None, Option(metavar="NAME", help="Begin or continue the conversation of this name.")
     ] = None,
@@ -139,6 +144,7 @@ def send(
     if "/" not in target:
         raise _incomplete(session, target)
     answers.require_folder(save)
+    saving = answers.save_options(save, if_exists)
     more: dict[str, Any] = {} if metadata is None else {"metadata": _json("--metadata", metadata)}
     if conversation is not None and expires is None:
         more["is_lasting"] = True
@@ -157,7 +163,7 @@ def send(
     if task["peer"].startswith("@") and not task["final"]:  # it has no member yet
         command_hooks().note_unused_tag(session, task["peer"][1:], "")
     if wait:
-        follow(session, task, timeout, save, stream=stream)
+        follow(session, task, timeout, saving, stream=stream)
     else:
         session.answer(task, text=task["id"])
 
@@ -172,6 +178,7 @@ def reply(
     file: Files = None,
     data: Data = None,
     save: Save = None,
+    if_exists: IfExists = "rename",
     stream: Stream = None,
 ) -> None:
     """Reply to the question of a task, and print its answer.
@@ -180,11 +187,12 @@ def reply(
     """
     span_s(timeout)
     answers.require_folder(save)
+    saving = answers.save_options(save, if_exists)
     parts = [*_message(session, text, file or ()), *map(_data_part, data or ())]
     earlier = session.call(operations.wait, task_id, wait_s=0.0, shown=0).get("piece", "")
     task = session.call(operations.reply, task_id, parts=parts)
     if wait:
-        follow(session, task, timeout, save, stream=stream, skipped=len(earlier), is_reply=True)
+        follow(session, task, timeout, saving, stream=stream, skipped=len(earlier), is_reply=True)
     else:
         session.answer(task, text=task["id"])
 
@@ -205,7 +213,8 @@ def conversations(
     def row(one: operations.ConversationInfo) -> tuple[str, ...]:
         did, _, agent = one["target"].partition("/")
         when = output.when(one["updated_ms"])
-        return shown_name(one, names), when, f"{names(did)}/{agent}", one["title"][:60]
+        target = f"{names(did)}/{agent}"
+        return shown_name(one, names), when, target, one["title"][:60], *expiry_column(one)
 
     session.rows(found, row, empty="no conversations")
 
@@ -347,18 +356,23 @@ def _incomplete(session: Session, target: str) -> UsageError:
     return UsageError(why, hint="akshi-node agents list")
 
 
-def get(session: Session, task_id: TaskId, *, save: Save = None) -> None:
+def get(
+    session: Session, task_id: TaskId, *, save: Save = None, if_exists: IfExists = "rename"
+) -> None:
     """Show one task, with its steps, its label and its provenance.
 
     Example: akshi-node task get 9b1c02de
     """
     task = session.call(operations.get, task_id)
-    answers.save_files(session, task, save)
+    answers.save_options(save, if_exists)
+    saved: list[str] = []
+    answers.save_files(session, task, save, if_exists=if_exists, saved=saved)
     labelled = _label(session, task)
     steps = steps_of(session, task)
     if session.as_json:
         more = {"labels": labelled, "steps": steps}
-        output.print_json({**task, **{key: one for key, one in more.items() if one}})
+        result = {**task, **{key: value for key, value in more.items() if value}}
+        output.print_json(result if save is None else {**result, "saved": saved})
         return
     why, _, trace = task["why"].partition("\n")
     output.print_table(

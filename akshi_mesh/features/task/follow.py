@@ -5,7 +5,6 @@ import sys
 import time
 from collections.abc import Generator
 from contextlib import closing
-from pathlib import Path
 from typing import cast
 
 import click
@@ -54,7 +53,7 @@ def follow(
     session: Session,
     task: TaskInfo,
     timeout: str,
-    save: Path | None,
+    save: answers.SaveOptions | None,
     *,
     stream: bool | None,
     skipped: int = 0,
@@ -94,7 +93,7 @@ def wait_ended(session: Session, task: TaskInfo, *, wait_s: float) -> TaskInfo:
     return _wait(session, task, wait_s=wait_s, outlasts=False)
 
 
-def _is_patient(save: Path | None) -> bool:
+def _is_patient(save: answers.SaveOptions | None) -> bool:
     """Return True if the command waits for files, and its user has not typed a time limit."""
     context = click.get_current_context(silent=True)
     source = context and context.get_parameter_source("timeout")
@@ -111,16 +110,14 @@ def _is_at_work(session: Session, task: TaskInfo) -> bool:
     return step is not None and bool(step.event["text"] or step.event["final"])  # just now
 
 
-def _ask_person(session: Session, task: TaskInfo, save: Path | None) -> TaskInfo:
+def _ask_person(session: Session, task: TaskInfo, save: answers.SaveOptions | None) -> TaskInfo:
     """Show the question of a task, and send the reply that a person types."""
     question = task["question"]
     short = task["id"][:8]
     assert question is not None, "the task asks"
-    if session.as_json:
-        output.print_json(task)
-    else:
+    if not session.as_json:
         output.print_quoted(answers.text_of(session, task) or answers.data_of(task), is_alone=True)
-    answers.save_files(session, task, save)
+    answers.save_and_report(session, task, save)
     hint = f"akshi-node task reply {short} TEXT"
     until = f"until {output.when(task['expires_ms'])} (with --expires, a task waits up to 30d)"
     waits = Unreachable(f"task {answers.shown_id(task)} waits for your reply {until}", hint=hint)
@@ -224,11 +221,12 @@ def _unanswered(session: Session, task: TaskInfo, timeout: str) -> Unreachable:
 
 @output.ignoring_closed_pipes()
 def print_result(
-    session: Session, task: TaskInfo, save: Path | None = None, preview: _Preview | None = None
+    session: Session,
+    task: TaskInfo,
+    save: answers.SaveOptions | None = None,
+    preview: _Preview | None = None,
 ) -> None:
     """Print the answer of a finished task, or raise an error if it was not completed."""
-    if session.as_json:
-        output.print_json(task)
     if task["state"] == TaskState.COMPLETED:
         text = "" if session.as_json else answers.text_of(session, task) or answers.data_of(task)
         if preview is not None and preview.printer.shown:
@@ -238,10 +236,12 @@ def print_result(
             preview.printer.end_line()
         if text:
             output.print_quoted(text, is_alone=True)
-        answers.save_files(session, task, save)
+        answers.save_and_report(session, task, save)
         if save is None:
             hint_checkout(session, task)
         return
+    if session.as_json:
+        output.print_json(task)
     raise answers.failure_of(task)
 
 

@@ -1,6 +1,8 @@
 """Waiting for a task: what an agent's first compilation takes is not the task's time."""
 
+import json
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -156,3 +158,21 @@ def test_a_folder_that_cannot_be_used_is_refused_before_the_task_is_sent(tmp_pat
     answers.require_folder(tmp_path / "new/out")
     with pytest.raises(UsageError, match="is no directory; nothing was sent"):
         commands.send(None, "self/coder", "go", save=tmp_path / "file/out")
+
+
+@pytest.mark.parametrize(
+    ("if_exists", "saved"),
+    [("rename", ["a-2.csv", "link-2", "b"]), ("replace", ["a.csv", "link", "b"]), ("fail", ["b"])],
+)
+def test_if_exists_chooses_what_is_saved_and_json_reports_it(tmp_path, capsys, if_exists, saved):
+    for name in ("a.csv", "target"):
+        (tmp_path / name).write_text("old")
+    (tmp_path / "link").symlink_to("target")
+    parts = [{"filename": name, "raw": "bmV3"} for name in ("a.csv", "link", "b")]
+    task = {**info(), "state": "TASK_STATE_COMPLETED", "result": {"artifacts": [{"parts": parts}]}}
+    node = SimpleNamespace(download=lambda *_: b"new")
+    session = SimpleNamespace(as_json=True, node=lambda: node)
+    with pytest.raises(UsageError, match="exists") if if_exists == "fail" else nullcontext():
+        follow.print_result(session, task, answers.save_options(tmp_path, if_exists))
+    assert json.loads(capsys.readouterr().out)["saved"] == [str(tmp_path / name) for name in saved]
+    assert {path.name for path in tmp_path.iterdir() if path.read_text() == "new"} == set(saved)
