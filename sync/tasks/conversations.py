@@ -14,7 +14,8 @@ ones make room for new ones.
 import enum
 import hashlib
 import json
-from collections.abc import Sequence
+import re
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
 from sync.clock import DAY_MS
@@ -74,6 +75,9 @@ ACCOUNT_BYTES_MAX: Final = 32 << 20  # of one peer or client; beyond this, its o
 ROW_BYTES: Final = 256  # counted for each message beside its text
 KEPT_MS: Final = 90 * DAY_MS  # after the last message
 OF_DEVICES: Final = "of devices"  # the account of what the owner has begun on other nodes
+TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # the context id of an unnamed conversation
+_SCANNED_AT_ONCE: Final = 256
+_RESCAN_MS: Final = 3_600_000  # how often `purge` reconsiders the conversations that it has kept
 _PURGED_AT_ONCE: Final = 16  # conversations; up to 8 MB
 
 
@@ -186,6 +190,33 @@ class Conversation(NamedTuple):
     updated_ms: int = 0
 
 
+class OwnerRetention(NamedTuple):
+    """The limits for the owner's conversations, in place of `KEPT_MS` and `ACCOUNT_BYTES_MAX`.
+
+    Attributes:
+        age_ms: how long a named conversation is kept after its last message; None for no limit.
+        size_bytes: the limit for each of the owner's accounts.
+        nodes: returns the keys of this node and of the owner's other devices.
+    """
+
+    age_ms: int | None
+    size_bytes: int
+    nodes: Callable[[], Collection[bytes]]
+
+    def accounts(self) -> set[str]:
+        return {account_of_client(None), OF_DEVICES, *map(account_of_peer, self.nodes())}
+
+    def covers(self, conversation: Conversation) -> bool:
+        """Return whether this is a named conversation of the owner, or an agent's copy of one."""
+        if TASK_ID.fullmatch(conversation.context_id):
+            return False
+        if conversation.account in (account_of_client(None), OF_DEVICES):
+            return True
+        # API clients and agents on the same node share the account, but have different keys.
+        key = received_key(conversation.peer, conversation.agent, conversation.context_id)
+        return conversation.key == key and conversation.peer in self.nodes()
+
+
 class StoredMessage(NamedTuple):
     """A message of a conversation; `kind` is task, question, reply or answer."""
 
@@ -231,6 +262,9 @@ class ConversationTable:
     def __init__(self, database: SqlConnection) -> None:
         self._db = database
         self._sizes: dict[str, int] = {}  # of accounts; they are trusted peers and clients
+        self.owner_retention: OwnerRetention | None = None
+        self._scanned_to = (0, b"")  # the `updated_ms` and key of the last row that `purge` saw
+        self._scan_started_ms = 0
         database.after_rollback.append(self._sizes.clear)
 
     def get(self, key: bytes) -> Conversation | None:
@@ -304,7 +338,9 @@ class ConversationTable:
                 (at_ms, size, key),
             )
         self._sizes[account] = total + size - before
-        while self._sizes[account] > ACCOUNT_BYTES_MAX:
+        # After a limit is lowered, shrink over several messages instead of blocking the event loop.
+        floor_bytes = self._sizes[account] - 2 * CONVERSATION_BYTES_MAX
+        while self._is_over_limit(account) and self._sizes[account] > floor_bytes:
             sql = "SELECT key FROM conversations WHERE account = ? ORDER BY updated_ms LIMIT 1"
             self._delete(self._db.value(sql, (account,)))
 
@@ -333,13 +369,49 @@ class ConversationTable:
         """Hide the conversations of a removed program, and keep their ids from the next one."""
         self._db.execute("UPDATE conversations SET is_closed = 1 WHERE account = ?", (account,))
 
+    def expires_ms(self, conversation: Conversation) -> int | None:
+        """Return when a conversation will be deleted if it gets no new message; None for never."""
+        owner = self.owner_retention
+        age_ms = owner.age_ms if owner and owner.covers(conversation) else KEPT_MS
+        return None if age_ms is None else conversation.updated_ms + age_ms
+
+    def owner_bytes(self) -> int:
+        """Return the size of the largest of the owner's accounts."""
+        owner = self.owner_retention
+        return max(map(self._size_of, owner.accounts())) if owner else 0
+
     def purge(self, now_ms: int) -> bool:
-        """Delete some old conversations, and return True if there may be more."""
-        sql = "SELECT key FROM conversations WHERE updated_ms < ? LIMIT ?"
-        rows = self._db.rows(sql, (now_ms - KEPT_MS, _PURGED_AT_ONCE))
-        for (key,) in rows:
-            self._delete(key)
-        return len(rows) == _PURGED_AT_ONCE
+        """Delete a batch of expired conversations, and return True if there may be more."""
+        # Old conversations of the owner stay in the table, so a cursor skips those already seen.
+        if abs(now_ms - self._scan_started_ms) >= _RESCAN_MS:
+            self._scan_started_ms = now_ms
+            self._scanned_to = (0, b"")
+        shortest_ms = KEPT_MS
+        if self.owner_retention and self.owner_retention.age_ms:
+            shortest_ms = min(shortest_ms, self.owner_retention.age_ms)
+        rows = self._db.rows(
+            f"SELECT {_COLUMNS} FROM conversations WHERE (updated_ms, key) > (?, ?)"
+            " AND updated_ms < ? ORDER BY updated_ms, key LIMIT ?",
+            (*self._scanned_to, now_ms - shortest_ms, _SCANNED_AT_ONCE),
+        )
+        deleted = 0
+        for conversation in map(Conversation._make, rows):
+            self._scanned_to = (conversation.updated_ms, conversation.key)
+            expires_ms = self.expires_ms(conversation)
+            if expires_ms is not None and expires_ms < now_ms:
+                self._delete(conversation.key)
+                deleted += 1
+                if deleted == _PURGED_AT_ONCE:
+                    return True
+        return len(rows) == _SCANNED_AT_ONCE
+
+    def _is_over_limit(self, account: str) -> bool:
+        size = self._sizes[account]
+        owner = self.owner_retention
+        # Most accounts are below both limits, which saves listing the devices for each message.
+        if owner and size > min(owner.size_bytes, ACCOUNT_BYTES_MAX):
+            return size > (owner.size_bytes if account in owner.accounts() else ACCOUNT_BYTES_MAX)
+        return size > ACCOUNT_BYTES_MAX
 
     def _trim(self, key: bytes) -> int:
         """Delete the messages that do not fit, and return the size of the others."""

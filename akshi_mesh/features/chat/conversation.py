@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 from akshi_mesh.api.errors import ControlError
 from akshi_mesh.cli import answers, output
 from akshi_mesh.cli.arguments import given_file
-from akshi_mesh.cli.conversations import node_names, options_for, shown_name
+from akshi_mesh.cli.conversations import expiry_column, node_names, options_for, shown_name
 from akshi_mesh.cli.session import Session
 from akshi_mesh.client import parts_of
 from akshi_mesh.errors import CommandFailed, OperatorError, Unreachable, UsageError
@@ -263,6 +263,7 @@ class TerminalChat:
                 shown_name(one, names),
                 output.when(one["updated_ms"]),
                 one["title"][:60],
+                *expiry_column(one),
             ),
             empty="no conversations",
         )

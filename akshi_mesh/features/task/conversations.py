@@ -1,8 +1,7 @@
 """Name, list, search, rename and delete the owner's conversations, also those of own devices."""
 
 import json
-import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
@@ -10,6 +9,7 @@ from typing import Final
 import trio
 
 from akshi_mesh.api.errors import BadRequest, Denied, NotFound
+from akshi_mesh.features.task.config import CONVERSATIONS_KEPT, TasksConfig
 from akshi_mesh.features.task.forgetting import ForgetService
 from akshi_mesh.features.task.listing import PAGE_MAX
 from akshi_mesh.features.task.operations import ConversationInfo, Forgotten
@@ -19,7 +19,10 @@ from sync.support import RELEASE, Feature
 from sync.tasks.conversations import (
     MESSAGES_MAX,
     OF_DEVICES,
+    TASK_ID,
     Conversation,
+    ConversationTable,
+    OwnerRetention,
     account_of_client,
     account_of_peer,
     sent_conversation,
@@ -31,14 +34,13 @@ from sync.tasks.pools import key_of, node_of, tag_of
 
 TITLE_CHARS_MAX: Final = 120
 ANSWER_S: Final = 3.0  # for the other node to delete its copy, while somebody waits
-_TASK_ID: Final = re.compile(r"[0-9a-f]{64}")  # names the conversation of a task without a name
 AUDIT_KEEPS: Final = (
     "the audit log keeps who asked when, each address, path and tool that the agent used,"
     " the answers to its requests, and hashes of the messages"
 )
 
 
-def info_of(one: Conversation) -> ConversationInfo:
+def info_of(one: Conversation, table: ConversationTable) -> ConversationInfo:
     info: ConversationInfo = {
         "context_id": one.context_id,
         "target": f"{node_of(one.peer)}/{one.agent}",
@@ -48,6 +50,9 @@ def info_of(one: Conversation) -> ConversationInfo:
     if one.account == OF_DEVICES and (context := DeviceContext.parse(one.context_id)):
         info["device"] = str(Did(context.device))
         info["name"] = context.name
+    expires_ms = table.expires_ms(one)
+    if one.updated_ms and expires_ms is not None:
+        info["expires_ms"] = expires_ms
     return info
 
 
@@ -69,6 +74,23 @@ class OwnConversations:
         self._me = self.forgetting.eraser.me
         self._devices = self.forgetting.mesh.tasks.receiver.devices
         self._copied: set[bytes] = set()  # the devices that `copy_earlier` has seen in this run
+
+    def set_retention(self, config: TasksConfig) -> None:
+        self._table.owner_retention = OwnerRetention(
+            age_ms=config.keep_conversations.age_ms or None,
+            size_bytes=config.keep_conversations.size_bytes or CONVERSATIONS_KEPT.size_bytes,
+            nodes=lambda: (self._me, *self.forgetting.eraser.devices()),
+        )
+
+    def warnings(self) -> Iterator[str]:
+        """Warn in `status` before the size limit starts to delete the owner's conversations."""
+        retention = self._table.owner_retention
+        if retention and self._table.owner_bytes() > 0.8 * retention.size_bytes:
+            yield (
+                f"your conversations use over 80% of their {retention.size_bytes / 1e6:,.0f} MB"
+                " limit, above which the oldest are deleted; to keep them, set a larger size for"
+                " keep_conversations under [tasks] in runtime.toml"
+            )
 
     async def copy_earlier(self) -> None:
         """Give the owner a copy of what nodes have said here before they were own devices.
@@ -92,7 +114,7 @@ class OwnConversations:
                 is_deleted = self.forgetting.waits_for(
                     self._devices.copy_of(one.agent, context).key
                 )
-                if not is_deleted and not _TASK_ID.fullmatch(one.context_id):
+                if not is_deleted and not TASK_ID.fullmatch(one.context_id):
                     with self.forgetting.eraser.database.transaction():
                         self._devices.copy_history(one.agent, context)
                 await trio.lowlevel.checkpoint()
@@ -131,7 +153,11 @@ class OwnConversations:
         if (found := self.forgetting.mesh.tasks.views.continued_by(task_id)) is None:
             return None
         named = sent_conversation(*found, None)
-        return info_of(self._table.get(named.key) or named) if self.is_shown(named) else None
+        return (
+            info_of(self._table.get(named.key) or named, self._table)
+            if self.is_shown(named)
+            else None
+        )
 
     async def search(
         self, text: str, *, limit: int, of_devices: bool = False
@@ -147,7 +173,7 @@ class OwnConversations:
             for one in page:
                 said = self._text_of(one).casefold()
                 if all(word in said for word in words):
-                    found.append(info_of(one))
+                    found.append(info_of(one, self._table))
                 if len(found) == limit:
                     return found
                 await trio.lowlevel.checkpoint()
@@ -157,7 +183,7 @@ class OwnConversations:
         found = self._table.get(self._named(target, context_id).key)
         if found is None or not self.is_shown(found):
             raise _unknown(target, context_id)
-        return info_of(found)
+        return info_of(found, self._table)
 
     def rename(self, target: str, context_id: str, title: str) -> ConversationInfo:
         title = " ".join(title.split())

@@ -4,6 +4,7 @@ forget ──▶ stored ── its tasks have ended ──▶ settled ── the
 └─ asked again after a pause, and on each link
 """
 
+import json
 import math
 import secrets
 from collections.abc import Callable
@@ -205,9 +206,14 @@ class ForgetService:
             self._next_s = math.inf
             self._may_wait = False
             return
-        with self._db.transaction():  # by then, the peer has dropped the conversation by itself
-            sql = "DELETE FROM forget_requests WHERE asked_ms < ?"
-            self._db.execute(sql, (self.clock().wall_ms - KEPT_MS,))
+        # After `KEPT_MS` a peer has deleted the conversation anyway, unless it is the owner's.
+        owners = json.dumps([key.hex() for key in (self.eraser.me, *self.eraser.devices())])
+        with self._db.transaction():
+            self._db.execute(
+                "DELETE FROM forget_requests WHERE asked_ms < ?"
+                " AND lower(hex(peer)) NOT IN (SELECT value FROM json_each(?))",
+                (self.clock().wall_ms - KEPT_MS, owners),
+            )
         asked: set[bytes] = set()
         for request in self._requests("true"):
             await trio.lowlevel.checkpoint()

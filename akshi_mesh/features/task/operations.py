@@ -195,6 +195,7 @@ class ConversationInfo(TypedDict):
     updated_ms: int
     device: NotRequired[str]
     name: NotRequired[str]
+    expires_ms: NotRequired[int]
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from akshi_mesh.api.operation import Caller
 from akshi_mesh.context.hooks import NodeHooks
 from akshi_mesh.context.node_context import NodeContext
 from akshi_mesh.context.trusted_nodes import TrustedNodes, hint_for_name
+from akshi_mesh.features.task.config import TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations, info_of
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import FORGET, ForgetService
@@ -266,14 +267,14 @@ class TaskService:
         to = None if target is None else self._target(caller, target)
         before_ms = MS_MAX if before_ms is None else before_ms
         limit = max(1, min(limit, PAGE_MAX))
+        table = self.mesh.tasks.views.conversations
         if of_devices and caller.client is None:
             await self.kept.copy_earlier()
             found = self.kept.page(to, of_devices=True, before_ms=before_ms, limit=limit)
         else:
-            table = self.mesh.tasks.views.conversations
             account = account_of_client(caller.client)
             found = table.of_account(account, to, before_ms=before_ms, limit=limit)
-        return list(map(info_of, found))
+        return [info_of(conversation, table) for conversation in found]
 
     async def turns(
         self,
@@ -688,6 +689,8 @@ def build(
     )
     node.mesh.tasks.receiver.devices.is_own.fill(node.trust.is_own_device)
     service.kept = OwnConversations(_forgetting(node), find=service.find, name_of=node.name_of)
+    service.kept.set_retention(node.config.section(TasksConfig))
+    node.warnings.append(service.kept.warnings)
     _set_ports(node)
     node.client_removed.insert(0, service.release)
     return service

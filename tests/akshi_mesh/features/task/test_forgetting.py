@@ -7,12 +7,15 @@ from types import SimpleNamespace
 import pytest
 
 from akshi_mesh.context.hooks import NodeHooks
+from akshi_mesh.features.task.config import Keep, TasksConfig
 from akshi_mesh.features.task.conversations import OwnConversations
 from akshi_mesh.features.task.erasing import TaskEraser
 from akshi_mesh.features.task.forgetting import SCHEMA, ForgetMessage, ForgetService
 from identity.errors import Malformed
 from sync import support
+from sync.clock import DAY_MS
 from sync.messages import Hello
+from sync.tasks import conversations
 from tests.sync.task_nodes import Node, linked, pair, pass_time, ready
 
 
@@ -97,3 +100,58 @@ def test_any_bytes_are_a_message_or_malformed():
         data[chance.randrange(len(data))] = chance.randrange(256)
         with suppress(Malformed):
             assert ForgetMessage.decode(bytes(data)).encode() == data
+
+
+def retaining(node, config, *devices):
+    eraser = eraser_of(node)
+    eraser.devices = lambda: [device.me for device in devices]
+    own = OwnConversations(SimpleNamespace(eraser=eraser, mesh=node), find=None, name_of=None)
+    own.set_retention(config)
+    return own
+
+
+@pytest.mark.parametrize(
+    ("keep", "is_own", "days", "left"),
+    [
+        ("500MB", True, 400, (1, 1)),
+        ("500MB", False, 91, (1, 0)),
+        ("1y", True, 91, (1, 1)),
+        ("1y", True, 400, (0, 0)),
+        ("7d", True, 8, (2, 2)),
+    ],
+)
+def test_only_the_owners_named_conversations_follow_the_setting(
+    keep, is_own, days, left, monkeypatch
+):
+    monkeypatch.setattr(conversations, "_SCANNED_AT_ONCE", 1)
+    ann, bob = pair()
+    linked(ann, bob)
+    config = TasksConfig(keep_conversations=Keep.parse(keep))
+    own = retaining(ann, config)
+    retaining(bob, config, *([ann] if is_own else []))
+    task_id, _ = done(ann, bob)
+    info = own.of_task(task_id)
+    age_ms = config.keep_conversations.age_ms
+    assert info.get("expires_ms") == (info["updated_ms"] + age_ms if age_ms else None)
+    chain = (str(ann.key.did), f"{ann.key.did}/client.app")
+    for other in (
+        {"context_id": "0" * 64},
+        {"context_id": "trip", "client": "app", "chain": chain},
+    ):
+        task_id = ann.submit(bob, **other)
+        pass_time(1, ann, bob)
+        bob.finish(task_id)
+        pass_time(1, ann, bob)
+    ann.clock.ahead_ms += days * DAY_MS
+    pass_time(700, ann, bob)
+    assert (count(ann, "conversations"), count(bob, "conversations")) == left
+
+
+def test_the_owner_has_a_larger_size_limit_and_is_warned_before_it(monkeypatch):
+    monkeypatch.setattr(conversations, "ACCOUNT_BYTES_MAX", 1_000)
+    ann, bob = pair()
+    own = retaining(ann, TasksConfig(keep_conversations=Keep(size_bytes=100_000)))
+    for number in range(1, 12):
+        ann.submit(bob, "x" * 10_000, context_id=str(number))
+        assert count(ann, "conversations") == min(number, 9)
+        assert any(own.warnings()) == (number >= 8)
