@@ -1,5 +1,6 @@
-"""Check wasmtime, which runs agents, for known faults.
+"""Check wasmtime, which runs agents, for known vulnerabilities.
 
-These are the commands that show, refresh and assess them; `sandbox/advisories/` reads and compares
-the lists. SECURITY.md has the steps from an advisory to a release.
+Start with `commands.py`, which lists, refreshes and dismisses security advisories.
+`sandbox/advisories/` parses them and compares them with the installed version. SECURITY.md
+describes the steps from an advisory to a release.
 """

@@ -1,4 +1,4 @@
-"""`advisories list`, `check`, `refresh` and `dismiss`. None of them asks the running node."""
+"""The `advisories` commands. None of them needs a running node."""
 
 from dataclasses import asdict, replace
 from pathlib import Path
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from sandbox.advisories.status import FeatureUsers
 
 Shipped = Annotated[
-    bool, Option("--shipped", help="Use only the list in the package, as a release does.")
+    bool, Option("--shipped", help="Use only the advisory list shipped with this release.")
 ]
 
 
@@ -28,7 +28,7 @@ def register(app: click.Group) -> None:
 
 
 def list_(session: Session, *, shipped: Shipped = False) -> None:
-    """Show the known advisories, and whether each reaches this node.
+    """List known advisories and whether each affects this node.
 
     Example: akshi-node advisories list
     """
@@ -39,28 +39,29 @@ def list_(session: Session, *, shipped: Shipped = False) -> None:
     users = _feature_users(session, shipped=shipped)
     status = compare(_catalog(session, shipped=shipped), installed_engine(), users)
     session.rows(
-        [asdict(one) for one in status.exposures],
-        lambda one: (
-            one["id"],
-            one["published"],
-            one["state"],
-            one["summary"] + ("" if one["state"] == "not affected" else f" ({one['why']})"),
+        [asdict(exposure) for exposure in status.exposures],
+        lambda row: (
+            row["id"],
+            row["published"],
+            row["state"],
+            row["summary"] + ("" if row["state"] == "not affected" else f" ({row['why']})"),
         ),
         empty="no advisories",
     )
     output.note(summary(status))
-    output.note(f"from {status.source}")
+    output.note(f"source: {status.source}")
 
 
 def check(
     session: Session,
     *,
     max_age_days: Annotated[
-        int | None, Option(metavar="DAYS", help="Also fail if the list is older.")
+        int | None,
+        Option(metavar="DAYS", help="Also fail if the advisory list is older than DAYS."),
     ] = None,
     shipped: Shipped = False,
 ) -> None:
-    """Fail if a known advisory reaches this node. Needs no network.
+    """Fail if a known advisory affects this node. Works offline.
 
     Example: akshi-node advisories check --max-age-days 7
     """
@@ -76,13 +77,16 @@ def check(
 def refresh(
     session: Session,
     file: Annotated[
-        Path | None, Argument("FILE", help="Records of OSV as JSON; else OSV's API is asked.")
+        Path | None,
+        Argument("FILE", help="JSON file of OSV records. By default, query the OSV API."),
     ] = None,
     *,
-    url: Annotated[str | None, Option(help="Ask this mirror of OSV's /v1/query.")] = None,
+    url: Annotated[
+        str | None, Option(help="Query this mirror of OSV's /v1/query endpoint.")
+    ] = None,
     shipped: Shipped = False,
 ) -> None:
-    """Fetch the newest advisories, and check them.
+    """Fetch the latest advisories and check this node.
 
     Example: akshi-node advisories refresh
     """
@@ -90,7 +94,7 @@ def refresh(
     from akshi_mesh.process.advisories import today
 
     if file is not None and url is not None:
-        raise UsageError("give FILE or --url, not both")
+        raise UsageError("pass either FILE or --url, not both")
     if not shipped:
         session.require_home()
     if file is None:
@@ -98,25 +102,28 @@ def refresh(
         as_of = today()
         source = "OSV's API" if url is None else "a mirror of OSV's API"
     else:
-        # A file does not say when it was saved, but that was after its newest change.
+        # The file does not record when it was saved, so use its latest change as a lower bound.
         found = fetch.from_file(file)
         source = "a file, which may be incomplete"
-        as_of = min(max(one.modified for one in found).date(), today())
+        as_of = min(max(advisory.modified for advisory in found).date(), today())
     known = _catalog(session, shipped=shipped)
     updated = known.updated(found, as_of=as_of, source=source)
     _store(session, updated, shipped=shipped)
-    output.note(f"{len(found)} read, {len(updated.advisories) - len(known.advisories)} of them new")
+    output.note(
+        f"advisories: {len(found)} read, {len(updated.advisories) - len(known.advisories)} "
+        "of them new"
+    )
     check(session, shipped=shipped)
 
 
 def dismiss(
     session: Session,
-    advisory: Annotated[str, Argument("ID", help="The id of the advisory, or an alias.")],
-    why: Annotated[str, Argument("WHY", help="Why it does not reach this node.")],
+    advisory: Annotated[str, Argument("ID", help="Advisory ID or alias.")],
+    why: Annotated[str, Argument("WHY", help="Why the advisory does not affect this node.")],
     *,
     shipped: Shipped = False,
 ) -> None:
-    """Record that an advisory does not reach this node.
+    """Record that an advisory does not affect this node.
 
     Example: akshi-node advisories dismiss RUSTSEC-2026-0566 "wasmtime's WASI is not linked"
     """
@@ -125,19 +132,23 @@ def dismiss(
     if not shipped:
         session.require_home()
     if not why.strip():
-        raise UsageError("WHY is empty", hint="say what the fault needs, and this node lacks")
+        raise UsageError(
+            "WHY is empty", hint="explain why the vulnerability does not apply to this node"
+        )
     known = _catalog(session, shipped=shipped)
-    faults = ({name for one in fault for name in one.names} for fault in known.faults())
+    faults = ({name for record in fault for name in record.names} for fault in known.faults())
     names = next((names for names in faults if advisory in names), None)
     if names is None:
-        raise UsageError(f"no advisory {advisory!r}", hint="akshi-node advisories list")
+        raise UsageError(f"advisory {advisory!r} not found", hint="akshi-node advisories list")
     if not shipped and names & _catalog(session, shipped=True).assessments.keys():
-        why = f"this release has assessed {advisory} already"
+        why = f"could not dismiss {advisory}: this release has already assessed it"
         raise Refused(why, hint="akshi-node advisories list")
-    others = {name: one for name, one in known.assessments.items() if name not in names}
+    others = {
+        name: assessment for name, assessment in known.assessments.items() if name not in names
+    }
     assessments = {**others, advisory: Assessment(reaches=False, why=why)}
     _store(session, replace(known, assessments=assessments), shipped=shipped)
-    session.answer({"id": advisory, "why": why}, text=f"{advisory} does not reach this node")
+    session.answer({"id": advisory, "why": why}, text=f"{advisory} does not affect this node")
 
 
 def _feature_users(session: Session, *, shipped: bool) -> "FeatureUsers":
@@ -148,7 +159,7 @@ def _feature_users(session: Session, *, shipped: bool) -> "FeatureUsers":
     try:
         return feature_users(session.home, session.last_config().agents)
     except UsageError as wrong:
-        output.note(f"the wasm_features of agents are not counted: {wrong}")
+        output.note(f"could not check which wasm_features the agents use: {wrong}")
         return {}
 
 
@@ -168,13 +179,19 @@ def _store(session: Session, catalog: "Catalog", *, shipped: bool) -> None:
     from sandbox.advisories import status
     from sandbox.advisories.osv import BYTES_MAX
 
-    if not shipped:  # a copy would outlive a later release that withdraws its assessment
+    # Do not store the shipped assessments: a copy would remain in effect after a later release
+    # retracts one.
+    if not shipped:
         released = _catalog(session, shipped=True).assessments
-        own = {name: one for name, one in catalog.assessments.items() if name not in released}
+        own = {
+            name: assessment
+            for name, assessment in catalog.assessments.items()
+            if name not in released
+        }
         catalog = replace(catalog, assessments=own)
     data = catalog.encode()
     if len(data) > BYTES_MAX:
-        raise Refused(f"the list would be larger than {BYTES_MAX >> 20} MiB")
+        raise Refused(f"the advisory list would be larger than {BYTES_MAX >> 20} MiB")
     if shipped:
         status.SHIPPED.write_bytes(data)
     else:

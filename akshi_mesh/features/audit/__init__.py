@@ -1,10 +1,11 @@
-"""Read the log of acts, refusals, approvals and payments.
+"""Read, sign and export the tamper-evident log of actions, refusals, approvals and payments.
 
-reader.py         reads and checks the log and its signed checkpoints
-receipts.py       the signatures of both nodes about a task; reconcile.py compares them with a peer
-calls.py          tells an own device which calls its tasks have made
-export.py         writes the log as files for standard tools
-verify_audit.py   checks such files without a node
+Features write to the log through `akshi_mesh.storage.audit_log`. Start with `reader.py`.
 
-Features write to the log through `akshi_mesh.storage.audit_log`.
+    reader.py         reads and verifies the log and its signed checkpoints
+    receipts.py       stores both nodes' signatures for each task
+    reconcile.py      compares those receipts with a peer's
+    calls.py          reports a task's host calls to the own device that sent it
+    export.py         exports the log for standard transparency log tools
+    verify_audit.py   verifies an export without a node
 """

@@ -1,6 +1,7 @@
-"""Tell an own device which calls its tasks have made here. Spec: docs/spec/audit.md.
+"""Report a task's host calls to the own device that sent the task.
 
-The chat of that device shows them as the tools that ran. Any other peer gets an empty list.
+That device's chat displays them as tool calls. Any other peer gets an empty list. Spec:
+docs/spec/audit.md.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -16,13 +17,13 @@ from identity.envelope import ID_BYTES
 from identity.keys import Did
 from sandbox.pacing.background import Background
 
-CALLS: Final = 0x37  # the type of the message
-ANSWER_S: Final = 2.0  # a page waits so long
-PAUSE_S: Final = 0.02  # between two answers to one peer
-SKEW_MS: Final = 120_000  # by which the clocks of two nodes may differ
-OPEN_MAX: Final = 8  # questions of one peer; further ones get no answer
-READ_MAX: Final = 1_000  # records of one task
-TOLD_MAX: Final = 180  # records in one answer; they fit into a message
+CALLS: Final = 0x37  # message type
+ANSWER_S: Final = 2.0  # short, because a dashboard page waits for the response
+PAUSE_S: Final = 0.02  # delay between responses to the same peer
+SKEW_MS: Final = 120_000  # tolerated clock skew between two nodes
+OPEN_MAX: Final = 8  # queued requests per peer; more are dropped
+READ_MAX: Final = 1_000  # records read per task
+TOLD_MAX: Final = 180  # records per response, so that it fits in one message
 DETAIL_BYTES_MAX: Final = 200
 _NUMBER_MAX: Final = (1 << 53) - 1
 _Word = Annotated[str, Utf8Length(1, 48)]
@@ -30,7 +31,7 @@ _Word = Annotated[str, Utf8Length(1, 48)]
 
 @dataclass(frozen=True, slots=True)
 class CallRecord(Record):
-    """The part of an audit record that a chat shows; `place` is the number of the call, plus 1."""
+    """The audit record fields that a chat displays. `place` is the call number plus 1."""
 
     BYTES_MAX: ClassVar = 336
     FORMAT: ClassVar = "calls"
@@ -45,7 +46,7 @@ class CallRecord(Record):
 
 @dataclass(frozen=True, slots=True)
 class CallsMessage(Record):
-    """A question about a task and its span of time, or with `is_answer` its records."""
+    """A request for a task's calls in a time range, or the response if `is_answer` is set."""
 
     BYTES_MAX: ClassVar = 61_000
     VALUES_MAX: ClassVar = 7 * TOLD_MAX + 16
@@ -60,12 +61,12 @@ class CallsMessage(Record):
 
 @dataclass(eq=False, repr=False)
 class CallsExchange:
-    """Both ends of the exchange.
+    """Requests a task's call records from peers, and serves their requests.
 
     Attributes:
-        read: as `AuditService.of_tasks`.
-        send: queues the body of a message to a peer, and returns False if it cannot.
-        answers: returns whether a peer knows this message.
+        read: reads the local records; see `AuditService.of_tasks`.
+        send: queues a message body for a peer, and returns False if it cannot.
+        answers: returns whether a peer supports this message type.
     """
 
     read: Callable[..., Awaitable[Sequence[AuditLine]]]
@@ -76,39 +77,40 @@ class CallsExchange:
 
     def __post_init__(self) -> None:
         self._waiting: dict[trio.MemorySendChannel[CallsMessage], tuple[bytes, bytes]] = {}
-        self._asked: dict[bytes, list[CallsMessage]] = {}  # by the peers for which `_answer` runs
+        # A peer has an entry exactly while `_answer` is running for it.
+        self._asked: dict[bytes, list[CallsMessage]] = {}
         self._background = Background()
         self.run = self._background.run
 
     async def ask(
         self, peer: bytes, task_id: bytes, *, since_ms: int, until_ms: int
     ) -> list[AuditLine] | None:
-        """Return what `peer` tells of a task, or None if it does not answer in time."""
+        """Return the calls that `peer` reports for a task, or None if it does not respond."""
         question = CallsMessage(task_id, since_ms, until_ms).encode()
         if not (self.answers(peer) and self.send(peer, question)):
             return None
-        give, take = trio.open_memory_channel[CallsMessage](1)
-        self._waiting[give] = peer, task_id
+        sender, receiver = trio.open_memory_channel[CallsMessage](1)
+        self._waiting[sender] = peer, task_id
         try:
             with trio.move_on_after(ANSWER_S):
-                records = (await take.receive()).records
-                return [_line(seq, one, task_id) for seq, one in enumerate(records)]
+                records = (await receiver.receive()).records
+                return [_line(seq, record, task_id) for seq, record in enumerate(records)]
         finally:
-            self._waiting.pop(give, None)
+            self._waiting.pop(sender, None)
         return None
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a message of `peer`. Raises Malformed."""
+        """Handle a request or response from `peer`. Raises Malformed."""
         if len(body) > CallRecord.BYTES_MAX and all(
-            peer != one for one, _ in self._waiting.values()
+            peer != awaited for awaited, _ in self._waiting.values()
         ):
-            return  # an answer that nobody waits for is not worth decoding
+            return  # only responses are this large, so skip decoding an unsolicited one
         message = CallsMessage.decode(body)
         if message.is_answer:
-            for give, wanted in list(self._waiting.items()):
+            for sender, wanted in list(self._waiting.items()):
                 if wanted == (peer, message.task_id):
-                    del self._waiting[give]
-                    give.send_nowait(message)
+                    del self._waiting[sender]
+                    sender.send_nowait(message)
         elif peer in self._asked:
             self._asked[peer] = [*self._asked[peer], message][:OPEN_MAX]
         elif self._background.is_running:
@@ -132,8 +134,9 @@ class CallsExchange:
             limit=READ_MAX,
         )
         did = str(Did(peer))
-        own = (one for one in lines if one["originator"] == did and one["function"])
-        told = [one for one in own if not one["function"].startswith(("inference.", "task."))]
+        # A peer may only see the records of tasks that it sent.
+        own = (line for line in lines if line["originator"] == did and line["function"])
+        told = [line for line in own if not line["function"].startswith(("inference.", "task."))]
         return tuple(map(_record, told[:TOLD_MAX]))
 
 

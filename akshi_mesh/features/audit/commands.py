@@ -1,7 +1,7 @@
-"""`audit tail|verify|export|bundle|verify-bundle|prove|reconcile`: read and check the audit log.
+"""The `audit` commands, which read, verify and export the audit log.
 
-All commands except `reconcile` can read the database themselves. So they work without a
-running node, and ask a running one only for a new checkpoint.
+All commands except `reconcile` can read the database directly, so they work without a running node.
+If the node is running, they ask it for a new checkpoint.
 """
 
 import os
@@ -33,7 +33,7 @@ CheckpointFile = Annotated[
 Bundle = Annotated[Path, Argument("FILE", help="A bundle, or an exported directory.")]
 ExpectedDid = Annotated[
     str | None,
-    Option("--did", metavar="DID", help="DID of the node that must have signed it."),
+    Option("--did", metavar="DID", help="DID of the node that must have signed the log."),
 ]
 Program = Annotated[
     str,
@@ -78,7 +78,7 @@ def verify(
     checkpoint: CheckpointFile = None,
     program: Program = "",
 ) -> None:
-    """Check all records, hashes and signatures of the audit log.
+    """Verify all records, hashes and signatures in the audit log.
 
     Example: akshi-node audit verify
     """
@@ -89,24 +89,28 @@ def verify(
     from akshi_mesh.process.home import did_of
 
     if did is not None:
-        raise UsageError("--did is for an export or a bundle", hint="akshi-node audit verify PATH")
+        raise UsageError(
+            "--did only applies when verifying an export or a bundle",
+            hint="akshi-node audit verify PATH",
+        )
     if session.home.has_lost_database:
         raise CommandFailed(DATABASE_LOST, hint=LOSS_REMEDY)
     with _reader(session) as reader:
-        wrong = reader.check(did_of(session.home).public_key, against=_kept(checkpoint))
+        problems = reader.check(did_of(session.home).public_key, against=_kept(checkpoint))
         why = f"{reader.size} records, {len(reader.checkpoints())} checkpoints"
         if dropped := reader.dropped_through:
-            why += f"; the first {dropped} are removed, after an export"
-    found = wrong or [why]
+            why += f"; the first {dropped} were exported and removed"
+    found = problems or [why]
     print_report(
         session,
         {
-            "ok": not wrong,
+            "ok": not problems,
             "findings": [
-                {"what": "audit log", "ok": not wrong, "why": line, "remedy": ""} for line in found
+                {"what": "audit log", "ok": not problems, "why": line, "remedy": ""}
+                for line in found
             ],
         },
-        what="the check of the audit log",
+        what="the audit log check",
     )
 
 
@@ -121,13 +125,13 @@ def export(
         Option("--format", help="tiles (files in DIRECTORY) or json (lines on stdout)."),
     ] = None,
     agent: Annotated[
-        str | None, Option(metavar="AGENT", help="json: only records of this agent.")
+        str | None, Option(metavar="AGENT", help="Only export this agent's records (JSON only).")
     ] = None,
     since: Annotated[
         str | None,
-        Option(metavar="TIME", help="json: only newer records, such as 7d or 2026-01-31."),
+        Option(metavar="TIME", help="Start time, such as 7d or 2026-01-31 (JSON only)."),
     ] = None,
-    until: Annotated[str | None, Option(metavar="TIME", help="json: only older records.")] = None,
+    until: Annotated[str | None, Option(metavar="TIME", help="End time (JSON only).")] = None,
 ) -> None:
     """Export the log, as tiles for other tools or as JSON.
 
@@ -168,12 +172,12 @@ def export(
 def bundle(
     session: Session,
     *,
-    out: Annotated[Path, Option("--output", metavar="FILE", help="A new .tar.gz.")],
+    out: Annotated[Path, Option("--output", metavar="FILE", help="Path of the .tar.gz to create.")],
     task: Annotated[
-        str | None, Option("--task", metavar="ID", help="Only the records of this task.")
+        str | None, Option("--task", metavar="ID", help="Only include this task's records.")
     ] = None,
 ) -> None:
-    """Pack the log, its proofs and their checker into one file.
+    """Pack the log, its proofs and a verifier into one file.
 
     Example: akshi-node audit bundle --output november.tar.gz
     """
@@ -203,7 +207,7 @@ def verify_bundle(
     checkpoint: CheckpointFile = None,
     program: Program = "",
 ) -> None:
-    """Check a bundle or an export, with no data of this node.
+    """Verify a bundle or export without using this node's data.
 
     Example: akshi-node audit verify-bundle november.tar.gz
     """
@@ -221,21 +225,29 @@ def verify_bundle(
         raise UsageError(f"{path}: {why}") from failure
     session.answer({"ok": True, "proved": proved}, text=proved)
     if did is None:
-        output.note("this does not prove whose log it is: add --did with the DID of its owner")
+        output.note("this does not prove whose log it is: add --did with the owner's DID")
 
 
 def prove(
     session: Session,
-    seq: Annotated[int | None, Argument("SEQ", min=1, help="Number of the record.")] = None,
+    seq: Annotated[
+        int | None, Argument("SEQ", min=1, help="Sequence number of the record.")
+    ] = None,
     *,
     old: Annotated[
         int | None,
-        Option("--from", min=1, metavar="SIZE", help="Size of the log at an earlier time."),
+        Option(
+            "--from",
+            min=1,
+            metavar="SIZE",
+            help="Earlier log size, in records, to prove consistency with.",
+        ),
     ] = None,
 ) -> None:
-    """Prove that a record is in the log, or that it only grew.
+    """Print an inclusion or consistency proof for the audit log.
 
-    Growth is proven since a checkpoint.
+    SEQ proves that a record is in the log. --from proves that records were only appended since an
+    earlier checkpoint.
 
     Example: akshi-node audit prove 17
     """
@@ -244,7 +256,7 @@ def prove(
 
     if (seq is None) == (old is None):
         raise UsageError(
-            "name the number of a record, or --from SIZE", hint="akshi-node audit tail"
+            "specify either a record number or --from SIZE", hint="akshi-node audit tail"
         )
     note = _checkpoint(session)
     size = checkpoint_of(note).size
@@ -252,7 +264,7 @@ def prove(
         if seq is not None:
             proved = proof(reader, seq, size)
         else:
-            assert old is not None, "one of the two is there"
+            assert old is not None, "either SEQ or --from was given"
             proved = growth(reader, old, size)
     output.print_json({**proved, "checkpoint": note.decode()})
 
@@ -266,13 +278,18 @@ def _show_reconciled(session: Session, report: "ReconcileReport", _: Given) -> N
         output.print_lines(", ".join([*sums, f"{report['contradictory']} contradictory"]))
         if report["findings"]:
             output.print_table(
-                (output.when(one["at_ms"]), one["verdict"], one["task_id"], one["why"])
-                for one in report["findings"]
+                (
+                    output.when(finding["at_ms"]),
+                    finding["verdict"],
+                    finding["task_id"],
+                    finding["why"],
+                )
+                for finding in report["findings"]
             )
     first = report["first"]
     if first is not None:
         raise CommandFailed(
-            f"the logs do not agree, first about task {first['task_id']}",
+            f"the audit logs disagree, starting with task {first['task_id']}",
             hint=f"akshi-node audit bundle --task {first['task_id']} --output FILE.tar.gz",
         )
 
@@ -296,7 +313,7 @@ def _reader(session: Session) -> Iterator["AuditReader"]:
 
 
 def _checkpoint(session: Session) -> bytes:
-    """Return a new checkpoint of the running node; if no node runs, return the last one."""
+    """Return a new checkpoint from the running node, or the latest stored one if it is stopped."""
     from akshi_mesh.client import NoNode
     from akshi_mesh.features.audit.reader import checkpoint_of
 
@@ -310,7 +327,7 @@ def _checkpoint(session: Session) -> bytes:
         raise _nothing_signed()
     if (newer := size - checkpoint_of(note).size) > 0:
         records = output.plural(newer, "newer record")
-        output.note(f"{records} not signed yet: only a running node signs")
+        output.note(f"{records} not signed yet: start the node to sign the log")
     return note
 
 
@@ -319,14 +336,14 @@ def _allow_removal(session: Session, note: bytes) -> None:
     from akshi_mesh.features.audit.config import AuditConfig
     from akshi_mesh.features.audit.export import note_exported
 
-    with suppress(OperatorError):  # an export needs no valid configuration
+    with suppress(OperatorError):  # exporting must work with an invalid configuration
         if session.last_config().section(AuditConfig).keep is not None:
-            os.sync()  # the export must outlast a power cut, as their removal will
+            os.sync()  # the export must be durable before its records can be removed
     note_exported(note, session.home.exported_path)
 
 
 def _nothing_signed() -> Unreachable:
-    return Unreachable("no checkpoint was signed yet", hint="akshi-node run")
+    return Unreachable("the audit log has no signed checkpoint yet", hint="akshi-node run")
 
 
 def _kept(checkpoint: Path | None) -> bytes | None:

@@ -1,4 +1,4 @@
-"""[audit] of runtime.toml: the size of the audit log."""
+"""The [audit] section of runtime.toml, which limits the size of the audit log."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -7,13 +7,14 @@ from akshi_mesh.config.section import Fits
 from sync.keep import Keep
 
 _A_SIZE: Final = Fits(
-    lambda keep: keep.size_bytes, 'a size such as "1GB"; an age is [identity] audit_retention_days'
+    lambda keep: keep.size_bytes,
+    'a size such as "1GB"; to limit by age, use [identity] audit_retention_days',
 )
 
 
 @dataclass(frozen=True, slots=True)
 class AuditConfig:
-    """[audit]: beyond the size `keep`, the oldest records are removed, once they are exported."""
+    """[audit]: when the log exceeds the size `keep`, its oldest exported records are removed."""
 
     keep: Annotated[Keep | None, _A_SIZE] = None
 

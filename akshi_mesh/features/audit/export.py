@@ -1,19 +1,18 @@
-"""Write the audit log as files for standard tools (c2sp.org/tlog-tiles) or as a bundle.
+"""Export the audit log as a tiled log (c2sp.org/tlog-tiles) or as a bundle.
 
-    checkpoint                   the signed note about the first N records
-    tile/0/… tile/1/… …          hashes, 256 a file
-    tile/entries/…               the entries (salt and record) of a tile of level 0
+    checkpoint                   the signed note covering the first N records
+    tile/0/… tile/1/… …          hashes, 256 per file
+    tile/entries/…               the entries (salt and record) of a level 0 tile
     tile/remaining/…             the same for a tile with pruned entries, which are empty
 
-A bundle is an archive of these files, with the DID of the node and the program that checks them. A
-bundle of one task has only the records about the task, their proofs, and the envelopes that both
-nodes have signed:
+A bundle is an archive of these files, plus the node's DID and the verifier script. A single-task
+bundle contains only that task's records, their proofs, and the envelopes that the two nodes signed:
 
     records.json                 records and proofs
-    evidence/network             the name of the network, which every signature covers
-    evidence/result.cbor         the RESULT, signed by the node that did the task
-    evidence/receipt.cbor        the RECEIPT of the result, signed by the node that sent the task
-    evidence/other.cbor          an envelope that contradicts them, if there is one
+    evidence/network             the network name, which every signature covers
+    evidence/result.cbor         the RESULT, signed by the node that ran the task
+    evidence/receipt.cbor        the RECEIPT for the result, signed by the task's sender
+    evidence/other.cbor          a contradicting envelope, if any
 """
 
 import base64
@@ -50,7 +49,7 @@ File = tuple[str, bytes]
 
 
 class Tile(NamedTuple):
-    """A tile: `width` hashes of `level`, or entries, from index `number` * 256 on."""
+    """A run of `width` hashes or entries at `level`, starting at index `number` * 256."""
 
     level: int
     number: int
@@ -75,7 +74,7 @@ def tiles_of(size: int) -> Iterator[Tile]:
 
 
 def entry_bundle(entries: Sequence[bytes]) -> bytes:
-    """Return the entries, each after its length."""
+    """Concatenate the entries, each prefixed with its length."""
     return b"".join(len(entry).to_bytes(LENGTH_BYTES, "big") + entry for entry in entries)
 
 
@@ -86,12 +85,14 @@ def log_files(reader: AuditReader, note: bytes) -> Iterator[File]:
         start = tile.number * TILE_WIDTH
         hashes = reader.hashes(tile.level, start, tile.width)
         if not hashes and tile.level == 0 and start < reader.dropped_through:
-            continue  # an earlier export has these files, and keeps them
+            continue  # these files only exist in an earlier export
         yield tile.name, b"".join(hashes)
         if tile.level == 0:
             rows = reader.rows(start + 1, start + tile.width)
             entries = [salt + data for _, _, salt, data in rows]
-            if any(entries):  # pruned entries are empty, which the standard does not know
+            # The standard does not allow empty (pruned) entries, so partly pruned tiles go to a
+            # separate directory.
+            if any(entries):
                 kind = "entries" if all(entries) else "remaining"
                 yield f"tile/{kind}/{tile.place}", entry_bundle(entries)
     yield CHECKPOINT, note
@@ -115,13 +116,13 @@ def export_directory(reader: AuditReader, note: bytes, directory: Path) -> int:
     for name, data in log_files(reader, note):
         path = directory / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(path, data, mode=0o666, is_durable=False)  # there may be thousands
+        replace_file(path, data, mode=0o666, is_durable=False)  # too many files to fsync each
         written += 1
     return written
 
 
 def note_exported(note: bytes, path: Path) -> None:
-    """Leave the checkpoint of a whole export for `SizeLimit`."""
+    """Save the checkpoint of a full export, so that `SizeLimit` knows what it may remove."""
     with suppress(OSError):  # the home may be read-only; then nothing is removed
         path.parent.mkdir(mode=0o700, exist_ok=True)
         replace_file(path, note, mode=0o666)
@@ -137,7 +138,7 @@ def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
         UsageError: there is no such record among the first `size`.
     """
     if not 1 <= seq <= size:
-        raise UsageError(f"no audit record {seq}: there are {size}")
+        raise UsageError(f"audit record {seq} not found: the log has {size} records")
     reader.require_hash(seq)
     path = inclusion_path(partial(range_root, reader), seq - 1, size)
     kept = reader.one(seq)
@@ -150,13 +151,13 @@ def proof(reader: AuditReader, seq: int, size: int) -> dict[str, object]:
 
 
 def growth(reader: AuditReader, old_size: int, size: int) -> dict[str, object]:
-    """Return the proof that the log only grew from `old_size` to `size` records (RFC 9162 §2.1.4).
+    """Return the consistency proof from `old_size` to `size` records (RFC 9162 §2.1.4).
 
     Raises:
-        UsageError: the log has fewer records than `old_size`.
+        UsageError: the log has fewer than `old_size` records.
     """
     if not 1 <= old_size <= size:
-        raise UsageError(f"no audit record {old_size}: there are {size}")
+        raise UsageError(f"audit record {old_size} not found: the log has {size} records")
     if old_size % TILE_WIDTH:
         reader.require_hash(old_size)
     path = consistency_path(partial(range_root, reader), old_size, size)
@@ -193,7 +194,7 @@ def task_files(reader: AuditReader, note: bytes, task: str, *, network: str) -> 
         UsageError: `task` is not an id, or `note` covers no record about the task.
     """
     try:
-        # With the whole id, the log finds records even after the task itself was deleted.
+        # A full ID finds the records even after the task itself was deleted.
         is_whole = len(task) == TASK_ID_DIGITS
         found = [bytes.fromhex(task)] if is_whole else find_tasks(reader.database, task)
     except ValueError:
@@ -202,7 +203,9 @@ def task_files(reader: AuditReader, note: bytes, task: str, *, network: str) -> 
     size = checkpoint_of(note).size
     seqs = [seq for seq in reader.of_task(task_id) if seq <= size] if task_id else []
     if not seqs:
-        raise UsageError(f"no audit record about task {task[:80]!r}", hint="akshi-node task list")
+        raise UsageError(
+            f"no audit records found for task {task[:80]!r}", hint="akshi-node task list"
+        )
     evidence: list[File] = []
     for held in of_task(reader.database, task_id):
         named = (("result", held.result), ("receipt", held.receipt), ("other", held.other))
@@ -228,7 +231,7 @@ def write_bundle(path: Path, files: Iterable[File], *, public_key: bytes, at_s: 
 
 
 class ExportedRecord(AuditLine):
-    """A record with the data of its leaf hash, SHA-256(0x00 ‖ salt ‖ record)."""
+    """An audit record with the inputs of its leaf hash, SHA-256(0x00 ‖ salt ‖ record)."""
 
     leaf: str
     salt: str
@@ -236,7 +239,7 @@ class ExportedRecord(AuditLine):
 
 
 def shown(seq: int, record: AuditRecord) -> AuditLine:
-    """Return the record number `seq` in the form for output."""
+    """Convert a record and its sequence number to the JSON output format."""
     return {
         "seq": seq,
         "at_ms": record.at_ms,
@@ -258,7 +261,7 @@ def shown(seq: int, record: AuditRecord) -> AuditLine:
 def exported(
     reader: AuditReader, *, agent: str | None, since_ms: int | None, until_ms: int | None
 ) -> Iterator[ExportedRecord]:
-    """Yield the remaining records of `agent` between two times."""
+    """Yield the unpruned records that match the agent and time range. None matches anything."""
     for kept in reader.kept(reader.pruned_through + 1, reader.size):
         record = kept.record
         if (

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the audit log check."""
     hooks.check_audit.fill(_check)
 
 

@@ -1,4 +1,4 @@
-"""Ask a node for its audit log, for a checkpoint of it, and how it agrees with another node's."""
+"""Operations that read, verify and sign the audit log, and compare it with a peer's."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, NotRequired, TypedDict
@@ -10,16 +10,16 @@ from akshi_mesh.api.options import ApiOnly, Option
 if TYPE_CHECKING:
     from akshi_mesh.features.audit.service import AuditService, StoredAudit
 
-PATIENT_S = 3_600.0  # for operations that read a whole log
-TASKS_MAX = 64  # in one request
+PATIENT_S = 3_600.0  # timeout for operations that read the entire log
+TASKS_MAX = 64  # per request
 
 
 class AuditLine(TypedDict):
-    """One record of the audit log, for `count` equal events from `at_ms` to `until_ms`.
+    """An audit record, representing `count` identical events from `at_ms` to `until_ms`.
 
-    docs/spec/audit.md lists the events and their facts. `number` is the number of the host call, or
-    -1. `code` is the fault that the agent got, the kind of change, or empty. `member` is the
-    name of the member of a fleet that the record is about, or whose task it belongs to.
+    docs/spec/audit.md lists the events and their `facts`. `number` is the host call number, or -1.
+    `code` is the error code that the agent received, the kind of change, or empty. `member` names
+    the fleet member that the record is about, or that sent the task.
     """
 
     seq: int
@@ -40,14 +40,14 @@ class AuditLine(TypedDict):
 
 
 class AuditExtent(TypedDict):
-    """The numbers of the oldest and the newest record; none is there if `last` is smaller."""
+    """The sequence numbers of the oldest and newest records. `last` < `first` if there are none."""
 
     first: int
     last: int
 
 
 class AuditCheck(TypedDict):
-    """A check of the whole log at a time. Without `problems`, nothing was changed or removed."""
+    """The result of verifying the audit log. `problems` is empty if no tampering was found."""
 
     at_ms: int
     records: int
@@ -56,14 +56,14 @@ class AuditCheck(TypedDict):
 
 
 class SignedCheckpoint(TypedDict):
-    """A C2SP signed note about the first `size` audit records, which are safe on the disk."""
+    """A C2SP signed note covering the first `size` audit records, all of which are on disk."""
 
     size: int
     note: str
 
 
 class ListedFinding(TypedDict):
-    """One task on which the two logs do not agree."""
+    """A task on which two nodes' audit logs disagree."""
 
     task_id: str
     verdict: str
@@ -94,19 +94,22 @@ async def tail(
         Option("-n", "--limit", min=1, max=10_000, default=20, help="Maximum number of records."),
     ],
     agent: Annotated[
-        str | None, Option(metavar="AGENT", help="Only records of this agent.")
+        str | None, Option(metavar="AGENT", help="Only show this agent's records.")
     ] = None,
     events: Annotated[
         list[str] | None,
-        Option("--event", metavar="EVENT", help="Only records of this event. Repeatable."),
+        Option("--event", metavar="EVENT", help="Only show this event type. Repeatable."),
     ] = None,
     text: Annotated[
-        str | None, Option(metavar="TEXT", help="Only records with this text or task.")
+        str | None,
+        Option(metavar="TEXT", help="Only show records containing this text or task ID."),
     ] = None,
     before: Annotated[
-        int | None, ApiOnly("For an earlier page: `seq` of the oldest known record.")
+        int | None, ApiOnly("For pagination: only return records with a lower `seq`.")
     ] = None,
-    depth: Annotated[int | None, ApiOnly("Look at only so many records; each costs 5 µs.")] = None,
+    depth: Annotated[
+        int | None, ApiOnly("Scan at most this many records; each takes 5 µs.")
+    ] = None,
 ) -> list[AuditLine]:
     """Print the newest records of the audit log, oldest first.
 
@@ -125,7 +128,7 @@ async def extent(audit: "AuditService") -> AuditExtent:
 
 @operations.reads(timeout_s=PATIENT_S)
 async def verify(audit: "AuditService") -> AuditCheck:
-    """Check all records, hashes and signatures of the audit log."""
+    """Verify all records, hashes and signatures in the audit log."""
     return await audit.verify()
 
 
@@ -144,12 +147,12 @@ async def of_tasks(
     until_ms: int | None = None,
     limit: int,
 ) -> list[AuditLine]:
-    """Return the first records about these tasks, oldest first; `task_ids` are whole ids.
+    """Return the first `limit` records for these full task IDs, oldest first.
 
-    It is fast if the span from `since_ms` to `until_ms` is short.
+    The query is fast if the range from `since_ms` to `until_ms` is short.
     """
     if len(task_ids) > TASKS_MAX:
-        raise BadRequest(f"expected at most {TASKS_MAX} ids")
+        raise BadRequest(f"expected at most {TASKS_MAX} task IDs")
     return await audit.of_tasks(task_ids, since_ms=since_ms, until_ms=until_ms, limit=limit)
 
 
@@ -157,25 +160,25 @@ async def of_tasks(
 async def calls_at(
     audit: "AuditService", who: str, task_id: str, *, since_ms: int, until_ms: int
 ) -> list[AuditLine] | None:
-    """Ask a node for the calls of a task that you sent it; nothing if it does not answer.
+    """Fetch the host calls of a task that you sent to a node, or null if it does not respond.
 
-    It tells them only to an own device, and leaves out the calls of models.
+    A node only reports calls to its own devices, and omits model calls.
     """
     return await audit.calls_at(who, task_id, since_ms=since_ms, until_ms=until_ms)
 
 
 @operations.changes()
 async def checkpoint(audit: "AuditService") -> SignedCheckpoint:
-    """Sign what is in the audit log now. The disk holds it before the answer."""
+    """Sign the current audit log. The checkpoint is on disk before it is returned."""
     return audit.checkpoint()
 
 
 @operations.changes(timeout_s=PATIENT_S)
 async def reconcile(
     audit: "AuditService",
-    who: Annotated[str, Option("--with", metavar="WHO", help="DID of the node, or its name here.")],
+    who: Annotated[str, Option("--with", metavar="WHO", help="The peer's DID or petname.")],
 ) -> ReconcileReport:
-    """Compare with a peer what both signed about their tasks.
+    """Compare signed task receipts with a peer.
 
     Example: akshi-node audit reconcile --with bob
     """

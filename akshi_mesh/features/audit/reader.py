@@ -46,13 +46,13 @@ _LOWER: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
 class LogChanged(CommandFailed):
-    """The log contradicts one of its signed checkpoints, so the node signs no further one."""
+    """The log contradicts one of its signed checkpoints, so the node refuses to sign another."""
 
     hint = "akshi-node audit verify"
 
 
 def origin_of(public_key: bytes) -> str:
-    """Return the origin of a node's log. The signed notes use it as the name of the key, too."""
+    """Return the origin string of a node's log, which is also the key name in signed notes."""
     return SignedFormat.NOTE.value.decode() + str(Did(public_key)).removeprefix(_DID)
 
 
@@ -63,13 +63,13 @@ def key_id(name: str, public_key: bytes) -> bytes:
 
 
 def open_note(data: bytes, *, name: str, public_key: bytes) -> str:
-    """Verify the signature of `public_key` under a note, and return the text of the note.
+    """Verify that `public_key` signed a note, and return the note's text.
 
     Raises:
-        CommandFailed: `data` is not a signed note, or this key has not signed it.
+        CommandFailed: `data` is not a signed note, or this key did not sign it.
     """
     text, lines = _split(data)
-    unsigned = CommandFailed(f"no good signature of {name} under this note")
+    unsigned = CommandFailed(f"the checkpoint has no valid signature from {name}")
     wanted = key_id(name, public_key)
     good = False
     for line in lines:
@@ -124,9 +124,7 @@ class AuditCheckpoint:
             raise CommandFailed("not a checkpoint: the size is not a number")
         parsed = cls(lines[0], int(lines[1]), root)
         if len(root) != HASH_BYTES or parsed.text != text:
-            raise CommandFailed(
-                "not a checkpoint: the size or the root is not written as it must be"
-            )
+            raise CommandFailed("not a checkpoint: the size or root hash is not in canonical form")
         return parsed
 
     @classmethod
@@ -139,7 +137,7 @@ class AuditCheckpoint:
         name = origin_of(public_key)
         checkpoint = cls.parse(open_note(data, name=name, public_key=public_key))
         if checkpoint.origin != name:
-            raise CommandFailed(f"not a checkpoint: it is of the log {checkpoint.origin}")
+            raise CommandFailed(f"the checkpoint belongs to a different log: {checkpoint.origin}")
         return checkpoint
 
 
@@ -181,11 +179,11 @@ class Hashes(Protocol):
     """A source of stored hashes."""
 
     def hashes(self, level: int, start: int, count: int) -> list[bytes]:
-        """Return `count` hashes of `level` from `start` on, each over 256 ** level leaves."""
+        """Return `count` hashes at `level` from index `start`. Each covers 256 ** level leaves."""
 
 
 def tree_root(stored: Hashes, size: int) -> bytes:
-    """Return the root over the first `size` leaves."""
+    """Return the Merkle root of the first `size` leaves."""
     return range_root(stored, 0, size) if size else EMPTY_ROOT
 
 
@@ -195,12 +193,14 @@ def range_root(stored: Hashes, low: int, high: int) -> bytes:
     `low` must be a multiple of the smallest power of two that covers the range.
     """
     size = high - low
+    # Only subtrees whose size is a power of two can be computed directly from stored hashes. Split
+    # any other range as in RFC 6962, section 2.1.
     if size & (size - 1):
         middle = low + split(size)
         return root([range_root(stored, low, middle), range_root(stored, middle, high)])
     level = (size.bit_length() - 1) // TILE_BITS
-    each = level * TILE_BITS
-    return root(stored.hashes(level, low >> each, size >> each))
+    shift = level * TILE_BITS
+    return root(stored.hashes(level, low >> shift, size >> shift))
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,9 +215,9 @@ class StoredRecord:
 
 @dataclass(frozen=True, slots=True)
 class AuditFilter:
-    """Which records to read: those of an agent, of some events, and with a text; None is any.
+    """Selects audit records by agent, event type and text. None matches anything.
 
-    The text is searched in what a record says. It may also be the start of a task's id in hex.
+    `text` matches a substring of the record's text fields, or a prefix of its hex task ID.
     """
 
     agent: str | None = None
@@ -225,10 +225,10 @@ class AuditFilter:
     text: str | None = None
 
     def in_sql(self) -> tuple[str, list[str | bytes]]:
-        """Return a condition for SQLite, and its parameters.
+        """Return a SQL condition that prefilters records, and its parameters.
 
-        It finds all wanted records and few others. SQLite looks at a record in 1 µs; to decode one
-        takes 40 µs.
+        The condition has a few false positives, which `covers` removes. SQLite scans a record in 1
+        µs, whereas decoding it takes 40 µs.
         """
         where = ""
         values = list[str | bytes]()
@@ -246,7 +246,7 @@ class AuditFilter:
         return where, values
 
     def covers(self, record: AuditRecord) -> bool:
-        """Return True if `record` is wanted."""
+        """Return whether `record` matches this filter."""
         if self.agent is not None and record.agent != self.agent:
             return False
         if self.events is not None and record.event not in self.events:
@@ -263,24 +263,24 @@ class AuditFilter:
 
     @property
     def _task_digits(self) -> str:
-        """Return the text if it may be the start of a task's id, else an empty string."""
+        """The lowercased search text if it could be a task ID prefix, otherwise empty."""
         return self.text.lower() if self.text and _TASK_ID.fullmatch(self.text) else ""
 
 
 def _lower(text: str) -> str:
-    """Return `text` with the letters A to Z in lower case, as SQLite does it."""
+    """Lowercase only ASCII letters, like SQLite's `lower`."""
     return text.translate(_LOWER)
 
 
 @dataclass(frozen=True, slots=True)
 class AuditReader:
-    """The audit log of a database. It implements `Hashes` for `tree_root`."""
+    """Reads the audit log from a database. Implements `Hashes` for `tree_root`."""
 
     database: Database
 
     @property
     def is_there(self) -> bool:
-        """Return True if the database has a log; before the first run of a node, it has none."""
+        """Whether the audit tables exist. They are created when the node first runs."""
         return all(map(self.database.has_table, TABLES))
 
     @property
@@ -295,15 +295,15 @@ class AuditReader:
 
     @property
     def dropped_through(self) -> int:
-        """Return the number of the last record that is removed with its leaf hash, or 0."""
+        """The number of the last record that was removed along with its leaf hash, or 0."""
         if not self.database.has_table("audit_dropped"):
-            return 0  # only an earlier release has run here
+            return 0  # the database comes from a release without this table
         return self.database.value("SELECT through FROM audit_dropped") or 0
 
     def require_hash(self, seq: int) -> None:
-        """Raise UsageError if the leaf hash of this record is removed."""
+        """Raise UsageError if the leaf hash of record `seq` was removed."""
         if seq <= self.dropped_through:
-            why = f"audit records up to {self.dropped_through} are removed; your export has them"
+            why = f"audit records up to {self.dropped_through} were removed; your export has them"
             raise UsageError(why, hint="akshi-node audit verify PATH")
 
     def hashes(self, level: int, start: int, count: int) -> list[bytes]:
@@ -317,13 +317,13 @@ class AuditReader:
         before: int | None = None,
         depth: int | None = None,
     ) -> list[tuple[int, AuditRecord]]:
-        """Return the newest `limit` records with their numbers, oldest first.
+        """Return the newest `limit` records with their sequence numbers, oldest first.
 
         Args:
             limit: the maximum number of records.
-            wanted: which records; by default all.
-            before: return only records with smaller numbers.
-            depth: look only at so many records; by default at all.
+            wanted: an optional filter.
+            before: only return records with lower sequence numbers.
+            depth: scan at most this many records.
         """
         wanted = wanted or AuditFilter()
         where, texts = wanted.in_sql()
@@ -360,7 +360,7 @@ class AuditReader:
         """
         for kept in self.kept(seq, seq):
             return kept
-        raise UsageError(f"no audit record {seq}: there are {self.size}")
+        raise UsageError(f"audit record {seq} not found: the log has {self.size} records")
 
     def of_task(self, task_id: bytes) -> list[int]:
         """Return the numbers of the records about a task. This reads the whole log."""
@@ -373,20 +373,21 @@ class AuditReader:
     def about(
         self, task_ids: Sequence[bytes], *, since_ms: int, until_ms: int, limit: int
     ) -> list[tuple[int, AuditRecord]]:
-        """Return the first `limit` records about these tasks in a span of time, oldest first."""
+        """Return the first `limit` records for these tasks in a time range, oldest first."""
         if not task_ids:
             return []
-        # An id has 32 bytes, so a record with these bytes elsewhere names the same task.
+        # A 32-byte ID does not occur by chance, so a match anywhere in a record refers to the task.
         has_id = " OR ".join(["instr(record, ?)"] * len(task_ids))
         rows = self.database.execute(
-            f"SELECT seq, record FROM audit WHERE seq >= ? AND seq < ? AND ({has_id})"  # noqa: S608 - only question marks
+            # Placeholders only.
+            f"SELECT seq, record FROM audit WHERE seq >= ? AND seq < ? AND ({has_id})"  # noqa: S608
             " ORDER BY seq LIMIT ?",
             (self._first_from(since_ms), self._first_from(until_ms + 1), *task_ids, limit),
         )
         return [(seq, AuditRecord.from_cbor(data)) for seq, data in rows]
 
     def _first_from(self, at_ms: int) -> int:
-        """Return the number of the first record from a time on, as far as the clock was right."""
+        """Find the first record at or after `at_ms`, assuming that timestamps never decrease."""
         low = self.pruned_through + 1
         high = self.size + 1
         while low < high:
@@ -411,7 +412,7 @@ class AuditReader:
         return found
 
     def root(self, size: int) -> bytes:
-        """Return the root over the first `size` records."""
+        """Return the Merkle root of the first `size` records."""
         return tree_root(self, size)
 
     def check(self, public_key: bytes | None = None, *, against: bytes | None = None) -> list[str]:
@@ -425,7 +426,7 @@ class AuditReader:
 
 
 def _pruned_by(data: bytes) -> tuple[int, int]:
-    """Return up to which numbers this record reports lost contents and lost hashes; or zeros."""
+    """Return the last pruned and last dropped sequence numbers in a PRUNED record, else (0, 0)."""
     if b"pruned" not in data:  # decoding takes 40 µs, and few records are about pruning
         return 0, 0
     record = AuditRecord.from_cbor(data)
@@ -437,7 +438,7 @@ def _pruned_by(data: bytes) -> tuple[int, int]:
 
 
 class _Check:
-    """One check of a whole log."""
+    """The state of one verification pass over the entire log."""
 
     def __init__(self, reader: AuditReader, public_key: bytes | None) -> None:
         self._reader = reader
@@ -464,6 +465,7 @@ class _Check:
             reported = max(reported, _pruned_by(data))
             leaves.append(leaf)
             expected = seq + 1
+            # Hash the leaves in batches, but stop at every signed size to compare the roots.
             if len(leaves) < TILE_WIDTH and frontier.size + len(leaves) not in self._signed:
                 continue
             frontier = frontier.extended(leaves)
@@ -472,15 +474,19 @@ class _Check:
             if len(self._wrong) >= _WRONG_MAX:
                 return self._wrong
         if pruned > reported[0] or dropped > reported[1]:
-            self._add_problem(f"records up to {pruned} were blotted out, and no record says so")
+            self._add_problem(
+                f"records up to {pruned} were erased, but the log has no record of pruning them"
+            )
         self._signed.pop(0, None)
         for missing in sorted(self._signed):
-            self._add_problem(f"a checkpoint of {missing} records was signed, and there are {size}")
+            self._add_problem(
+                f"a checkpoint of {missing} records was signed, but the log has {size}"
+            )
         self._check_tiles(size, dropped)
         return self._wrong
 
     def _begin(self, dropped: int) -> Frontier:
-        """Return the frontier of the removed records, from the hashes over their tiles."""
+        """Rebuild the Merkle frontier of the removed records from their tile hashes."""
         ranges = peak_ranges(dropped)
         peaks = (range_root(self._reader, start, start + count) for start, count in ranges)
         frontier = Frontier(dropped, tuple(peaks))
@@ -494,7 +500,9 @@ class _Check:
     def _check_roots(self, frontier: Frontier) -> None:
         for checkpoint in self._signed.pop(frontier.size, ()):
             if checkpoint.root != frontier.root:
-                self._add_problem(f"the checkpoint of {checkpoint.size} records has another root")
+                self._add_problem(
+                    f"the checkpoint of {checkpoint.size} records has a different root"
+                )
 
     def _read(self, note: bytes) -> None:
         try:
@@ -516,7 +524,7 @@ class _Check:
                 stored = self._reader.hashes(level, position, 1)
                 if len(below) != TILE_WIDTH or stored != [root(below)]:
                     self._add_problem(
-                        f"hash {position} of level {level} is not over what lies below it"
+                        f"hash {position} of level {level} does not match its child hashes"
                     )
             level = level + 1
             hashes = hashes >> TILE_BITS

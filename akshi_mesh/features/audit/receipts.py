@@ -1,11 +1,11 @@
-"""Keep two-sided receipts: the signatures of both nodes about the end of each task.
+"""Store two-sided receipts: both nodes' signatures on the outcome of each task.
 
-    worker node   ── signed RESULT ──▶   asking node
+    worker node   ── signed RESULT ──▶   requesting node
                   ◀── signed RECEIPT of the RESULT ──
 
-Each node keeps the envelope of the other, and writes one audit record when it has both. It also
-writes a record if a signature does not arrive within an hour, or if a second result contradicts the
-first. The table has a maximum size. Old rows are deleted together with old audit records.
+Each node stores the other's envelope, and writes an audit record once it has both. It also writes a
+record if a signature does not arrive within an hour, or if a second result contradicts the first.
+The table is bounded, and old rows are deleted along with old audit records.
 """
 
 import hashlib
@@ -51,9 +51,9 @@ CREATE INDEX IF NOT EXISTS audit_receipts_open ON audit_receipts (at_ms) WHERE s
 )
 COUNTERSIGN_MS: Final = 3_600_000  # the time after which a missing signature is recorded
 ROWS_MAX: Final = 200_000
-BYTES_MAX: Final = 256 << 20  # of envelopes; beyond this, the oldest are deleted
+BYTES_MAX: Final = 256 << 20  # total envelope size; above this, the oldest are deleted
 ROWS_A_TURN: Final = 500
-FREED_AT_ONCE: Final = 16  # rows that make room for new envelopes
+FREED_AT_ONCE: Final = 16  # rows deleted per batch to free space
 UNSEALED_MAX: Final = 4_096  # results whose receipt is not signed yet
 OPEN = "open"
 AGREED = "agreed"
@@ -64,17 +64,17 @@ _COLUMNS = (
     " receipt, other, at_ms, standing"
 )
 _REPLACED = ", ".join(f"{name} = excluded.{name}" for name in _COLUMNS.split(", ")[2:])
-# What the audit record of a task has of its row.
+# The columns that are copied into a task's audit record.
 _RECORDED = "peer, task_id, asked, agent, state, request, answer, result_id, receipt_id"
 _SIZE = "length(result) + length(receipt) + length(other)"
 _OLDEST = "number IN (SELECT number FROM audit_receipts ORDER BY number LIMIT ?)"
 
 
 class HeldReceipts(NamedTuple):
-    """The envelopes of one task. If `asked`, this node asked and the peer did the work.
+    """The signed envelopes stored for one task. `asked` means that this node sent the task.
 
-    `request` and `answer` are the SHA-256 hashes of the bodies. Ids and envelopes are empty until
-    they arrive. `other` is an envelope that contradicts `result`.
+    `request` and `answer` are SHA-256 hashes of the bodies. IDs and envelopes are empty until they
+    arrive. `other` is an envelope that contradicts `result`.
     """
 
     peer: bytes
@@ -95,7 +95,7 @@ class HeldReceipts(NamedTuple):
 
 @dataclass(eq=False, repr=False)
 class ReceiptStore(TaskObserver):
-    """The table of receipts."""
+    """Stores signed results and receipts as the task engine sends and receives them."""
 
     database: Database
     audit: AuditLog
@@ -104,8 +104,8 @@ class ReceiptStore(TaskObserver):
     wall_ms: Callable[[], int]
 
     def __post_init__(self) -> None:
-        self._unsealed: dict[bytes, bytes] = {}  # the task of each result without a receipt
-        self._bytes = 0  # as `prune` has measured them, and all that were written since
+        self._unsealed: dict[bytes, bytes] = {}  # result ID -> task ID, until the receipt is signed
+        self._bytes = 0  # the size that `prune` last measured, adjusted for later writes
 
     # --- TaskObserver, called in the engine's transaction -----------------------------------------
 
@@ -121,11 +121,11 @@ class ReceiptStore(TaskObserver):
             self.wall_ms(),
             OPEN,
         )
-        # Keep an agreed row: the peer asks again only because it has lost its own data.
+        # Never overwrite an agreed row: the peer only resends the task if it lost its own data.
         self._put(held, over=f"standing <> '{AGREED}'")
 
     def results_acknowledged(self, offered: Sequence[Outgoing], receipt: Envelope) -> None:
-        results = [(one.task_id, one.id) for one in offered]
+        results = [(result.task_id, result.id) for result in offered]
         self._sign(offered[0].peer, results, receipt.id, receipt.raw, asked=False)
 
     def result_received(self, task: SentTask, result: Envelope, state: TaskState) -> None:
@@ -140,9 +140,9 @@ class ReceiptStore(TaskObserver):
         )
         if not self._put(held, over="answer = x''"):
             known = one(self.database, task.peer, task.id, asked=True)
-            assert known is not None, "it was in the way"
+            assert known is not None, "the insert conflicted with this row"
             if known.answer != answer:
-                why = "a second result says something else"
+                why = "a second result differs from the first"
                 self.contradicted(known, result.raw, why)
                 return
             if known.status == AGREED:
@@ -182,7 +182,7 @@ class ReceiptStore(TaskObserver):
     # --- upkeep ---------------------------------------------------------------------------------
 
     def turn(self) -> bool:
-        """Record some missing signatures that are overdue; return True if there may be more."""
+        """Log a batch of overdue signatures. Return True if there may be more."""
         before_ms = self.wall_ms() - COUNTERSIGN_MS
         with self.database.transaction():
             rows = self.database.rows(
@@ -209,14 +209,14 @@ class ReceiptStore(TaskObserver):
             self._delete(f"at_ms < ? OR {_OLDEST}", before_ms, surplus)
 
     def prune_oldest(self, before_ms: int, count: int) -> None:
-        """Delete those of the first `count` agreed rows that are older than `before_ms`."""
+        """Delete agreed rows older than `before_ms`, considering only the first `count` rows."""
         agreed = f"SELECT number FROM audit_receipts WHERE standing = '{AGREED}'"  # noqa: S608
         self._delete(
             f"number IN ({agreed} ORDER BY number LIMIT ?) AND at_ms < ?", count, before_ms
         )
 
     async def erase(self, peer: bytes, task_id: bytes) -> None:
-        """Delete the result with its text, but keep its hashes. Proof of a contradiction stays."""
+        """Erase a task's result but keep its hashes. Evidence of a contradiction is not erased."""
         with self.database.transaction():
             self.database.execute(
                 "UPDATE audit_receipts SET result = x''"
@@ -253,10 +253,10 @@ class ReceiptStore(TaskObserver):
         *,
         asked: bool,
     ) -> None:
-        """Store a receipt. For each task that nothing contradicts, record that both have signed.
+        """Store a receipt, and log that both nodes signed each task that is not contradicted.
 
-        `results` has the ids of each task and of its result. All tasks together take one statement
-        here, and one in the audit log.
+        `results` contains (task ID, result ID) pairs. The whole batch takes one SQL statement here
+        and one in the audit log.
         """
         pairs = json.dumps([(task_id.hex(), result_id.hex()) for task_id, result_id in results])
         rows = self.database.rows(
@@ -290,7 +290,7 @@ class ReceiptStore(TaskObserver):
         )
 
     def _put(self, held: HeldReceipts, *, over: str) -> bool:
-        """Store `held`; replace an existing row of the same role only if it matches `over`."""
+        """Upsert `held`. A row with the same role is only replaced if the SQL `over` matches."""
         self.database.execute(
             f"INSERT INTO audit_receipts ({_COLUMNS})"  # noqa: S608
             " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -304,14 +304,14 @@ class ReceiptStore(TaskObserver):
         return True
 
     def _make_room(self, written: int) -> None:
-        """Keep BYTES_MAX at once: in the day until `prune`, a peer could fill the disk."""
+        """Enforce BYTES_MAX on every write, or a peer could fill the disk between daily prunes."""
         self._bytes += written
         while self._bytes > BYTES_MAX:
             if not self._delete(_OLDEST, FREED_AT_ONCE):
                 self._bytes = 0
 
     def _delete(self, where: str, *values: int) -> int:
-        """Delete these rows, and return their number."""
+        """Delete the rows that match `where`, and return how many there were."""
         sql = f"DELETE FROM audit_receipts WHERE {where} RETURNING {_SIZE}"  # noqa: S608
         sizes = self.database.rows(sql, values)
         self._bytes -= sum(size for (size,) in sizes)
@@ -343,7 +343,7 @@ def _record(
 
 
 def one(database: Database, peer: bytes, task_id: bytes, *, asked: bool) -> HeldReceipts | None:
-    """Return the envelopes of one task in one role, or None."""
+    """Return the receipts for a task sent to (`asked`) or received from `peer`, or None."""
     row = database.row(
         f"SELECT {_COLUMNS} FROM audit_receipts WHERE peer = ? AND task_id = ? AND asked = ?",  # noqa: S608
         (peer, task_id, asked),

@@ -1,7 +1,7 @@
-"""Compare the receipts of two nodes.
+"""Compare this node's task receipts with a peer's.
 
-A node asks a peer for a page of rows about their common tasks, or for one receipt. The peer signs
-its answer, so a false statement can be proven later. Spec: docs/spec/audit.md.
+A node requests either a page of rows about the tasks that the two share, or a single receipt. The
+peer signs its response, so a false statement can be proven later. Spec: docs/spec/audit.md.
 """
 
 from collections import OrderedDict
@@ -59,7 +59,7 @@ class ReceiptQuestion:
 
     @classmethod
     def from_cbor(cls, data: bytes) -> Self:
-        """Raises: Malformed."""
+        """Decode a request. Raises Malformed."""
         found = _map(data)
         if list(found) not in ([1], [2]):
             raise Malformed("malformed reconcile message", "expected a cursor or a task")
@@ -67,18 +67,15 @@ class ReceiptQuestion:
         task = found.get(2, b"")
         lengths = {0, TASK_ID_BYTES} if 1 in found else {TASK_ID_BYTES}
         if type(after) is not bytes or type(task) is not bytes:
-            raise Malformed("malformed reconcile message", "a task id is bytes")
+            raise Malformed("malformed reconcile message", "the task ID must be a byte string")
         if len(after if 1 in found else task) not in lengths:
-            raise Malformed("malformed reconcile message", "a task id is 32 bytes")
+            raise Malformed("malformed reconcile message", "the task ID must be 32 bytes")
         return cls(after, task)
 
 
 @dataclass(frozen=True, slots=True)
 class ReceiptRow:
-    """The data that the answering node has about one task.
-
-    `asked` is True if the answering node had sent the task to the other one.
-    """
+    """The responding node's view of one task. `asked` means that it sent the task."""
 
     task_id: bytes
     asked: bool
@@ -102,16 +99,18 @@ class ReceiptRow:
 
     @classmethod
     def from_list(cls, value: object) -> Self:
-        """Raises: Malformed."""
+        """Decode a row from its CBOR array. Raises Malformed."""
         kinds = (bytes, int, str, bytes, bytes, bytes, bytes, int, int)
         if type(value) is not list or [type(field) for field in value] != list(kinds):
-            raise Malformed("malformed reconcile message", "a row has nine fields")
+            raise Malformed(
+                "malformed reconcile message", "a row must have nine fields of the expected types"
+            )
         task_id, asked, state, request, answer, result, receipt, at_ms, status = value
         hashes = (request, answer, result, receipt)
         if len(task_id) != TASK_ID_BYTES or asked not in {0, 1} or at_ms < 0:
             raise Malformed("malformed reconcile message", "a row has an impossible value")
-        if any(len(one) not in {0, TASK_ID_BYTES} for one in hashes):
-            raise Malformed("malformed reconcile message", "a hash is 32 bytes")
+        if any(len(digest) not in {0, TASK_ID_BYTES} for digest in hashes):
+            raise Malformed("malformed reconcile message", "a hash must be 32 bytes")
         if not 0 <= status < len(_STATUSES) or not 0 < len(state) <= STATE_CHARS_MAX:
             raise Malformed("malformed reconcile message", "a row has an impossible value")
         parsed_status = _STATUSES[status]
@@ -122,12 +121,12 @@ class ReceiptRow:
 
 @dataclass(frozen=True, slots=True)
 class ReceiptPage:
-    """Rows ordered by task id, and the start of the next page, empty on the last page."""
+    """A page of receipt rows ordered by task ID. The cursor `next` is empty on the last page."""
 
     rows: tuple[ReceiptRow, ...] = ()
     next: bytes = b""
-    receipt: bytes | None = None  # the answer to `receipt_of`; empty if the node has none
-    busy: bool = False  # True asks the other node to repeat its question later
+    receipt: bytes | None = None  # response to `receipt_of`; empty if not found
+    busy: bool = False  # the requester should retry later
 
     def to_cbor(self) -> bytes:
         if self.busy:
@@ -150,12 +149,12 @@ class ReceiptPage:
         if list(found) == [3]:
             receipt = found[3]
             if type(receipt) is not bytes:
-                raise Malformed("malformed reconcile message", "a receipt is bytes")
+                raise Malformed("malformed reconcile message", "the receipt must be a byte string")
             return cls(receipt=receipt)
         values = found.get(1)
         following = found.get(2)
         if list(found) != [1, 2] or type(values) is not list or type(following) is not bytes:
-            raise Malformed("malformed reconcile message", "no page")
+            raise Malformed("malformed reconcile message", "expected a page of rows")
         if len(values) > PAGE_ROWS:
             raise Malformed("malformed reconcile message", "too many rows")
         rows = tuple(ReceiptRow.from_list(value) for value in values)
@@ -165,15 +164,17 @@ class ReceiptPage:
                 raise Malformed("malformed reconcile message", "rows out of order")
             last = row.task_id
         if following and (not rows or following != last):
-            raise Malformed("malformed reconcile message", "a page that leads nowhere")
+            raise Malformed(
+                "malformed reconcile message", "the page cursor does not match the last row"
+            )
         return cls(rows, following)
 
 
 @dataclass(frozen=True, slots=True)
 class ReceiptFinding:
-    """The result of the comparison for one task.
+    """The result of comparing both nodes' receipts for one task.
 
-    If `claims_receipt`, the peer claims a receipt that this node does not know, and must show it.
+    `claims_receipt` means that the peer claims a receipt unknown to this node, and must present it.
     """
 
     task_id: bytes
@@ -184,12 +185,14 @@ class ReceiptFinding:
 
 
 def compare(ours: HeldReceipts | None, theirs: ReceiptRow | None) -> ReceiptFinding:
-    """Compare the data about one task, which at least one side has."""
+    """Compare both nodes' records of a task. At least one must be present."""
     if theirs is None:
-        assert ours is not None, "somebody holds it"
-        return ReceiptFinding(ours.task_id, ONE_SIDED, "only this node has it", ours.at_ms)
+        assert ours is not None, "at least one side has the task"
+        return ReceiptFinding(ours.task_id, ONE_SIDED, "only this node has the task", ours.at_ms)
     if ours is None:
-        return ReceiptFinding(theirs.task_id, ONE_SIDED, "only the other node has it", theirs.at_ms)
+        return ReceiptFinding(
+            theirs.task_id, ONE_SIDED, "only the other node has the task", theirs.at_ms
+        )
     why = _difference(ours, theirs)
     if why:
         return ReceiptFinding(ours.task_id, CONTRADICTS, why, ours.at_ms)
@@ -201,23 +204,27 @@ def compare(ours: HeldReceipts | None, theirs: ReceiptRow | None) -> ReceiptFind
         )
     if ours.status != AGREED:
         return ReceiptFinding(
-            ours.task_id, CONTRADICTS, "it signed two different results", ours.at_ms
+            ours.task_id, CONTRADICTS, "the peer signed two different results", ours.at_ms
         )
-    # The asking node signs the receipt, so it knows if the other's claim is true.
+    # The task's sender signs the receipt, so only the sender can verify the claim.
     claims = ours.asked and theirs.receipt_id != ours.receipt_id
     return ReceiptFinding(ours.task_id, AGREES, "", ours.at_ms, claims)
 
 
 def _difference(ours: HeldReceipts, theirs: ReceiptRow) -> str:
     if ours.asked == theirs.asked:
-        return "both say that they sent it" if ours.asked else "both say that the other sent it"
+        return (
+            "both nodes claim to have sent the task"
+            if ours.asked
+            else "each node claims that the other sent the task"
+        )
     if ours.request != theirs.request:
-        return "the request is another"
+        return "the requests differ"
     if not ours.answer or not theirs.answer:
         return ""  # one side has no result: a signature is missing, but nothing contradicts
     if ours.answer != theirs.answer:
-        return "the result is another"
-    return "" if ours.state == theirs.state else "it ended in another way"
+        return "the results differ"
+    return "" if ours.state == theirs.state else "the final task states differ"
 
 
 def _lacks(ours: HeldReceipts) -> str:
@@ -227,7 +234,7 @@ def _lacks(ours: HeldReceipts) -> str:
 
 
 def _worst_first(finding: ReceiptFinding) -> tuple[bool, int, bytes]:
-    """Return the place in the list; the peer chooses the times of tasks that only it has."""
+    """Sort key that puts contradictions first, so a peer cannot bury them with backdated tasks."""
     return finding.verdict != CONTRADICTS, finding.at_ms, finding.task_id
 
 
@@ -246,16 +253,16 @@ def _map(data: bytes) -> dict[object, object]:
     except Malformed as failure:
         raise Malformed("malformed reconcile message", failure.why) from failure
     if type(found) is not dict:
-        raise Malformed("malformed reconcile message", "no map")
+        raise Malformed("malformed reconcile message", "expected a map")
     return dict(found)
 
 
 @dataclass(eq=False, repr=False)
 class Reconciler:
-    """The service that compares receipts with peers, and answers the same question of peers.
+    """Compares receipts with peers, and serves their reconciliation requests.
 
-    A node tells a peer only about their common tasks, and limits the rate of questions. For each
-    contradiction, the signed answer of the peer is kept as evidence.
+    A peer only learns about tasks that it took part in, and its requests are rate limited. For each
+    contradiction, the peer's signed response is stored as evidence.
     """
 
     key: SigningKey
@@ -274,10 +281,10 @@ class Reconciler:
     # --- messages of peers ------------------------------------------------------------------------
 
     def take(self, peer: bytes, envelope: Envelope) -> None:
-        """Process a question or an answer whose signature was checked.
+        """Handle a reconciliation request or response whose signature is already verified.
 
         Raises:
-            Malformed: the message is malformed.
+            Malformed: the request could not be decoded.
         """
         if envelope.kind is Kind.RECONCILE:
             page = self._page(peer, ReceiptQuestion.from_cbor(envelope.body))
@@ -329,15 +336,15 @@ class Reconciler:
             if not after:
                 break
         else:
-            raise PeerSilent(f"{Did(peer)} goes on for ever")
+            raise PeerSilent(f"{Did(peer)} sent too many pages of receipts")
         listed: list[ListedFinding] = [
             {
-                "task_id": one.task_id.hex(),
-                "verdict": one.verdict,
-                "why": one.why,
-                "at_ms": one.at_ms,
+                "task_id": dispute.task_id.hex(),
+                "verdict": dispute.verdict,
+                "why": dispute.why,
+                "at_ms": dispute.at_ms,
             }
-            for one in found
+            for dispute in found
         ]
         return {
             "peer": str(Did(peer)),
@@ -381,28 +388,28 @@ class Reconciler:
                 raw = shown
         if finding.verdict == CONTRADICTS:
             self.held.contradicted(ours, raw, f"reconciled: {finding.why}")
-            await trio.lowlevel.checkpoint()  # this waited for the disk, and a page has many rows
+            await trio.lowlevel.checkpoint()  # the write waited for fsync, and a page has many rows
         return finding
 
     async def _shown(
         self, peer: bytes, ours: receipts.HeldReceipts, theirs: ReceiptRow | None
     ) -> tuple[str, bytes]:
-        """Ask the peer for the receipt that it claims; return the problem and the answer."""
+        """Fetch and verify a receipt that the peer claims. Return (problem or "", raw response)."""
         page, raw = await self._ask(peer, ReceiptQuestion(receipt_of=ours.task_id))
-        lacks = "it has a receipt that this node did not sign"
+        problem = "the peer claims a receipt that this node did not sign"
         if not page.receipt or theirs is None:
-            return lacks, raw
+            return problem, raw
         try:
             receipt = open_envelope(
                 page.receipt, network=self.network, me=peer, now_ms=self.wall_ms()
             )
-            names = receipt.author == self.key.public_key and any(
+            covers_result = receipt.author == self.key.public_key and any(
                 line.id == theirs.result_id and line.disposition is Disposition.DONE
                 for line in ReceiptBody.decode(receipt.body).receipts
             )
         except (IdentityError, MalformedTask):
-            return lacks, raw
-        return ("" if names and receipt.id == theirs.receipt_id else lacks), raw
+            return problem, raw
+        return ("" if covers_result and receipt.id == theirs.receipt_id else problem), raw
 
     async def _ask(self, peer: bytes, question: ReceiptQuestion) -> tuple[ReceiptPage, bytes]:
         for _ in range(TRIES):
@@ -415,17 +422,17 @@ class Reconciler:
                 with trio.fail_after(ANSWER_S):
                     answer = await inbox.receive()
             except trio.TooSlowError as silence:
-                raise PeerSilent(f"no answer from {Did(peer)} within {ANSWER_S:g} s") from silence
+                raise PeerSilent(f"no response from {Did(peer)} within {ANSWER_S:g} s") from silence
             finally:
                 del self._asked[about]
             try:
                 page = ReceiptPage.from_cbor(answer.body, after=question.after)
             except Malformed as wrong:
-                raise PeerSilent(f"{Did(peer)} sent an invalid answer: {wrong}") from wrong
+                raise PeerSilent(f"{Did(peer)} sent an invalid response: {wrong}") from wrong
             if not page.busy and (page.receipt is None) == (not question.receipt_of):
                 return page, answer.raw
             await trio.sleep(BUSY_S)
-        raise PeerSilent(f"{Did(peer)} has no time to answer")
+        raise PeerSilent(f"{Did(peer)} is too busy to respond")
 
     def _sealed(
         self, peer: bytes, kind: Kind, body: bytes, *, about: bytes | None = None

@@ -58,19 +58,19 @@ if TYPE_CHECKING:
 
 log = structlog.get_logger()
 
-REACH_S = 10.0  # as long as a dial may take
+REACH_S = 10.0  # the dial timeout
 TABLES = (*audit_log.SCHEMA, *receipts.SCHEMA)
 AnswerT = TypeVar("AnswerT")
 TICK_S = 1.0
 BUSY_TICK_S = 1 / 64
 PRUNE_PAUSE_S = 24 * 3_600.0
-SIGN_PAUSE_S = 300.0  # records that are older than this cannot be cut off without a trace
+SIGN_PAUSE_S = 300.0  # older records cannot be truncated without detection
 ROWS_A_TURN = 2_000  # rows to prune in one transaction, which takes about 20 ms
 
 
 @dataclass(eq=False, repr=False)
 class StoredAudit:
-    """The newest records of the audit log, also of a stopped node."""
+    """Reads the newest audit records, even if the node is stopped."""
 
     database: Database
     _: KW_ONLY
@@ -101,20 +101,20 @@ class StoredAudit:
                 f"no such event: expected some of {', '.join(AuditEvent)}"
             ) from unknown
         wanted = AuditFilter(agent, kinds, text)
-        # For a filter that few records pass, this reads the whole log. So an open page, which asks
-        # again and again, gets the last answer until there is a new record.
-        question = (limit, wanted, before, depth, AuditReader(self.database).size)
-        if self._last_tail[0] != question:
+        # A selective filter scans the entire log, and an open dashboard page polls. Cache the last
+        # result until a record is appended.
+        cache_key = (limit, wanted, before, depth, AuditReader(self.database).size)
+        if self._last_tail[0] != cache_key:
             tail = await self._read(
                 lambda log: log.tail(limit=limit, wanted=wanted, before=before, depth=depth)
             )
-            self._last_tail = (question, tail)
+            self._last_tail = (cache_key, tail)
         found = self._last_tail[1]
-        is_narrower = any(one is not None for one in (events, text, before, depth))
+        is_narrower = any(option is not None for option in (events, text, before, depth))
         is_known = agent is None or self.agents is None or agent in self.agents
         if not (found or is_narrower or is_known):
-            raise NotFound(f"no agent {agent!r} here", hint="akshi-node agents list")
-        return [self._with_member(shown(*one)) for one in found]
+            raise NotFound(f"agent {agent!r} not found", hint="akshi-node agents list")
+        return [self._with_member(shown(*row)) for row in found]
 
     def _with_member(self, line: AuditLine) -> AuditLine:
         facts = line["facts"]
@@ -128,7 +128,7 @@ class StoredAudit:
         return line
 
     async def _read(self, question: Callable[[AuditReader], AnswerT]) -> AnswerT:
-        """Run `question` in a thread with its own connection."""
+        """Run the query function `question` in a thread with its own database connection."""
 
         def answer() -> AnswerT:
             reader = self.database.reader()
@@ -142,11 +142,11 @@ class StoredAudit:
 
 @dataclass(eq=False, repr=False)
 class AuditService(AuditLog, StoredAudit):
-    """The audit log for all services, with the operations for its owner."""
+    """The audit log that all services write to, plus the owner's operations on it."""
 
     _: KW_ONLY
     signer: "CheckpointSigner"
-    reconciler: Callable[[], Reconciler]  # a function, since the reconciler needs this log itself
+    reconciler: Callable[[], Reconciler]  # lazy, because the reconciler depends on this log
     peer_of: Callable[[str], bytes | None]  # returns the key of a DID or a name; None for this node
     reach: Callable[[bytes], Awaitable[None]] | None = None  # tries to link to a member of a fleet
     calls: CallsExchange = field(init=False)  # `build` sets it
@@ -156,7 +156,7 @@ class AuditService(AuditLog, StoredAudit):
         self.database.create(TABLES)
 
     def extent(self) -> AuditExtent:
-        """Return the numbers of the oldest and the newest record that are there."""
+        """Return the sequence numbers of the oldest and newest unpruned records."""
         reader = AuditReader(self.database)
         return {"first": reader.pruned_through + 1, "last": reader.size}
 
@@ -180,7 +180,7 @@ class AuditService(AuditLog, StoredAudit):
     async def calls_at(
         self, who: str, task_id: str, *, since_ms: int, until_ms: int
     ) -> list[AuditLine] | None:
-        """Return what the node `who` tells of a task. Raises as `of_tasks`."""
+        """Return the audit records that node `who` reports for a task, or None on no response."""
         if who == "self" or (peer := self.peer_of(who)) is None:
             return await self.of_tasks(
                 [task_id], since_ms=since_ms, until_ms=until_ms, limit=READ_MAX
@@ -191,10 +191,10 @@ class AuditService(AuditLog, StoredAudit):
     async def of_tasks(
         self, task_ids: Sequence[str], *, since_ms: int, until_ms: int | None, limit: int
     ) -> list[AuditLine]:
-        """Return the first `limit` records about these tasks.
+        """Return the first `limit` records for these tasks.
 
         Raises:
-            BadRequest: an id is not a whole one.
+            BadRequest: an ID is not a full task ID.
         """
         wanted = _whole_ids(task_ids)
         until_ms = self.wall_ms() if until_ms is None else until_ms
@@ -203,7 +203,7 @@ class AuditService(AuditLog, StoredAudit):
             with closing(self.database.reader()) as reader:
                 log = AuditReader(reader)
                 found = log.about(wanted, since_ms=since_ms, until_ms=until_ms, limit=limit)
-                return [shown(*one) for one in found]
+                return [shown(*row) for row in found]
 
         return await trio.to_thread.run_sync(read)
 
@@ -228,7 +228,7 @@ class AuditService(AuditLog, StoredAudit):
         """Compare receipts with the node `who`."""
         peer = self.peer_of(who)
         if peer is None:
-            raise BadRequest("this is the node itself")
+            raise BadRequest("cannot reconcile the node with itself")
         if self.reach is not None:
             await self.reach(peer)
         return await self.reconciler().reconcile(peer)
@@ -236,7 +236,7 @@ class AuditService(AuditLog, StoredAudit):
 
 @dataclass(eq=False, repr=False)
 class CheckpointSigner:
-    """Signs checkpoints of the log after all covered records are safe on the disk."""
+    """Signs audit log checkpoints, making sure that the covered records are on disk."""
 
     database: Database
     key: SigningKey
@@ -261,7 +261,9 @@ class CheckpointSigner:
                 if signed.size > size:
                     raise _changed(f"{signed.size} records were signed, {size} are left")
                 if reader.root(signed.size) != signed.root:
-                    raise _changed(f"the first {signed.size} records are not those we signed")
+                    raise _changed(
+                        f"the first {signed.size} records differ from those that were signed"
+                    )
                 if signed.size == size:
                     return before
             origin = origin_of(self.key.public_key)
@@ -289,8 +291,9 @@ class Retention:
     _: KW_ONLY
     days: int
     settled_ms: Callable[[], int]  # a clock that ignores short jumps into the future
-    _read_through: int = field(default=0, init=False)  # up to here, records are old or dated ahead
-    _due_through: int = field(default=0, init=False)  # the last old one of these
+    # All records up to here are expired or future-dated.
+    _read_through: int = field(default=0, init=False)
+    _due_through: int = field(default=0, init=False)  # the last expired record among them
 
     @property
     def before_ms(self) -> int:
@@ -309,7 +312,7 @@ class Retention:
         through = min(self._due_through, first + ROWS_A_TURN)
         if through <= first:
             return has_more
-        # Overwrite the freed pages, too.
+        # Also overwrite the freed pages, so that the contents cannot be recovered.
         self.database.execute("PRAGMA secure_delete = ON").fetchall()
         try:
             with self.database.transaction(fsync=True):
@@ -326,9 +329,10 @@ class Retention:
         return has_more or through < self._due_through
 
     def _read_on(self, reader: AuditReader) -> bool:
-        """Look for further old records, and return True if there may be more.
+        """Scan the next batch for expired records. Return True if there may be more.
 
-        A record from a clock that was ahead is as old as the next one with a possible time.
+        A record dated in the future counts as being as old as the next record with a plausible
+        time.
         """
         now_ms = self.settled_ms()
         before_ms = self.before_ms
@@ -346,7 +350,7 @@ class Retention:
 
 @dataclass(eq=False, repr=False)
 class AuditMaintenance:
-    """The service that records start and stop, signs, prunes, and fills the disk reserve."""
+    """Logs node start and stop, signs and prunes the audit log, and refills the disk reserve."""
 
     audit: AuditLog
     checkpoint_signer: CheckpointSigner
@@ -358,16 +362,16 @@ class AuditMaintenance:
     size_limit: SizeLimit | None = None
 
     def __post_init__(self) -> None:
-        # On trio's clock, since a wall clock that jumps back would delay both for a long time.
+        # These use trio's clock, because a backward jump of the wall clock would delay them.
         self._sign_at_s = self._prune_at_s = self._limit_at_s = -math.inf
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Do this work until cancelled; then record the stop and sign the log.
+        """Maintain the log until cancelled, then record the shutdown and sign the log.
 
         Raises:
-            StoreError: the node cannot write to its disk at the start.
+            StoreError: the disk is not writable at startup.
         """
         with as_store_error():
             self.audit.note(AuditEvent.NODE, subject=self.did, code="started")
@@ -379,7 +383,7 @@ class AuditMaintenance:
             self._sign_off()
 
     def _turn(self) -> bool:
-        """Do some of the work that is due, and return True if there is more."""
+        """Run one batch of due maintenance. Return True if there is more to do."""
         now_s = trio.current_time()
         try:
             if now_s >= self._sign_at_s:
@@ -413,7 +417,7 @@ class AuditMaintenance:
 
 async def _reach_member(node: NodeContext, peer: bytes) -> None:
     if node.trust.may_dial(peer) and not node.trust.has_entry(peer):
-        with trio.move_on_after(REACH_S), suppress(DialFailed):  # the question then says so
+        with trio.move_on_after(REACH_S), suppress(DialFailed):  # the request reports the failure
             await node.links.reach(peer)
 
 
@@ -423,12 +427,12 @@ def _whole_ids(task_ids: Sequence[str]) -> list[bytes]:
     except ValueError as malformed:
         raise BadRequest(str(malformed)) from malformed
     if any(len(task_id) != ID_BYTES for task_id in found):
-        raise BadRequest(f"the id of a task has {2 * ID_BYTES} hex digits")
+        raise BadRequest(f"a task ID must have {2 * ID_BYTES} hex digits")
     return found
 
 
 def build(node: NodeContext) -> tuple[AuditService, ReceiptStore]:
-    """Construct the log of a running node, and the store of receipts that the engine fills."""
+    """Build a running node's audit service, and the receipt store that the engine writes to."""
 
     def peer_of(who: str) -> bytes | None:
         peer = node.trust.find(who)
@@ -494,6 +498,6 @@ def _calls(node: NodeContext, service: AuditService) -> CallsExchange:
 
 
 def build_offline(node: "StoppedNode") -> StoredAudit:
-    """Construct the reader of a stopped node; it works with a broken runtime.toml."""
+    """Build the audit reader for a stopped node. Works even if runtime.toml is invalid."""
     node.database.create(audit_log.SCHEMA)
     return StoredAudit(node.database, agents=None, name_of=node.name_of)

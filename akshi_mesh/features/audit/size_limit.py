@@ -1,7 +1,7 @@
 """Keep the audit log within `[audit] keep`. Spec: docs/spec/audit.md, "Removing".
 
-Whole tiles of 256 records go, with their leaf hashes; the hash over each tile stays. Only records
-that an export has are removed: the exporting command leaves its checkpoint in a file.
+Records are removed in whole tiles of 256, along with their leaf hashes. Each tile's hash is
+retained. Only exported records are removed: the export command saves its checkpoint in a file.
 """
 
 from collections.abc import Iterator
@@ -17,20 +17,22 @@ from akshi_mesh.storage.audit_log import TILE_WIDTH, AuditLog
 from sandbox.audit import AuditEvent, AuditRecord
 from sync.keep import Keep
 
-ROW_BYTES: Final = 64  # of a record, beside its text: number, leaf hash, salt and their header
+ROW_BYTES: Final = 64  # per-row overhead: sequence number, leaf hash, salt and header
 COUNTED_A_TURN: Final = 8_192  # records
 REMOVED_A_TURN: Final = 4 * TILE_WIDTH
 
 
 def note_pruned(log: AuditLog, first: int, through: int, *, dropped: int) -> None:
-    """Record that records have lost their contents, and the first `dropped` their hashes, too."""
+    """Log that records `first` to `through` were pruned, and the first `dropped` leaf hashes
+    too.
+    """
     facts = [("dropped", str(dropped))] if dropped else []
     log.note(AuditEvent.PRUNED, subject=f"{first}-{through}", facts=facts)
 
 
 @dataclass(eq=False, repr=False)
 class SizeLimit:
-    """Counts the bytes of the log, and removes its oldest records."""
+    """Tracks the size of the audit log and removes its oldest exported records."""
 
     log: AuditLog
     receipts: ReceiptStore
@@ -40,15 +42,15 @@ class SizeLimit:
 
     def __post_init__(self) -> None:
         self._reader = AuditReader(self.log.database)
-        self._bytes = self._counted = 0  # of the records up to `_counted`
+        self._bytes = self._counted = 0  # `_bytes` covers the records up to `_counted`
         self._pruned = -1  # `pruned_through` when they were counted
 
     def warnings(self) -> Iterator[str]:
-        """Tell the owner if the log is too large, and only an export can change that."""
+        """Yield a warning if the log is too large and cannot shrink until it is exported."""
         if self._surplus() > 0 and self._exported() < self._reader.dropped_through + TILE_WIDTH:
             yield (
-                f"the audit log is larger than {self.keep}, and only exported records are removed:"
-                " akshi-node audit export DIRECTORY"
+                f"the audit log is larger than {self.keep}, but records must be exported "
+                "before they can be removed: akshi-node audit export DIRECTORY"
             )
 
     def turn(self) -> bool:
@@ -62,6 +64,7 @@ class SizeLimit:
         reader = self._reader
         first = reader.dropped_through
         if self._pruned != reader.pruned_through:
+            # Age-based pruning changed the row sizes, so count again from the start.
             self._bytes = 0
             self._counted = first
             self._pruned = reader.pruned_through
@@ -91,7 +94,7 @@ class SizeLimit:
         return int(self.log.database.value(sql, (ROW_BYTES, after, through)))
 
     def _exported(self) -> int:
-        """Return the number of exported records; 0 if the export is of another history."""
+        """Return the number of exported records, or 0 if the export does not match this log."""
         reader = self._reader
         with suppress(OSError, CommandFailed):
             note = checkpoint_of(self.exported_path.read_bytes())
@@ -110,5 +113,5 @@ class SizeLimit:
             database.execute("DELETE FROM audit_checkpoints WHERE size < ?", (through,))
             database.execute("INSERT OR REPLACE INTO audit_pruned VALUES (1, ?)", (pruned,))
             database.execute("INSERT OR REPLACE INTO audit_dropped VALUES (1, ?)", (through,))
-            if last:  # else it was pruned for its age, and so were its receipts
+            if last:  # otherwise age-based pruning already removed the receipts
                 self.receipts.prune_oldest(AuditRecord.from_cbor(last).at_ms, 2 * REMOVED_A_TURN)

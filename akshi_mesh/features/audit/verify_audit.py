@@ -1,12 +1,12 @@
-"""Verify an exported audit log. Needs Python 3.11 and PyNaCl, and nothing of the node.
+"""Verify an exported audit log. Requires only Python 3.11 and PyNaCl.
 
     python verify_audit.py [--did did:key:z6Mk…] [--checkpoint FILE] DIRECTORY-OR-BUNDLE
 
-Take this program from a release, since a copy inside a bundle could be manipulated. Pass the DID
-that the owner of the log gave you on another way; without it, the program cannot know whose log
-this must be. If you saved a checkpoint earlier, pass it to prove that no older record was changed
-since then. Format: c2sp.org/tlog-tiles, tlog-checkpoint and signed-note; docs/spec/audit.md
-describes the records.
+Get this script from a release, because the copy inside a bundle could be tampered with. Pass the
+DID that the log's owner gave you out of band; without it, the script cannot confirm whose log this
+is. If you saved a checkpoint earlier, pass it to prove that no older record has changed since.
+Format: c2sp.org/tlog-tiles, tlog-checkpoint and signed-note; docs/spec/audit.md describes the
+records.
 """
 
 import argparse
@@ -31,7 +31,7 @@ from nacl.signing import VerifyKey
 DIGITS = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 WIDTH = 256
 SALT = 16
-BYTES_MAX = 1 << 30  # of one bundle, unpacked
+BYTES_MAX = 1 << 30  # unpacked size of a bundle
 FILES_MAX = 1 << 16
 QUOTED_CHARS = 40
 
@@ -72,7 +72,7 @@ RELEASED = {
 }
 
 
-# What reading files that somebody may have made up can raise.
+# The exceptions that parsing an untrusted file can raise.
 MALFORMED = (
     *(Wrong, EOFError, gzip.BadGzipFile, tarfile.TarError, zlib.error, ValueError),
     *(KeyError, TypeError, IndexError, RecursionError, AttributeError, OverflowError),
@@ -80,21 +80,21 @@ MALFORMED = (
 
 
 def check(condition: object, why: str) -> None:
-    """Raise unless `condition` holds."""
+    """Raise `Wrong(why)` if `condition` is false."""
     if not condition:
         raise Wrong(why)
 
 
 def quoted(text: object) -> str:
-    """Words of a bundle for a terminal: without control characters, and too short for a line.
+    """Escape and truncate untrusted text for the terminal.
 
-    Whoever made the bundle could otherwise write there that it is verified.
+    Otherwise a bundle's author could forge an output line claiming that the bundle is verified.
     """
     return ascii(text)[:QUOTED_CHARS]
 
 
 def public_key(suffix: str) -> bytes:
-    """The Ed25519 key in `z6Mk…`: base58 of 0xed 0x01 and 32 bytes."""
+    """Decode the Ed25519 key in `z6Mk…`, which is base58 of 0xed 0x01 and the 32 key bytes."""
     number = 0
     check(suffix[:1] == "z" and len(suffix) < 64, f"not a did:key: {quoted(suffix)}")
     for digit in suffix[1:]:
@@ -105,56 +105,56 @@ def public_key(suffix: str) -> bytes:
 
 
 def decode64(text: str) -> bytes:
-    """Base64 in the one way to write it."""
+    """Decode base64, rejecting non-canonical encodings."""
     try:
         data = base64.b64decode(text, validate=True)
     except ValueError:
         raise Wrong("bad base64") from None
-    check(base64.b64encode(data).decode() == text, "base64 that is not written as it must be")
+    check(base64.b64encode(data).decode() == text, "non-canonical base64")
     return data
 
 
 def key_id(name: str, key: bytes) -> bytes:
-    """The 4 bytes that say which key of that name signed; c2sp.org/signed-note."""
+    """Return the 4-byte key ID defined by c2sp.org/signed-note."""
     return hashlib.sha256(f"{name}\n".encode() + b"\x01" + key).digest()[:4]
 
 
 def verification_key(name: str, key: bytes) -> str:
-    """The key as other people's tools want it: name+id+base64."""
+    """Format the key for transparency log tools: name+id+base64."""
     return f"{name}+{key_id(name, key).hex()}+{base64.b64encode(bytes([1]) + key).decode()}"
 
 
 def open_checkpoint(data: bytes, name: str, key: bytes) -> tuple[int, bytes]:
-    """Size and root of a checkpoint that `key` signed as `name`."""
+    """Verify that `key` signed the checkpoint as `name`, and return its tree size and root."""
     try:
         text, blank, lines = data.decode().rpartition("\n\n")
     except UnicodeDecodeError:
-        raise Wrong("a checkpoint is not text") from None
+        raise Wrong("the checkpoint is not UTF-8 text") from None
     text += "\n"
-    check(blank and lines.endswith("\n"), "a checkpoint without signatures")
+    check(blank and lines.endswith("\n"), "the checkpoint has no signatures")
     signed = 0
     for line in lines[:-1].split("\n"):
         dash, _, rest = line.partition(" ")
         signer, _, encoded = rest.partition(" ")
-        check(dash == "\u2014" and signer, "a malformed signature line")
+        check(dash == "\u2014" and signer, "malformed signature line")
         signature = decode64(encoded)
         if signer == name and signature[:4] == key_id(name, key):
             try:
                 VerifyKey(key).verify(text.encode(), signature[4:])
             except (BadSignatureError, ValueError):
-                raise Wrong(f"bad signature of {name}") from None
+                raise Wrong(f"bad signature from {name}") from None
             signed += 1
-    check(signed, f"no signature of {name}")
+    check(signed, f"no signature from {name}")
     parts = text.split("\n")
-    check(len(parts) == 4 and parts[0] == name, "the checkpoint is of another log")
+    check(len(parts) == 4 and parts[0] == name, "the checkpoint belongs to a different log")
     root = decode64(parts[2])
-    check(parts[1].isascii() and parts[1].isdigit() and len(root) == 32, "a malformed checkpoint")
-    check(str(int(parts[1])) == parts[1], "a malformed checkpoint")
+    check(parts[1].isascii() and parts[1].isdigit() and len(root) == 32, "malformed checkpoint")
+    check(str(int(parts[1])) == parts[1], "malformed checkpoint")
     return int(parts[1]), root
 
 
 def companions(name: str, key: bytes, readme: str = README) -> dict[str, bytes]:
-    """Return the files beside the log `name` in a bundle; every byte follows from the key."""
+    """Return a bundle's README.txt and did.json, which are derived from the log's name and key."""
     about = {
         "did": f"did:key:{name.removeprefix('akshi.log/')}",
         "key": verification_key(name, key),
@@ -166,17 +166,17 @@ def companions(name: str, key: bytes, readme: str = README) -> dict[str, bytes]:
 
 
 def leaf_hash(entry: bytes) -> bytes:
-    """RFC 6962 §2.1."""
+    """Hash a Merkle tree leaf (RFC 6962 §2.1)."""
     return hashlib.sha256(b"\x00" + entry).digest()
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
-    """RFC 6962 §2.1."""
+    """Hash an interior Merkle tree node (RFC 6962 §2.1)."""
     return hashlib.sha256(b"\x01" + left + right).digest()
 
 
 def tree_root(hashes: list[bytes]) -> bytes:
-    """RFC 6962 §2.1, from the leaves up; a lone last node rises as it is."""
+    """Compute the Merkle root bottom-up, promoting an unpaired last node (RFC 6962 §2.1)."""
     if not hashes:
         return hashlib.sha256(b"").digest()
     while len(hashes) > 1:
@@ -186,11 +186,11 @@ def tree_root(hashes: list[bytes]) -> bytes:
 
 
 def root_of_path(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes:
-    """The root to which a proof leads: RFC 9162 §2.1.3.2."""
-    check(0 <= index < size, "a record outside of the tree")
+    """Return the Merkle root that an inclusion proof leads to (RFC 9162 §2.1.3.2)."""
+    check(0 <= index < size, "the record index is outside the tree")
     at, last, node = index, size - 1, leaf
     for sibling in path:
-        check(last, "a proof that is too long")
+        check(last, "the proof is too long")
         if at & 1 or at == last:
             node = node_hash(sibling, node)
             while not at & 1 and at:
@@ -198,12 +198,12 @@ def root_of_path(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes
         else:
             node = node_hash(node, sibling)
         at, last = at >> 1, last >> 1
-    check(last == 0, "a proof that is too short")
+    check(last == 0, "the proof is too short")
     return node
 
 
 def place(number: int, width: int) -> str:
-    """The end of a tile's name."""
+    """Return the part of a tile's path that encodes its index and width (c2sp.org/tlog-tiles)."""
     digits = f"{number:03d}"
     digits = digits.zfill(-(-len(digits) // 3) * 3)
     groups = [digits[i : i + 3] for i in range(0, len(digits), 3)]
@@ -212,20 +212,20 @@ def place(number: int, width: int) -> str:
 
 
 def read_cbor(data: bytes, at: int = 0) -> tuple[Any, int]:
-    """One item of the deterministic CBOR that records are made of."""
-    check(at < len(data), "a record ends early")
+    """Decode one CBOR item at offset `at`. Return the item and the offset after it."""
+    check(at < len(data), "truncated record")
     major, info, at = data[at] >> 5, data[at] & 31, at + 1
     if info >= 24:
         length = 1 << (info - 24)
-        check(info < 28 and at + length <= len(data), "a malformed record")
+        check(info < 28 and at + length <= len(data), "malformed record")
         info, at = int.from_bytes(data[at : at + length], "big"), at + length
     if major in (0, 1):
         return (info if major == 0 else -1 - info), at
     if major in (2, 3):
-        check(at + info <= len(data), "a record ends early")
+        check(at + info <= len(data), "truncated record")
         raw = data[at : at + info]
         return (raw if major == 2 else raw.decode()), at + info
-    check(major in (4, 5) and info <= len(data), "a malformed record")
+    check(major in (4, 5) and info <= len(data), "malformed record")
     items: list[Any] = []
     for _ in range(info * (major - 3)):
         item, at = read_cbor(data, at)
@@ -234,39 +234,40 @@ def read_cbor(data: bytes, at: int = 0) -> tuple[Any, int]:
 
 
 def read_entries(data: bytes) -> list[bytes]:
-    """The entries of a bundle, each behind its length of two bytes."""
+    """Split an entry bundle into its entries, each of which has a two-byte length prefix."""
     entries, at = list[bytes](), 0
     while at < len(data):
         length = int.from_bytes(data[at : at + 2], "big")
         at += 2 + length
-        check(at <= len(data), "an entry bundle ends within an entry")
+        check(at <= len(data), "an entry bundle is truncated")
         entries.append(data[at - length : at])
     return entries
 
 
 def pruned_by(entry: bytes) -> tuple[int, int]:
-    """Return up to which numbers this entry reports lost contents and lost hashes; or zeros."""
+    """Return the last pruned and last dropped sequence numbers in a "pruned" entry, else (0, 0)."""
     record, end = read_cbor(entry, SALT)
-    check(end == len(entry) and isinstance(record, dict), "a malformed record")
+    check(end == len(entry) and isinstance(record, dict), "malformed record")
     if record.get(2) != "pruned":
         return 0, 0
     return int(record[13]["subject"].split("-")[1]), int(record[13].get("dropped", 0))
 
 
 def root_of_first(leaves: list[bytes], tiles: list[bytes], size: int) -> bytes:
-    """The root over the first leaves; `tiles` has the hash over each 256 of them."""
+    """Return the Merkle root of the first `size` leaves. `tiles` has one hash per 256 leaves."""
     rest = leaves[size - size % WIDTH : size]
-    check(all(rest), f"the hashes up to record {size} are removed: check an earlier export")
+    check(all(rest), f"the hashes up to record {size} were removed: check an earlier export")
     return tree_root(tiles[: size // WIDTH] + ([tree_root(rest)] if rest else []))
 
 
 def check_hashes(
     files: dict[str, bytes], size: int, root: bytes
 ) -> tuple[list[bytes], list[bytes]]:
-    """The hashes of levels 0 and 1, once each is over the ones below it and the root over all.
+    """Verify all hash tiles against `root`, and return the hashes at levels 0 and 1.
 
-    The leaves of a whole tile that is not there are empty; `check_entries` judges that.
+    The leaves of a missing full tile are empty. `check_entries` decides whether that is allowed.
     """
+    # `size` is untrusted, so bound it by the available data before allocating for it.
     check(size <= 8 * sum(map(len, files.values())), "tiles are missing")
     leaves: list[bytes] = []
     tiles: list[bytes] = []
@@ -286,8 +287,8 @@ def check_hashes(
             hashes += [files[name][i : i + 32] for i in range(0, 32 * width, 32)]
         for number, above in enumerate(hashes if level else []):
             under = below[number * WIDTH : (number + 1) * WIDTH]
-            is_over = not under[0] or tree_root(under) == above
-            check(is_over, f"a hash of level {level} is not over what is below")
+            matches = not under[0] or tree_root(under) == above
+            check(matches, f"a hash of level {level} does not match its child hashes")
         leaves, tiles = leaves or hashes, hashes if level == 1 else tiles
         below, level = hashes, level + 1
     check(root_of_first(leaves, tiles, size) == root, "the tree is not the one that was signed")
@@ -295,7 +296,7 @@ def check_hashes(
 
 
 def check_entries(files: dict[str, bytes], leaves: list[bytes]) -> int:
-    """Check every entry against its leaf hash; return the number of entries that are there."""
+    """Verify every entry against its leaf hash, and return the number of unpruned entries."""
     held = last_missing = last_without_hash = 0
     reported = (0, 0)
     for first in range(0, len(leaves), WIDTH):
@@ -307,7 +308,7 @@ def check_entries(files: dict[str, bytes], leaves: list[bytes]) -> int:
         whole, rest = f"tile/entries/{end}", f"tile/remaining/{end}"
         data = files.get(whole) if whole in files else files.get(rest)
         entries = [b""] * width if data is None else read_entries(data)
-        check(len(entries) == width, f"{whole} has a wrong number of entries")
+        check(len(entries) == width, f"{whole} has the wrong number of entries")
         for index, entry in enumerate(entries, first):
             if not entry:
                 last_missing = index + 1
@@ -323,37 +324,43 @@ def check_entries(files: dict[str, bytes], leaves: list[bytes]) -> int:
 
 
 def check_selection(files: dict[str, bytes], size: int, root: bytes) -> int:
-    """Single records with their proofs."""
+    """Verify the inclusion proof of each record in records.json, and return the record count."""
     found = json.loads(files["records.json"])
-    check(json.dumps(found, indent=1).encode() == files["records.json"], "records in odd JSON")
+    check(
+        json.dumps(found, indent=1).encode() == files["records.json"],
+        "records.json is not in canonical form",
+    )
     last = 0
-    for one in found:
-        check(list(one) == ["seq", "entry", "leaf", "proof"], "a record with other fields")
-        seq, entry = one["seq"], decode64(one["entry"])
-        # In order, so that none is counted twice.
-        check(type(seq) is int and last < seq <= size, "records without an order")
+    for record in found:
+        check(list(record) == ["seq", "entry", "leaf", "proof"], "a record has unexpected fields")
+        seq, entry = record["seq"], decode64(record["entry"])
+        # Require ascending order, so that no record is counted twice.
+        check(type(seq) is int and last < seq <= size, "the records are out of order")
         last = seq
-        check(decode64(one["leaf"]) == leaf_hash(entry), f"record {seq} has another leaf")
-        path = [decode64(sibling) for sibling in one["proof"]]
+        check(
+            decode64(record["leaf"]) == leaf_hash(entry),
+            f"record {seq} does not match its leaf hash",
+        )
+        path = [decode64(sibling) for sibling in record["proof"]]
         proved = root_of_path(leaf_hash(entry), seq - 1, size, path)
         check(proved == root, f"record {seq} is not in the tree that was signed")
     return len(found)
 
 
 def cbor_head(major: int, number: int) -> bytes:
-    """The shortest beginning of a CBOR item."""
+    """Encode a CBOR item header in its shortest form."""
     if number < 24:
         return bytes([major << 5 | number])
-    length = next(one for one in (1, 2, 4, 8) if number < 1 << (8 * one))
+    length = next(size for size in (1, 2, 4, 8) if number < 1 << (8 * size))
     info = 23 + length.bit_length()
     return bytes([major << 5 | info]) + number.to_bytes(length, "big")
 
 
 def open_envelope(data: bytes, network: bytes) -> tuple[str, bytes, dict[int, Any]]:
-    """Id, author and payload of a COSE_Sign1 envelope whose signature holds."""
-    check(data[:2] == b"\xd2\x84", "evidence that is not an envelope")
+    """Verify a COSE_Sign1 envelope, and return its ID, author and payload."""
+    check(data[:2] == b"\xd2\x84", "the evidence is not an envelope")
     (protected, empty, payload, signature), end = read_cbor(data, 1)
-    check(end == len(data) and empty == {}, "evidence that is not an envelope")
+    check(end == len(data) and empty == {}, "the evidence is not an envelope")
     context = b"\x83\x73akshi-mesh/envelope\x01" + cbor_head(3, len(network)) + network
     signed = b"\x84\x6aSignature1"
     for part in (protected, context, payload):
@@ -362,7 +369,7 @@ def open_envelope(data: bytes, network: bytes) -> tuple[str, bytes, dict[int, An
     try:
         VerifyKey(author).verify(signed, signature)
     except (BadSignatureError, ValueError):
-        raise Wrong("evidence with a bad signature") from None
+        raise Wrong("the evidence has a bad signature") from None
     return hashlib.sha256(b"\x00" + signed).hexdigest(), author, read_cbor(payload)[0]
 
 
@@ -372,7 +379,7 @@ def content_type(data: bytes) -> Any:
 
 
 def check_evidence(files: dict[str, bytes], key: bytes) -> int:
-    """Check the envelopes that the records name, and return their number."""
+    """Verify the evidence envelopes against the records, and return how many there are."""
     if "evidence/network" not in files:
         return 0
     opened: dict[str, tuple[str, bytes, dict[int, Any]]] = {}
@@ -382,18 +389,18 @@ def check_evidence(files: dict[str, bytes], key: bytes) -> int:
             opened[part] = open_envelope(data, files["evidence/network"])
             kinds = ("result", "reconciled") if part == "other" else (part,)
             types = [f"application/akshi-{kind}+cbor" for kind in kinds]
-            check(content_type(data) in types, f"no {kinds[0]}, but another")
+            check(content_type(data) in types, f"the evidence is not a {kinds[0]} envelope")
     named: set[str] = set()
-    for one in json.loads(files["records.json"]):
-        record = read_cbor(decode64(one["entry"]), SALT)[0]
+    for selected in json.loads(files["records.json"]):
+        record = read_cbor(decode64(selected["entry"]), SALT)[0]
         facts = record.get(13, {})
         if "role" not in facts:
             continue
         peer = public_key(facts["peer"].removeprefix("did:key:"))
-        did, asked = (peer, key) if facts["role"] == "asked" else (key, peer)
-        for part, author in (("result", did), ("receipt", asked)):
+        worker, requester = (peer, key) if facts["role"] == "asked" else (key, peer)
+        for part, author in (("result", worker), ("receipt", requester)):
             if part in opened and facts[part] == opened[part][0]:
-                check(opened[part][1] == author, f"the {part} is signed by somebody else")
+                check(opened[part][1] == author, f"the {part} is signed by the wrong node")
                 named.add(part)
         if "other" in opened:
             digest = hashlib.sha256(files["evidence/other.cbor"]).hexdigest()
@@ -403,42 +410,49 @@ def check_evidence(files: dict[str, bytes], key: bytes) -> int:
         if {"result", "receipt"} <= opened.keys():
             lines = read_cbor(opened["receipt"][2][7])[0][1]
             result = bytes.fromhex(opened["result"][0])
-            check(any(line[:2] == [result, 2] for line in lines), "the receipt names no result")
-    check(named == opened.keys(), "evidence that no record names")
+            check(
+                any(line[:2] == [result, 2] for line in lines),
+                "the receipt does not cover the result",
+            )
+    check(named == opened.keys(), "the bundle has evidence that no record refers to")
     return len(named)
 
 
 class Files(dict[str, bytes]):
-    """Files by name, and which of them nobody has looked at."""
+    """Maps file names to contents, and tracks which files have not been read."""
 
     def __init__(self, files: dict[str, bytes]) -> None:
         super().__init__(files)
         self.unread = set(files)
 
     def __getitem__(self, name: str) -> bytes:
-        """The file `name`, which is read by this."""
+        """Return a file's contents and mark it as read."""
         self.unread.discard(name)
         return super().__getitem__(name)
 
     def get(self, name: str, default: Any = None) -> Any:
-        """As `dict.get`."""
+        """Like `dict.get`, but also mark the file as read."""
         self.unread.discard(name)
         return super().get(name, default)
 
 
 def open_head(data: bytes, network: bytes) -> tuple[tuple[str, bytes, bytes], dict[int, Any]]:
-    """Journal, author and epoch of a log's checkpoint, and what it says; docs/spec/journal.md."""
+    """Verify a journal checkpoint, and return ((journal, author, epoch), its fields).
+
+    Spec: docs/spec/journal.md.
+    """
     _, author, payload = open_envelope(data, network)
     check(
-        content_type(data) == "application/akshi-checkpoint+cbor", "a fork is proved by checkpoints"
+        content_type(data) == "application/akshi-checkpoint+cbor",
+        "a fork proof must consist of checkpoints",
     )
     head = read_cbor(payload[7])[0]
-    check(re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", head[1]), "no name of a journal")
+    check(re.fullmatch(r"[A-Za-z0-9_.-]{1,64}", head[1]), "invalid journal name")
     return (head[1], author, head[2]), head
 
 
 def fork_path(before: int, peaks: list[bytes], rights: list[bytes], size: int) -> list[bytes]:
-    """The path of the leaf behind `before` others, whose subtrees have these peaks."""
+    """Build the inclusion path of leaf `before` from its left (`peaks`) and right siblings."""
     peaks, rights, path = [*peaks], rights[::-1], list[bytes]()
     at, last = before, size - 1
     while last > 0:
@@ -447,44 +461,49 @@ def fork_path(before: int, peaks: list[bytes], rights: list[bytes], size: int) -
         elif at < last:
             path.append(rights.pop())
         at, last = at >> 1, last >> 1
-    check(not (at or peaks or rights), "a path that does not fit its tree")
+    check(not (at or peaks or rights), "the proof path does not fit the tree size")
     return path
 
 
 def split32(data: bytes) -> list[bytes]:
-    """The hashes in `data`."""
-    check(len(data) % 32 == 0, "a hash that is not whole")
+    """Split `data` into 32-byte hashes."""
+    check(len(data) % 32 == 0, "truncated hash")
     return [data[at : at + 32] for at in range(0, len(data), 32)]
 
 
 def check_fork(proof: bytes, network: bytes) -> str:
-    """Return a line that names who signed two histories of a journal, and where they part."""
+    """Verify a fork proof, and describe who signed the two histories and where they diverge."""
     fields, end = read_cbor(proof)
-    check(end == len(proof) and fields[2] != fields[3], "not two checkpoints")
-    (log, one), (other, two) = open_head(fields[2], network), open_head(fields[3], network)
-    check(log == other, "two checkpoints of different logs")
+    check(end == len(proof) and fields[2] != fields[3], "expected two different checkpoints")
+    (log, first), (other, second) = open_head(fields[2], network), open_head(fields[3], network)
+    check(log == other, "the checkpoints belong to different logs")
     where = "before their first entry"
     if fields[1] == 1:
-        check(list(fields) == [1, 2, 3], "a proof with other fields")
-        if one.get(5) == two.get(5):
-            check(one[3] == two[3] and one[4] != two[4], "both checkpoints can be true")
-            where = f"at entry {one[3] - 1} or before"
+        check(list(fields) == [1, 2, 3], "the proof has unexpected fields")
+        if first.get(5) == second.get(5):
+            check(
+                first[3] == second[3] and first[4] != second[4], "the checkpoints do not conflict"
+            )
+            where = f"at entry {first[3] - 1} or before"
     else:
-        check(list(fields) == list(range(1, 10)) and fields[6] != fields[8], "not two leaves")
-        check(fields[1] == 2 and one.get(5) == two.get(5), "a proof with other fields")
+        check(
+            list(fields) == list(range(1, 10)) and fields[6] != fields[8],
+            "expected two different leaves",
+        )
+        check(fields[1] == 2 and first.get(5) == second.get(5), "the proof has unexpected fields")
         index, peaks = fields[4], split32(fields[5])
-        check(len(peaks) == index.bit_count(), "more or fewer peaks than the entries have")
-        for head, leaf, rights in ((one, fields[6], fields[7]), (two, fields[8], fields[9])):
+        check(len(peaks) == index.bit_count(), "the proof has the wrong number of Merkle peaks")
+        for head, leaf, rights in ((first, fields[6], fields[7]), (second, fields[8], fields[9])):
             path = fork_path(index, peaks, split32(rights), head[3])
             root = root_of_path(leaf, index, head[3], path)
-            check(root == head[4], "a path that leads to another root")
+            check(root == head[4], "the proof path leads to a different root")
         where = f"at entry {index}"
     key_text = did_digits(log[1])
-    return f"did:key:{key_text} signed two histories of journal {log[0]!r}: they part {where}"
+    return f"did:key:{key_text} signed two histories of journal {log[0]!r}: they diverge {where}"
 
 
 def did_digits(key: bytes) -> str:
-    """The `z6Mk…` of a key: what `public_key` reads."""
+    """Encode a key as `z6Mk…`. This is the inverse of `public_key`."""
     number, text = int.from_bytes(b"\xed\x01" + key, "big"), ""
     while number:
         number, digit = divmod(number, 58)
@@ -493,25 +512,29 @@ def did_digits(key: bytes) -> str:
 
 
 def check_forks(files: Files, did: str) -> str:
-    """One line for each proof in a file of `akshi-node journal proof`."""
+    """Verify a file from `akshi-node journal proof`, and return one summary line per proof."""
     network = files["fork/network"]
     found = [check_fork(files[name], network) for name in sorted(files) if name != "fork/network"]
-    check(found, "no proof of a fork")
+    check(found, "the file has no fork proof")
     check(not did or all(line.startswith(f"{did} ") for line in found), f"a fork not of {did}")
     return "\n".join(found)
 
 
 def check_companions(files: Files, name: str, key: bytes, program: str) -> None:
-    """A bundle holds what belongs to the log and no other byte."""
+    """Verify the bundle's README, DID file and verifier script, and reject any extra files."""
     packed = hashlib.sha256(files.get("verify_audit.py", b"")).hexdigest()
     for companion, data in companions(name, key, RELEASED.get(packed, README)).items():
         check(files.get(companion) == data, f"{companion} is missing, or not about this log")
     ours = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()
-    why = f"verify_audit.py in the bundle is not this program, but {packed}"
+    why = f"the bundle's verify_audit.py is an unknown version with SHA-256 {packed}"
     check(
-        packed in {ours, program, *RELEASED}, f"{why}; if you know that one, add --program {packed}"
+        packed in {ours, program, *RELEASED},
+        f"{why}; if you trust that version, add --program {packed}",
     )
-    check(not files.unread, f"nobody signed {quoted(min(files.unread, default=''))}")
+    check(
+        not files.unread,
+        f"the bundle contains an unsigned file: {quoted(min(files.unread, default=''))}",
+    )
 
 
 def verify(
@@ -521,24 +544,24 @@ def verify(
     *,
     program: str | None = None,
 ) -> str:
-    """One line about what was proved. Raises Wrong.
+    """Verify an export or bundle, and return a summary of what was proved. Raises Wrong.
 
-    With a `program`, the SHA-256 of another verifier that is known or an empty text, it is a
-    bundle, of which every file is checked.
+    If `program` is not None, `given` is a bundle and every file in it is checked. `program` is then
+    the SHA-256 of an additional trusted verifier, or an empty string.
     """
     files = Files(given)
     if "fork/network" in files:
         return check_forks(files, did)
     check("checkpoint" in files, "there is no checkpoint")
     name = files["checkpoint"].split(b"\n")[0].decode(errors="replace")
-    check(name.startswith("akshi.log/"), f"the log of an unknown node: {quoted(name)}")
+    check(name.startswith("akshi.log/"), f"unrecognized log origin: {quoted(name)}")
     suffix = name.removeprefix("akshi.log/")
     key = public_key(suffix)
-    check(not did or did == f"did:key:{suffix}", f"the log is of did:key:{suffix}, not of {did}")
+    check(not did or did == f"did:key:{suffix}", f"the log belongs to did:key:{suffix}, not {did}")
     size, root = open_checkpoint(files["checkpoint"], name, key)
     envelopes = 0
     if "records.json" in files:
-        check(kept is None, "an earlier checkpoint needs the whole log")
+        check(kept is None, "comparing with an earlier checkpoint requires the whole log")
         held = check_selection(files, size, root)
         envelopes = check_evidence(files, key)
     else:
@@ -556,7 +579,7 @@ def verify(
 
 
 def check_unpacked(path: Path) -> None:
-    """Refuse what grows too large, before anything of it is kept; a header may be a gigabyte."""
+    """Reject a decompression bomb before tarfile reads it; even a tar header can be a gigabyte."""
     size = 0
     with gzip.open(path) as packed:
         while data := packed.read(1 << 20):
@@ -565,31 +588,36 @@ def check_unpacked(path: Path) -> None:
 
 
 def read(path: Path) -> dict[str, bytes]:
-    """Every file of a directory or of a bundle, by name."""
+    """Return the contents of every file in a directory or bundle, by name."""
     if path.is_dir():
         return {
-            str(one.relative_to(path)): one.read_bytes() for one in path.rglob("*") if one.is_file()
+            str(file.relative_to(path)): file.read_bytes()
+            for file in path.rglob("*")
+            if file.is_file()
         }
     check_unpacked(path)
     with tarfile.open(path, "r:gz") as bundle:
         members = list(itertools.islice(bundle, FILES_MAX + 1))
         check(len(members) <= FILES_MAX, "the bundle has too many files")
-        check(all(member.isfile() for member in members), "the bundle holds more than files")
+        check(
+            all(member.isfile() for member in members),
+            "the bundle has an entry that is not a regular file",
+        )
         files: dict[str, bytes] = {}
         for member in members:
-            check(member.name not in files, f"{quoted(member.name)} is there twice")
+            check(member.name not in files, f"{quoted(member.name)} is in the bundle twice")
             opened = bundle.extractfile(member)
             files[member.name] = opened.read() if opened else b""
         return files
 
 
 def main() -> int:
-    """The command line; 0 or 5."""
+    """Run the command line. Return 0 if the log is verified, or 5 if not."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").split("\n")[0])
     parser.add_argument("path", type=Path)
-    parser.add_argument("--did", "--key", default="", help="whose log it must be")
+    parser.add_argument("--did", "--key", default="", help="DID of the log's expected owner")
     parser.add_argument("--checkpoint", type=Path)
-    parser.add_argument("--program", default="", help="SHA-256 of a verifier that you know")
+    parser.add_argument("--program", default="", help="SHA-256 of a verifier that you trust")
     given = parser.parse_args()
     try:
         kept = given.checkpoint.read_bytes() if given.checkpoint else None
@@ -600,7 +628,7 @@ def main() -> int:
         return 5
     if not given.did:
         print(
-            "this does not prove whose log it is: add --did with the DID of its owner",
+            "this does not prove whose log it is: add --did with the owner's DID",
             file=sys.stderr,
         )
     return 0

@@ -1,6 +1,6 @@
-"""Carry large parts of tasks and answers as blobs.
+"""Transfer large parts of tasks and results as content-addressed blobs.
 
-An envelope names a large part by its CID. `exchange.py` holds the envelope back until it has
-fetched that blob from the sender, `store.py` keeps blobs as long as their tasks, and `service.py`
-lets agents and programs write and read them. Spec: docs/spec/blobs.md.
+An envelope refers to a large part by its CID. Start with `exchange.py`, which defers the envelope
+until the blob has been fetched from the sender. `store.py` retains blobs for as long as their
+tasks, and `service.py` lets agents and API clients read and write them. Spec: docs/spec/blobs.md.
 """

@@ -1,11 +1,11 @@
-"""Fetch the blobs of an envelope before the engine sees it, and serve blobs to peers.
+"""Fetch an envelope's blobs before the engine sees it, and serve blobs to peers.
 
-    an envelope with blobs ─▶ held back ─▶ request ⇄ answer … ─▶ CID checked ─▶ the engine
+    envelope with blobs ─▶ deferred ─▶ request ⇄ response … ─▶ CID verified ─▶ engine
 
-A peer with the feature `windows` has up to WINDOW open requests. It keeps only these, and reads a
-piece when the link has room for it.
+Up to WINDOW requests can be in flight to a peer that supports the `windows` feature. The serving
+side queues only the requests, and reads each chunk when the link has capacity for it.
 
-The sender offers an envelope until it is acknowledged, so nothing here has to survive a crash.
+The sender retransmits an envelope until it is acknowledged, so nothing here has to survive a crash.
 Spec: docs/spec/blobs.md.
 """
 
@@ -36,16 +36,16 @@ from sync.tasks.store import TaskStore
 
 AGAIN_S: Final = 5.0
 TRIES: Final = 24
-WINDOW: Final = 48  # open requests; their answers fill the window of a link
-WAITING_MAX: Final = 32  # envelopes of one peer; it offers further ones again
-NAMED_BYTES_MAX: Final = 4 * BLOB_BYTES_MAX  # of one envelope; it must fit into an account
+WINDOW: Final = 48  # requests in flight; their responses fill a link's window
+WAITING_MAX: Final = 32  # deferred envelopes per peer; the peer retransmits any others
+NAMED_BYTES_MAX: Final = 4 * BLOB_BYTES_MAX  # per envelope; must fit within an account's quota
 _SCHEME: Final = SCHEME.encode()
 log = structlog.get_logger()
 
 
 @dataclass(frozen=True, slots=True)
 class BlobPiece(Record):
-    """The request for a piece of a blob; with `data`, the answer."""
+    """A request for a blob chunk, or the response if `data` is set."""
 
     BYTES_MAX: ClassVar = SENT_BODY_BYTES_MAX
 
@@ -57,31 +57,31 @@ class BlobPiece(Record):
 
 @dataclass(eq=False, repr=False)
 class _Fetches:
-    """The envelopes of one peer that wait, by task and with their account; and open requests."""
+    """One peer's deferred envelopes, keyed by task ID, and the chunk requests in flight."""
 
     waiting: dict[bytes, tuple[Envelope, str]] = field(default_factory=dict)
-    asked: dict[BlobPiece, bytes | None] = field(default_factory=dict)  # in order, with answers
+    asked: dict[BlobPiece, bytes | None] = field(default_factory=dict)  # request -> response
     answered: trio.Event = field(default_factory=trio.Event)
     passing: bytes = b""  # the id of the envelope that is being handed to the engine
 
 
 @dataclass(eq=False, repr=False)
 class _Unsent:
-    """The messages for one peer that wait for room on its link. A dict of None is a queue."""
+    """Messages for one peer that are waiting for link capacity. The dicts are ordered sets."""
 
     requests: dict[BlobPiece, None] = field(default_factory=dict)
-    to_serve: dict[BlobPiece, None] = field(default_factory=dict)  # requests of the peer
-    answer: bytes = b""  # the next one, which the link has refused
+    to_serve: dict[BlobPiece, None] = field(default_factory=dict)  # the peer's requests
+    answer: bytes = b""  # a response that did not fit on the link
 
 
 @dataclass(eq=False, repr=False)
 class BlobExchange:
-    """Blobs between this node and its peers.
+    """Transfers blobs between this node and its peers.
 
     Attributes:
         send: sends a message to a peer; returns False if its link is full or down.
-        deliver: hands an envelope of a peer to the engine.
-        has_windows: returns whether a peer takes several requests at a time.
+        deliver: passes a peer's envelope to the engine.
+        has_windows: returns whether a peer accepts several requests at a time.
     """
 
     store: BlobStore
@@ -122,7 +122,7 @@ class BlobExchange:
         return True
 
     def _account(self, peer: bytes, opened: Envelope, task_id: bytes) -> str | None:
-        """Return whose room the blobs of an envelope take, or None if they are not fetched."""
+        """Return the quota account for an envelope's blobs, or None to skip fetching them."""
         sponsor = Did(self.trust.sponsor_of(peer))
         if opened.kind in {Kind.RESULT, Kind.QUESTION}:
             sent = self.tasks.sent.get(task_id)
@@ -160,10 +160,13 @@ class BlobExchange:
                 for upload in uploads:
                     if (number := self.store.find(task_id, upload.cid)) is None:
                         await self._fetch(peer, fetches, upload)
-                    else:  # from an earlier offer; it must not make room for the next one
+                    # Fetched on an earlier attempt. Pin it, so that the next blob cannot evict it.
+                    else:
                         upload.number = number
                         self.store.keep(number)
             except PortRefused as refused:
+                # A full store is temporary, so wait for the retransmission. After a permanent
+                # refusal, deliver the envelope without the blob.
                 if refused.code is FaultCode.BUDGET_EXCEEDED:
                     raise
                 log.warning("blob.refused", id=task_id.hex(), did=str(Did(peer)), why=refused.why)
@@ -194,7 +197,7 @@ class BlobExchange:
             await self.store.append(upload, data)
 
     async def _wait_next_piece(self, peer: bytes, fetches: _Fetches) -> bytes:
-        """Return the answer to the oldest request; repeat the open ones while it does not come."""
+        """Wait for the oldest requested chunk, resending unanswered requests on timeout."""
         request = next(iter(fetches.asked))
         for tries in range(TRIES):
             if request.task_id not in fetches.waiting:
@@ -207,10 +210,10 @@ class BlobExchange:
                     await fetches.answered.wait()
                 del fetches.asked[request]
                 return data
-        raise Unreachable("the peer does not answer")
+        raise Unreachable("the peer did not respond")
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a request or an answer of a peer. Raises Malformed."""
+        """Handle a chunk request or response from a peer. Raises Malformed."""
         piece = BlobPiece.decode(body)
         fetches = self._fetches.get(peer)
         if piece.data is None:
@@ -222,12 +225,12 @@ class BlobExchange:
             fetches.answered.set()
 
     def _answer(self, peer: bytes, request: BlobPiece) -> bytes:
-        """Return the message that answers `request`; empty if it gets no answer."""
+        """Return the encoded response to `request`, or empty bytes to send none."""
         sent = self.tasks.sent.get(request.task_id)
         got = self.tasks.received.get(request.task_id)
         if sent is not None and sent.peer == peer:
             if sent.ended_ms is not None:
-                return b""  # an empty answer would start a task that was withdrawn
+                return b""  # a response without data would make the peer start a cancelled task
             was_sent = True
         else:
             was_sent = (
@@ -242,14 +245,14 @@ class BlobExchange:
         return replace(request, data=data).encode()
 
     def _ask_again(self, peer: bytes, fetches: _Fetches) -> None:
-        self._request(peer, [one for one, data in fetches.asked.items() if data is None])
+        self._request(peer, [request for request, data in fetches.asked.items() if data is None])
 
     def _request(self, peer: bytes, requests: Iterable[BlobPiece]) -> None:
         _queue(self._unsent.setdefault(peer, _Unsent()).requests, requests)
         self.link_room(peer)
 
     def link_room(self, peer: bytes) -> None:
-        """Send what waits for `peer` until its link is full; requests go first."""
+        """Send queued messages to `peer` until its link is full, requests first."""
         unsent = self._unsent.get(peer)
         if unsent is None:
             return
@@ -277,13 +280,15 @@ class BlobExchange:
 
 
 def _queue(queue: dict[BlobPiece, None], requests: Iterable[BlobPiece]) -> None:
-    """Add `requests`; beyond WINDOW, the oldest are lost."""
+    """Append `requests`, dropping the oldest entries if the queue exceeds WINDOW."""
     queue.update(dict.fromkeys(requests))
     while len(queue) > WINDOW:
         del queue[next(iter(queue))]
 
 
 def check_size(blobs: list[BlobRef]) -> None:
-    """Raise PortRefused if these blobs are too much for one envelope."""
+    """Raise PortRefused if the blobs' total size exceeds the limit for one envelope."""
     if sum(blob.size for blob in blobs) > NAMED_BYTES_MAX:
-        raise PortRefused(FaultCode.INVALID, f"large parts of over {NAMED_BYTES_MAX} bytes in all")
+        raise PortRefused(
+            FaultCode.INVALID, f"the large parts exceed {NAMED_BYTES_MAX} bytes in total"
+        )

@@ -1,4 +1,4 @@
-"""Upload large parts for a task, and read those of its answer, piece by piece."""
+"""Upload a task's large parts, and download those of its result, in chunks."""
 
 from typing import TYPE_CHECKING
 
@@ -14,9 +14,10 @@ operations = Operations("blob")
 async def put(
     blobs: "BlobService", caller: Caller, upload: int, data: bytes, *, size: int, offset: int
 ) -> str:
-    """Store the next piece of a blob; after the last one, return the `url` for a part.
+    """Store the next chunk of a blob. After the last chunk, return the `url` to use in a part.
 
-    `upload` is any number that is the same for all pieces, and `size` counts the bytes of all.
+    `upload` is any number that is the same for all chunks, and `size` is the blob's total size in
+    bytes.
     """
     return await blobs.put(caller, upload, data, size=size, offset=offset)
 
@@ -25,5 +26,5 @@ async def put(
 async def get(
     blobs: "BlobService", caller: Caller, task_id: bytes, cid: str, *, offset: int
 ) -> bytes:
-    """Return up to 48 KiB of a blob in the answer to a task; nothing at its end."""
+    """Return up to 48 KiB of a blob in a task's result, or empty bytes at the end of the blob."""
     return blobs.get(caller, task_id, cid, offset=offset)

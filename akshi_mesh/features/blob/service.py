@@ -1,7 +1,7 @@
-"""Let agents and programs write blobs, read them, and name them in tasks.
+"""Let agents and API clients write blobs, read them, and attach them to tasks.
 
-Knowing a CID gives no right: a task or an uploader reads and shares only what it holds.
-Spec: docs/spec/blobs.md.
+Knowing a CID does not grant access: a task or uploader can only read and share blobs that it holds
+a reference to. Spec: docs/spec/blobs.md.
 """
 
 from collections.abc import Callable
@@ -28,11 +28,11 @@ from sync.tasks.store import TaskStore
 
 TABLES: Final = SCHEMA
 SWEEP_S: Final = 300.0
-UPLOADS_MAX: Final = 128  # unfinished ones of an account; each keeps a piece in memory
+UPLOADS_MAX: Final = 128  # unfinished uploads per account; each buffers a chunk
 
 
 class BlobService:
-    """The `BlobPort`, and the operations. `sponsor_of` returns whose room a node uses."""
+    """Implements `BlobPort` and the blob operations. `sponsor_of` returns a node's quota owner."""
 
     def __init__(
         self, store: BlobStore, tasks: TaskStore, sponsor_of: Callable[[bytes], bytes], *, me: bytes
@@ -46,9 +46,9 @@ class BlobService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Delete the blobs that nobody holds, until cancelled."""
+        """Periodically delete unreferenced blobs, until cancelled."""
         task_status.started()
-        await trio.sleep(SWEEP_S)  # what was uploaded before a restart may still get its task
+        await trio.sleep(SWEEP_S)  # an upload from before a restart may still be attached to a task
         while True:
             for uploads in self._uploads.values():
                 for key, upload in list(uploads.items()):
@@ -79,7 +79,7 @@ class BlobService:
         return self._store.read(number, offset=offset)
 
     def forget(self, client: str) -> None:
-        """Keep the uploads of a removed program from the next one with its name."""
+        """Discard a removed client's uploads, so a new client with that name cannot read them."""
         for upload in self._uploads.pop(f"by {client}", {}).values():
             self._store.release(upload.number)
         self._store.forget(uploader(client))
@@ -95,7 +95,7 @@ class BlobService:
         with refuse_without_storage():
             client = self._tasks.sent.client_of(task.id)
             if node == self._me and not client:
-                account = f"of {task.agent}"  # so no agent displaces the answers of another one
+                account = f"of {task.agent}"  # so that agents cannot evict each other's results
             else:
                 account = f"for {client or Did(self._sponsor_of(node))}"
             if not offset:
@@ -108,7 +108,7 @@ class BlobService:
         check_size(blobs)
         for blob in blobs:
             if not self._store.takes_holders(self._held(holder, blob.cid)):
-                why = f"too many tasks hold {blob.cid}: store it again"
+                why = f"too many tasks refer to {blob.cid}: store it again"
                 raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
 
     @refuse_without_storage()
@@ -119,7 +119,7 @@ class BlobService:
                 self._store.release(number)
 
     def _release_abandoned(self, account: str) -> None:
-        """Give up the unfinished uploads of tasks that have ended."""
+        """Discard the incomplete uploads of tasks that have finished."""
         uploads = self._uploads.get(account, {})
         for key, upload in list(uploads.items()):
             task = self._tasks.received.get(upload.holder)
@@ -133,27 +133,29 @@ class BlobService:
         return number
 
     async def _append(self, key: bytes | int, new: Upload, data: bytes, offset: int) -> str:
-        """Continue the upload with this key, or begin `new`; return the URL at its end."""
+        """Continue upload `key`, or start `new`. Return the blob's URL once it is complete."""
         uploads = self._uploads.setdefault(new.account, {})
-        upload = uploads.pop(key, None)  # so no other request continues it meanwhile
+        upload = uploads.pop(key, None)  # so that no concurrent request can continue it
         if upload is None or (upload.size, upload.offset) != (new.size, offset):
             if upload is not None:
                 self._store.release(upload.number)
             if offset:
-                raise PortRefused(FaultCode.INVALID, "not the next piece: begin again at offset 0")
+                raise PortRefused(
+                    FaultCode.INVALID, "upload chunk is out of order: start again at offset 0"
+                )
             await self._store.begin(upload := new)
         blob = await self._store.append(upload, data)
         if blob is None:
             uploads[key] = upload
             if len(uploads) > UPLOADS_MAX:
                 self._store.release(uploads.pop(next(iter(uploads))).number)
-        elif upload.agent:  # its task holds it
+        elif upload.agent:  # the agent's task now keeps the blob alive
             self._store.release(upload.number)
         return str(blob or "")
 
 
 def _missing(cid: str) -> str:
-    return f"no large part {cid[:80]!r} here: it was not sent, was refused, or made room for others"
+    return f"large part {cid[:80]!r} not found: it was never sent, was refused, or was evicted"
 
 
 def build(node: NodeContext) -> BlobService:

@@ -1,8 +1,9 @@
-"""Store blobs piece by piece, know who holds them, and remove them with their tasks.
+"""Store blobs in chunks, track their holders, and delete them along with their tasks.
 
-    begin ──▶ upload ── last piece ──▶ blob with a CID and a holder ── no holder ──▶ removed
+    begin ──▶ upload ── last chunk ──▶ blob with a CID and a holder ── no holder ──▶ removed
 
-A blob without a holder is being written or removed. Nobody can read it, and after a crash it goes.
+A holder is a task or uploader with a reference to the blob. A blob without one is being written or
+deleted. It cannot be read, and is cleaned up after a crash.
 """
 
 import hashlib
@@ -46,11 +47,11 @@ SCHEMA: Final = (
 )
 ACCOUNT_BYTES_MAX: Final = 256 << 20
 NODE_BYTES_MAX: Final = 4 << 30
-COUNTED_BYTES_MIN: Final = 256 << 10  # so a node has at most 16,384 blobs, which it sums in 3 ms
-HOLDERS_MAX: Final = 1_024  # of one blob; all are looked at in one turn
-FRESH_S: Final = 600.0  # a blob that no task holds is kept so long after its last piece
+COUNTED_BYTES_MIN: Final = 256 << 10  # limits a node to 16,384 blobs, which take 3 ms to sum
+HOLDERS_MAX: Final = 1_024  # per blob; all are scanned without yielding
+FRESH_S: Final = 600.0  # how long an unreferenced blob is retained after its last chunk
 OVERLAP_BYTES: Final = 32 << 10  # more than the longest encoding of a secret
-REMOVED_AT_ONCE: Final = 16  # pieces in one turn
+REMOVED_AT_ONCE: Final = 16  # chunks deleted per event loop step
 # NULL if no task holds the blob; true if one of them, or its peer, still needs it.
 _NEEDS: Final = """
     SELECT max(needs) FROM (
@@ -63,7 +64,7 @@ _NEEDS: Final = """
 
 @dataclass(eq=False, repr=False)
 class Upload:
-    """A blob that is being written. `agent` writes it, or is empty; `cid` is expected, or empty."""
+    """A blob being written. `agent` is the writing agent and `cid` the expected CID, if any."""
 
     holder: bytes
     account: str
@@ -72,12 +73,16 @@ class Upload:
     cid: str = ""
     number: int = 0
     offset: int = 0
-    tail: bytes = b""  # the last bytes: a secret may begin in them, and some are not stored yet
+    # The latest bytes: a secret may span chunks, and a partial chunk is not stored yet.
+    tail: bytes = b""
     digest: "hashlib._Hash" = field(default_factory=hashlib.sha256)
 
 
 class BlobStore:
-    """The blobs of a node. `leaks` returns the name of a secret in the bytes of an agent."""
+    """A node's blob storage.
+
+    `leaks(agent, data)` returns the name of a secret in `data`, if any.
+    """
 
     def __init__(
         self, database: Database, leaks: Callable[[str, bytes], Awaitable[str | None]]
@@ -85,12 +90,12 @@ class BlobStore:
         self._db = database
         self._leaks = leaks
         self._last: int = database.value("SELECT coalesce(max(number), 0) FROM blobs")
-        self._fresh: dict[int, float] = {}  # until when each is kept without a task
+        self._fresh: dict[int, float] = {}  # blob number -> when its pin expires
 
     async def begin(self, upload: Upload) -> None:
-        """Reserve room for `upload`. Raises PortRefused if it is too large, or there is none."""
+        """Reserve space for `upload`. Raises PortRefused if it is too large or does not fit."""
         if not 0 < upload.size <= BLOB_BYTES_MAX:
-            why = f"a large part has 1 to {BLOB_BYTES_MAX} bytes, not {upload.size}: split it"
+            why = f"a large part must be 1 to {BLOB_BYTES_MAX} bytes, not {upload.size}: split it"
             raise PortRefused(FaultCode.INVALID, why)
         await self._make_room(upload.account, max(upload.size, COUNTED_BYTES_MIN))
         upload.number = self._last = self._last + 1
@@ -100,15 +105,16 @@ class BlobStore:
         self.keep(upload.number)
 
     async def append(self, upload: Upload, data: bytes) -> BlobRef | None:
-        """Store the next bytes, and return the blob after the last. Any error ends the upload.
+        """Append `data`, and return the blob once it is complete. Any error aborts the upload.
 
         Raises:
-            PortRefused: they hold a secret, come too late, or do not fit size or CID.
+            PortRefused: the data contains a secret or mismatches the size or CID, or the upload
+                has expired.
         """
         try:
             if secret := await self._leaks(upload.agent, upload.tail[-OVERLAP_BYTES:] + data):
                 which = f"the secret {secret}" if upload.agent else "a secret of this node"
-                raise PortRefused(FaultCode.NOT_ALLOWED, f"the large part holds {which}")
+                raise PortRefused(FaultCode.NOT_ALLOWED, f"the large part contains {which}")
             return self._append(upload, data)
         except BaseException:
             self.release(upload.number)
@@ -118,11 +124,15 @@ class BlobStore:
         number = upload.number
         end = upload.offset + len(data)
         if not self.is_fresh(number) or not upload.offset < end <= upload.size:
-            raise PortRefused(FaultCode.INVALID, "the piece is empty, late, or beyond the size")
+            raise PortRefused(
+                FaultCode.INVALID,
+                "the chunk is empty or exceeds the declared size, or the upload has expired",
+            )
         upload.digest.update(data)
         cid = wasm_cid(upload.digest.digest()) if end == upload.size else ""
         if cid and upload.cid not in {"", cid}:
-            raise PortRefused(FaultCode.INVALID, f"the bytes are not those of {upload.cid}")
+            raise PortRefused(FaultCode.INVALID, f"the data does not match {upload.cid}")
+        # Every row except the last holds a full chunk, so `read` can find an offset by division.
         first, waiting = divmod(upload.offset, PIECE_BYTES)
         new = upload.tail[len(upload.tail) - waiting :] + data
         with self._db.transaction():
@@ -137,13 +147,13 @@ class BlobStore:
         return BlobRef(cid, end) if cid else None
 
     def find(self, holder: bytes, cid: str) -> int | None:
-        """Return the number of a blob that `holder` holds, or None."""
+        """Return the row number of blob `cid`, or None if `holder` has no reference to it."""
         sql = "SELECT blob FROM blob_holders WHERE holder = ? AND cid = ?"
         number: int | None = self._db.value(sql, (holder, cid))
         return number
 
     def read(self, number: int, *, offset: int, count: int = PIECE_BYTES) -> bytes:
-        """Return up to `count` bytes from `offset` on."""
+        """Return up to `count` bytes of a blob, starting at `offset`."""
         first, skipped = divmod(offset, PIECE_BYTES)
         rows = self._db.rows(
             "SELECT data FROM blob_pieces WHERE blob = ? AND piece BETWEEN ? AND ? ORDER BY piece",
@@ -152,7 +162,7 @@ class BlobStore:
         return b"".join(row[0] for row in rows)[skipped : skipped + count]
 
     def takes_holders(self, number: int) -> bool:
-        """Return whether one more task may hold the blob."""
+        """Return whether the blob can be referenced by one more task."""
         sql = "SELECT count(*) <= ? FROM blob_holders WHERE blob = ?"
         return bool(self._db.value(sql, (HOLDERS_MAX, number)))
 
@@ -162,12 +172,12 @@ class BlobStore:
             self._db.execute("REPLACE INTO blob_holders VALUES (?, ?, ?)", (holder, cid, number))
 
     def forget(self, holder: bytes) -> None:
-        """Take all blobs from `holder`."""
+        """Drop all of `holder`'s blob references."""
         with self._db.joined():
             self._db.execute("DELETE FROM blob_holders WHERE holder = ?", (holder,))
 
     async def erase(self, _peer: bytes, task_id: bytes) -> None:
-        """Take all blobs from a task, and remove those that no other task holds."""
+        """Drop a task's blob references, and delete the blobs that no other task refers to."""
         held = self._db.rows("SELECT blob FROM blob_holders WHERE holder = ?", (task_id,))
         if not held:
             return
@@ -175,40 +185,41 @@ class BlobStore:
         for (number,) in held:
             if self._db.value(_NEEDS, (number,)) is None:
                 await self._remove(number)
-        # A file that its agent has sent back has lost its holder to the second copy.
+        # If the agent returned an input file unchanged, the new copy took over the reference and
+        # orphaned the original.
         sql = "SELECT number FROM blobs WHERE number NOT IN (SELECT blob FROM blob_holders)"
         for (number,) in self._db.rows(sql):
             if not self.is_fresh(number):
                 await self._remove(number)
 
     def is_fresh(self, number: int) -> bool:
-        """Return whether the blob is kept even if no task holds it."""
+        """Return whether the blob is pinned, so that it is retained without a task reference."""
         return number in self._fresh and self._fresh[number] > trio.current_time()
 
     def keep(self, number: int) -> None:
-        """Keep the blob for FRESH_S, even if no task holds it."""
+        """Pin the blob for FRESH_S seconds, even if no task refers to it."""
         self._fresh[number] = trio.current_time() + FRESH_S
 
     def release(self, number: int) -> None:
-        """Keep the blob only for the tasks that hold it."""
+        """Unpin the blob, so that only task references keep it alive."""
         self._fresh.pop(number, None)
 
     async def sweep(self) -> None:
-        """Remove the blobs that no task holds any more."""
+        """Delete the unpinned blobs that no task refers to."""
         for (number,) in self._db.rows("SELECT number FROM blobs"):
             await trio.lowlevel.checkpoint()
             if not self.is_fresh(number) and self._db.value(_NEEDS, (number,)) is None:
                 await self._remove(number)
 
     async def _make_room(self, account: str, size: int) -> None:
-        """Remove blobs that no task needs until `size` bytes fit: unheld ones, then the oldest."""
+        """Evict unneeded blobs until `size` bytes fit: unreferenced blobs first, then by age."""
         while True:
-            own, every = self._db.rows(
+            account_bytes, node_bytes = self._db.rows(
                 "SELECT total((account = ?1) * max(size, ?2)), total(max(size, ?2)) FROM blobs",
                 (account, COUNTED_BYTES_MIN),
             )[0]
-            has_room = own + size <= ACCOUNT_BYTES_MAX
-            if has_room and every + size <= NODE_BYTES_MAX:
+            has_room = account_bytes + size <= ACCOUNT_BYTES_MAX
+            if has_room and node_bytes + size <= NODE_BYTES_MAX:
                 return
             sql = """
                 SELECT number FROM blobs WHERE ? OR account = ?
@@ -219,7 +230,7 @@ class BlobStore:
                     await self._remove(number)
                     break
             else:
-                why = "no room for more large parts: wait until earlier tasks have ended"
+                why = "no space for more large parts: wait for earlier tasks to finish"
                 raise PortRefused(FaultCode.BUDGET_EXCEEDED, why)
 
     async def _remove(self, number: int) -> None:

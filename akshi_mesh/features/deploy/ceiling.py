@@ -1,4 +1,4 @@
-"""The right to deploy: who may put which agents here unasked, and the most that they may have."""
+"""Deploy permissions: who may install which agents without approval, and within what limits."""
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -13,7 +13,7 @@ from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 from sandbox.rules.names import NAME_PATTERN
 
-# What each agent may have; a ceiling can name more.
+# The resource limits that any deployed agent may have. A deploy permission can raise them.
 LIMITS_FREE: Final = {
     "memory_mb": MEMORY_MB_MAX,
     "fuel": FUEL_DEFAULT,
@@ -25,16 +25,16 @@ LIMITS_FREE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class DeployCeiling(Record):
-    """One right to deploy.
+    """A permission to deploy agents to this node without approval, up to certain limits.
 
     Attributes:
-        key, tag: a peer; a fleet and a tag of its members; or only a label of peers.
-        agents: names, in which `*` stands for any part.
-        caps: as `agents allow` takes them. `filesystem` and `mcp` give nothing: they let an agent
-            keep the directories and servers that the owner gives it.
-        daily: for all agents that came by this right, together.
-        limits: such as ``wall_clock_s=300``.
-        may_read_errors: of the agents with these names that its holder has deployed.
+        key, tag: the holder: a peer, a fleet and a member tag, or just a peer label.
+        agents: allowed agent names, with `*` as a wildcard.
+        caps: capabilities in `agents allow` syntax. `filesystem` and `mcp` grant nothing: they only
+            let an agent keep the directories and servers that the owner gave it.
+        daily: the combined daily budget of all agents deployed under this permission.
+        limits: resource limits, such as ``wall_clock_s=300``.
+        may_read_errors: whether the holder may read the errors of matching agents that it deployed.
     """
 
     key: Annotated[bytes, 1]
@@ -48,27 +48,30 @@ class DeployCeiling(Record):
 
     @property
     def holder(self) -> bytes:
-        """The key of this right in its table; that of a peer is the peer's."""
+        """The database key of this permission. For a single peer, it is the peer's public key."""
         return self.key + (f"@{self.tag}".encode() if self.tag else b"")
 
     def names(self, agent: str) -> bool:
         return any(matches(pattern, agent) for pattern in self.agents)
 
     def covers(self, right: str) -> bool:
-        """Return True if an agent may have this right, as a package names it."""
+        """Return whether a deployed agent may have the capability `right`, in package syntax."""
         name, _, target = right.partition(":")
         ours = [cap.partition(":")[2] for cap in self.caps if cap.partition(":")[0] == name]
         if not target:
             return bool(ours)
         covers = _covers_endpoint if name == Capability.HTTP_FETCH else _covers_agents
-        return any(covers(one, target) for one in ours)
+        return any(covers(allowed, target) for allowed in ours)
 
     def limit(self, key: str) -> int:
         return max(LIMITS_FREE[key], dict(map(read_limit, self.limits)).get(key, 0))
 
 
 def _covers_endpoint(ceiling: str, wanted: str) -> bool:
-    """Compare two rules. Each hop of a redirect must fit a rule, so `redirects` adds nothing."""
+    """Return whether the endpoint rule `ceiling` allows everything that `wanted` does.
+
+    `redirects` is ignored, because each hop of a redirect must match a rule anyway.
+    """
     theirs = EndpointRule.parse(wanted)
     if not ceiling:
         return not theirs.is_private
@@ -89,33 +92,39 @@ def _covers_agents(ceiling: str, wanted: str) -> bool:
 
 
 def checked_names(patterns: Iterable[str]) -> Iterator[str]:
-    """Yield the patterns for names of agents. Raises BadRequest."""
+    """Validate and yield agent name patterns. Raises BadRequest."""
     for pattern in patterns:
         if not NAME_PATTERN.fullmatch(pattern.replace("*", "x")):
-            raise BadRequest(f"--agent {pattern[:80]!r}: expected a name, * standing for any part")
+            raise BadRequest(
+                f"--agent {pattern[:80]!r}: expected a name, optionally with * wildcards"
+            )
         yield pattern
 
 
 def checked_caps(texts: Iterable[str]) -> Iterator[str]:
-    """Yield the capabilities of a ceiling. Raises BadRequest, MalformedInput."""
+    """Validate and normalize `--cap` values. Raises BadRequest, MalformedInput."""
     for text in texts:
         name, colon, target = text.partition(":")
         if name not in list(Capability):
             raise BadRequest(f"--cap {name[:40]!r}: expected one of {', '.join(Capability)}")
         if name == Capability.A2A and not target:
-            raise BadRequest("--cap a2a: name the agents, such as a2a:self/reader or 'a2a:self/*'")
+            raise BadRequest(
+                "--cap a2a: specify the agents, such as a2a:self/reader or 'a2a:self/*'"
+            )
         if name == Capability.A2A:
             yield f"{name}:{AgentPattern.parse(target)}"
         elif name == Capability.HTTP_FETCH and colon:
             yield f"{name}:{EndpointRule.parse(target)}"
         elif colon:
-            raise BadRequest(f"write only --cap {name}; directories come by `agents allow`")
+            raise BadRequest(
+                f"--cap {name} takes no target here; grant directories with `agents allow`"
+            )
         else:
             yield name
 
 
 def read_limit(text: str) -> tuple[str, int]:
-    """Return the key and the number of a limit. Raises BadRequest.
+    """Parse a resource limit of the form KEY=NUMBER. Raises BadRequest.
 
     >>> read_limit("workers=4")
     ('workers', 4)
@@ -123,6 +132,7 @@ def read_limit(text: str) -> tuple[str, int]:
     key, _, number = text.partition("=")
     if key not in LIMITS_FREE or not (number.isascii() and number.isdigit() and len(number) < 20):
         raise BadRequest(
-            f"--limit {text[:40]!r}: expected KEY=NUMBER, with {', '.join(LIMITS_FREE)}"
+            f"--limit {text[:40]!r}: expected KEY=NUMBER, where KEY is one of "
+            f"{', '.join(LIMITS_FREE)}"
         )
     return key, int(number)

@@ -1,4 +1,4 @@
-"""`deploy …`: the state of deployments, and the right to deploy here."""
+"""The `deploy` commands, which show deployments and manage deploy permissions."""
 
 import time
 from typing import Annotated, Final
@@ -21,13 +21,13 @@ from akshi_mesh.features.deploy.operations import (
 POLL_S: Final = 0.2
 NAMED_MAX: Final = 5  # nodes in one hint
 _PURPOSES: Final = {
-    "waiting": "to answer",
+    "waiting": "to approve",
     "removed": "to delete its data",
 }
 _MEANINGS: Final = {
-    "absent": "follows when it returns",
-    "next": "follows after the first nodes",
-    "waiting": "for its owner",
+    "absent": "deploys when the node is back online",
+    "next": "deploys after the first nodes succeed",
+    "waiting": "for its owner's approval",
 }
 
 
@@ -42,7 +42,7 @@ def register(app: CommandGroup) -> None:
 
 
 def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = None) -> None:
-    """Ask the nodes to which agents were deployed for their state.
+    """Show the state of deployed agents on each node.
 
     Example: akshi-node deploy status clerk
     """
@@ -50,16 +50,16 @@ def status(session: Session, agent: Annotated[str | None, Argument("AGENT")] = N
     for deployment in found:
         _print(session, deployment)
     if not found and not session.as_json:
-        output.note("this node has deployed no agent")
+        output.note("this node has not deployed any agents")
         output.hint("akshi-node agents deploy FILE --to NODE")
 
 
 @output.ignoring_closed_pipes()
 def follow(session: Session, agent: str, wait_s: float) -> None:
-    """Show each step of a deployment until it waits only for people and for absent nodes.
+    """Print a deployment's progress until only approvals and offline nodes remain.
 
     Raises:
-        CommandFailed: it was stopped, or a node has refused it.
+        CommandFailed: the rollout was stopped, or it failed or was refused on a node.
     """
     until_s = time.monotonic() + wait_s
     states = dict[str, str]()
@@ -67,23 +67,29 @@ def follow(session: Session, agent: str, wait_s: float) -> None:
         (deployment,) = session.call(operations.status, agent)
         if deployment.is_settled or time.monotonic() >= until_s:
             break
-        for one in deployment.targets:
-            if states.get(one.did) != one.state and one.state in ("fetching", "installing"):
-                output.note(f"{one.node}: {one.state}")
-            states[one.did] = one.state
+        for target in deployment.targets:
+            if states.get(target.did) != target.state and target.state in (
+                "fetching",
+                "installing",
+            ):
+                output.note(f"{target.node}: {target.state}")
+            states[target.did] = target.state
         time.sleep(POLL_S)
     _print(session, deployment)
     if deployment.state == "stopped":
         raise CommandFailed(
-            f"{agent} {deployment.version} is stopped, and goes to no further node",
+            f"the rollout of {agent} {deployment.version} was stopped; no more nodes will get it",
             hint=f"akshi-node deploy status {agent}",
         )
-    if bad := [one.node for one in deployment.targets if one.state in ("failed", "refused")]:
+    if bad := [
+        target.node for target in deployment.targets if target.state in ("failed", "refused")
+    ]:
         raise CommandFailed(
-            f"{_named(bad)} did not take it", hint=f"akshi-node deploy status {agent}"
+            f"the deployment failed or was refused on {_named(bad)}",
+            hint=f"akshi-node deploy status {agent}",
         )
     if deployment.state != "done":
-        output.hint(f"the node goes on with it: akshi-node deploy status {agent}")
+        output.hint(f"the deployment continues in the background: akshi-node deploy status {agent}")
 
 
 def _print(session: Session, deployment: Deployment) -> None:
@@ -94,13 +100,17 @@ def _print(session: Session, deployment: Deployment) -> None:
     output.print_lines(f"{deployment.agent} {what}: {deployment.state}")
     output.print_table(map(_row, deployment.targets), indent="  ")
     if deployment.tags:
-        output.note(f"later members of @{' and @'.join(deployment.tags)} get it, too")
+        output.note(f"future members of @{' and @'.join(deployment.tags)} will also get the agent")
     nodes: dict[tuple[str, str], list[str]] = {}
-    for one in deployment.targets:
-        if one.hint:
-            purpose = _PURPOSES.get(one.state, f"to use {deployment.agent} from here")
-            purpose = "to see what it lacks" if one.hint == show_line(deployment.agent) else purpose
-            nodes.setdefault((purpose, one.hint), []).append(one.node)
+    for target in deployment.targets:
+        if target.hint:
+            purpose = _PURPOSES.get(target.state, f"to use {deployment.agent} from here")
+            purpose = (
+                "to see what the agent is missing"
+                if target.hint == show_line(deployment.agent)
+                else purpose
+            )
+            nodes.setdefault((purpose, target.hint), []).append(target.node)
     for (purpose, hint), names in nodes.items():
         output.note(f"{purpose}, on {_named(names)}, run: {hint}")
 
@@ -119,7 +129,7 @@ def _named(nodes: list[str]) -> str:
 
 
 def _print_forgotten(nodes: list[str]) -> None:
-    output.print_lines(f"forgotten for {_named(nodes)}")
+    output.print_lines(f"stopped managing the agent on {_named(nodes)}")
 
 
 def _ceiling(right: DeployRight) -> str:
@@ -133,19 +143,22 @@ def _print_allowed(right: DeployRight) -> None:
 
 
 def _print_denied(right: DeployRight) -> None:
-    output.print_lines(f"{right.who} may not deploy unasked; the agents that it sent stay")
+    output.print_lines(
+        f"{right.who} may no longer deploy without approval; its agents stay installed"
+    )
     output.hint("akshi-node deploy received")
 
 
 def _print_rights(rights: list[DeployRight]) -> None:
-    output.print_table((one.who, ", ".join(one.agents), _ceiling(one)) for one in rights)
+    output.print_table((right.who, ", ".join(right.agents), _ceiling(right)) for right in rights)
     if not rights:
-        output.note("nobody may deploy here unasked")
+        output.note("no node may deploy here without approval")
 
 
 def _print_received(orders: list[ReceivedOrder]) -> None:
     output.print_table(
-        (output.when(one.at_ms), one.agent, one.sender, one.state, one.why) for one in orders
+        (output.when(order.at_ms), order.agent, order.sender, order.state, order.why)
+        for order in orders
     )
     if not orders:
         output.note("no node has deployed anything here")

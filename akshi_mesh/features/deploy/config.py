@@ -1,4 +1,4 @@
-"""[deploy] in runtime.toml: what holds for all agents that other nodes put here."""
+"""The [deploy] section of runtime.toml, which applies to agents deployed by other nodes."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DeployConfig:
-    """[deploy]: with `require_labels`, each deployment leaves its agent with [agents.labels]."""
+    """[deploy]: `require_labels` enables [agents.labels] for every agent deployed to this node."""
 
     require_labels: bool = False
 
