@@ -188,7 +188,9 @@ def tree_root(hashes: list[bytes]) -> bytes:
 def root_of_path(leaf: bytes, index: int, size: int, path: list[bytes]) -> bytes:
     """Return the Merkle root that an inclusion proof leads to (RFC 9162 §2.1.3.2)."""
     check(0 <= index < size, "the record index is outside the tree")
-    at, last, node = index, size - 1, leaf
+    at = index
+    last = size - 1
+    node = leaf
     for sibling in path:
         check(last, "the proof is too long")
         if at & 1 or at == last:
@@ -214,11 +216,14 @@ def place(number: int, width: int) -> str:
 def read_cbor(data: bytes, at: int = 0) -> tuple[Any, int]:
     """Decode one CBOR item at offset `at`. Return the item and the offset after it."""
     check(at < len(data), "truncated record")
-    major, info, at = data[at] >> 5, data[at] & 31, at + 1
+    major = data[at] >> 5
+    info = data[at] & 31
+    at += 1
     if info >= 24:
         length = 1 << (info - 24)
         check(info < 28 and at + length <= len(data), "malformed record")
-        info, at = int.from_bytes(data[at : at + length], "big"), at + length
+        info = int.from_bytes(data[at : at + length], "big")
+        at += length
     if major in (0, 1):
         return (info if major == 0 else -1 - info), at
     if major in (2, 3):
@@ -235,7 +240,8 @@ def read_cbor(data: bytes, at: int = 0) -> tuple[Any, int]:
 
 def read_entries(data: bytes) -> list[bytes]:
     """Split an entry bundle into its entries, each of which has a two-byte length prefix."""
-    entries, at = list[bytes](), 0
+    entries: list[bytes] = []
+    at = 0
     while at < len(data):
         length = int.from_bytes(data[at : at + 2], "big")
         at += 2 + length
@@ -289,8 +295,11 @@ def check_hashes(
             under = below[number * WIDTH : (number + 1) * WIDTH]
             matches = not under[0] or tree_root(under) == above
             check(matches, f"a hash of level {level} does not match its child hashes")
-        leaves, tiles = leaves or hashes, hashes if level == 1 else tiles
-        below, level = hashes, level + 1
+        leaves = leaves or hashes
+        if level == 1:
+            tiles = hashes
+        below = hashes
+        level += 1
     check(root_of_first(leaves, tiles, size) == root, "the tree is not the one that was signed")
     return leaves, tiles
 
@@ -305,7 +314,8 @@ def check_entries(files: dict[str, bytes], leaves: list[bytes]) -> int:
         if not leaves[first]:
             last_without_hash = first + width
             continue
-        whole, rest = f"tile/entries/{end}", f"tile/remaining/{end}"
+        whole = f"tile/entries/{end}"
+        rest = f"tile/remaining/{end}"
         data = files.get(whole) if whole in files else files.get(rest)
         entries = [b""] * width if data is None else read_entries(data)
         check(len(entries) == width, f"{whole} has the wrong number of entries")
@@ -453,8 +463,11 @@ def open_head(data: bytes, network: bytes) -> tuple[tuple[str, bytes, bytes], di
 
 def fork_path(before: int, peaks: list[bytes], rights: list[bytes], size: int) -> list[bytes]:
     """Build the inclusion path of leaf `before` from its left (`peaks`) and right siblings."""
-    peaks, rights, path = [*peaks], rights[::-1], list[bytes]()
-    at, last = before, size - 1
+    peaks = [*peaks]
+    rights = rights[::-1]
+    path: list[bytes] = []
+    at = before
+    last = size - 1
     while last > 0:
         if at & 1:
             path.append(peaks.pop())
@@ -504,7 +517,8 @@ def check_fork(proof: bytes, network: bytes) -> str:
 
 def did_digits(key: bytes) -> str:
     """Encode a key as `z6Mk…`. This is the inverse of `public_key`."""
-    number, text = int.from_bytes(b"\xed\x01" + key, "big"), ""
+    number = int.from_bytes(b"\xed\x01" + key, "big")
+    text = ""
     while number:
         number, digit = divmod(number, 58)
         text = DIGITS[digit] + text
@@ -567,8 +581,8 @@ def verify(
     else:
         leaves, tiles = check_hashes(files, size, root)
         held = check_entries(files, leaves)
-        for earlier in [kept] if kept is not None else []:
-            old_size, old_root = open_checkpoint(earlier, name, key)
+        if kept is not None:
+            old_size, old_root = open_checkpoint(kept, name, key)
             check(old_size <= size, f"{old_size} records were signed once, {size} are left")
             is_same = root_of_first(leaves, tiles, old_size) == old_root
             check(is_same, "records changed since that checkpoint")

@@ -143,7 +143,8 @@ class BlobService:
                 raise PortRefused(
                     FaultCode.INVALID, "upload chunk is out of order: start again at offset 0"
                 )
-            await self._store.begin(upload := new)
+            upload = new
+            await self._store.begin(upload)
         blob = await self._store.append(upload, data)
         if blob is None:
             uploads[key] = upload

@@ -142,7 +142,8 @@ class BlobStore:
             if cid:
                 self.release(self.find(upload.holder, cid) or 0)  # this copy replaces it
                 self.hold(upload.holder, cid, number)
-        upload.offset, upload.tail = end, (upload.tail + data)[-PIECE_BYTES:]
+        upload.offset = end
+        upload.tail = (upload.tail + data)[-PIECE_BYTES:]
         self.keep(number)
         return BlobRef(cid, end) if cid else None
 

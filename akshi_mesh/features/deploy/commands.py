@@ -125,7 +125,8 @@ def _row(target: DeployTarget) -> tuple[str, ...]:
 
 def _named(nodes: list[str]) -> str:
     more = len(nodes) - NAMED_MAX
-    return ", ".join(nodes[:NAMED_MAX]) + f" and {more} more" * (more > 0)
+    names = ", ".join(nodes[:NAMED_MAX])
+    return f"{names} and {more} more" if more > 0 else names
 
 
 def _print_forgotten(nodes: list[str]) -> None:
@@ -133,7 +134,7 @@ def _print_forgotten(nodes: list[str]) -> None:
 
 
 def _ceiling(right: DeployRight) -> str:
-    errors = "; and may read their errors" * right.errors
+    errors = "; and may read their errors" if right.errors else ""
     return (", ".join(right.in_words()) or "no capability") + errors
 
 
