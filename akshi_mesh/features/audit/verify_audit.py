@@ -530,7 +530,10 @@ def check_forks(files: Files, did: str) -> str:
     network = files["fork/network"]
     found = [check_fork(files[name], network) for name in sorted(files) if name != "fork/network"]
     check(found, "the file has no fork proof")
-    check(not did or all(line.startswith(f"{did} ") for line in found), f"a fork not of {did}")
+    check(
+        not did or all(line.startswith(f"{did} ") for line in found),
+        f"a fork was not signed by {did}",
+    )
     return "\n".join(found)
 
 

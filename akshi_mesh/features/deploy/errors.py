@@ -1,4 +1,4 @@
-"""Let the node that deployed an agent read its errors, if the owner allows it. Both ends."""
+"""Let the node that deployed an agent read that agent's errors, if the host's owner allows it."""
 
 import secrets
 from collections.abc import Awaitable, Callable
@@ -26,18 +26,18 @@ from sandbox.pacing.background import Background
 from sync.tasks.states import TaskState
 
 ANSWER_S: Final = 5.0
-PAUSE_S: Final = 0.2  # between two answers to one node; one more question waits meanwhile
-LINES_READ: Final = 256  # of the log, in which errors are looked for
+PAUSE_S: Final = 0.2  # delay between responses to one node; one more request can queue
+LINES_READ: Final = 256  # log lines searched for errors
 _KINDS: Final = frozenset({"warn", "warning", "error", "refused"})
 
 
 @dataclass(eq=False, repr=False)
 class ErrorExchange:
-    """Asks and answers. Construct, then start `run`.
+    """Requests deployed agents' errors from peers, and serves their requests while `run` runs.
 
     Attributes:
-        may_read: returns True if a node has deployed an agent here, and may read its errors.
-        collect: returns the errors of an agent of this node, oldest first.
+        may_read: returns whether a peer deployed an agent here and may read its errors.
+        collect: returns a local agent's errors, oldest first.
     """
 
     send: Send
@@ -54,7 +54,7 @@ class ErrorExchange:
         self.run = self._background.run
 
     async def ask(self, peer: bytes, agent: str) -> AgentErrors:
-        """Return the answer of a linked node. Raises PeerSilent."""
+        """Request an agent's errors from a connected peer. Raises PeerSilent on timeout."""
         number = 1 + secrets.randbelow(SERIAL_MAX)
         self._open[peer, number], answers = trio.open_memory_channel[AgentErrors](1)
         try:
@@ -63,7 +63,7 @@ class ErrorExchange:
                 return await answers.receive()
         finally:
             del self._open[peer, number]
-        raise PeerSilent(f"it does not answer within {ANSWER_S:g} s", hint="akshi-node peers")
+        raise PeerSilent(f"the node did not respond within {ANSWER_S:g} s", hint="akshi-node peers")
 
     def take(self, peer: bytes, message: AgentErrors) -> None:
         if message.errors is not None or message.is_refused:
@@ -82,7 +82,7 @@ class ErrorExchange:
             number = question.number
             with contained("deploy.not_reported"):
                 found = await self.collect(agent) if self.may_read(peer, agent) else []
-                if self.may_read(peer, agent):  # the right may have ended meanwhile
+                if self.may_read(peer, agent):  # the permission may have just been revoked
                     self.send(peer, AgentErrors(agent, number, tuple(found[-ERRORS_MAX:])))
                 else:
                     self.send(peer, AgentErrors(agent, number, is_refused=True))
@@ -91,25 +91,28 @@ class ErrorExchange:
 
 
 async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
-    """Return an agent's failed tasks, the errors in its log, and what keeps it from working."""
+    """Return an agent's failed tasks, logged errors and missing dependencies."""
     failed = await node.call(
         tasks.list_, state=TaskState.FAILED.value, agent=agent, is_brief=True, limit=ERRORS_MAX
     )
     found = [
-        (one["updated_ms"], one["id"], "failed", one["why"])
-        for one in failed
-        if one["direction"] != "sent" and one["agent"] == agent
+        (task["updated_ms"], task["id"], "failed", task["why"])
+        for task in failed
+        if task["direction"] != "sent" and task["agent"] == agent
     ]
     lines = await node.call(agents.logs, agent, limit=LINES_READ)
-    found += [(one.at_ms, one.task, one.kind, one.text) for one in lines if one.kind in _KINDS]
+    found += [
+        (line.at_ms, line.task, line.kind, line.text) for line in lines if line.kind in _KINDS
+    ]
     info = await node.call(agents.show, agent)
     now_ms = node.trust.now_ms()
     found.sort()
     found += [(now_ms, "", info["state"], info["why"])] * bool(info["why"])
-    found += [(now_ms, "", one["state"], one["why"]) for one in lacks_of(info)]
+    found += [(now_ms, "", missing["state"], missing["why"]) for missing in lacks_of(info)]
     errors = []
     for at_ms, task, kind, text in found[-ERRORS_MAX:]:
-        # Cut last, so that no part of a secret remains. A traceback ends with what matters.
+        # Redact before truncating, so that no partial secret remains. Keep the end, which is the
+        # useful part of a traceback.
         clean = node.cleaned_for_others(text).encode(errors="replace").decode()
         errors.append(AgentError(at_ms, bytes.fromhex(task), kind, clean[-ERROR_CHARS_MAX:]))
         await trio.lowlevel.checkpoint()

@@ -1,4 +1,4 @@
-"""End the right to deploy with the trust in its peer, and show a deployment for `agents deploy`."""
+"""Revoke deploy permissions when trust ends, and show progress for `agents deploy`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the deploy hooks."""
     hooks.on_untrust.append(_end_right)
     hooks.on_loss.append(_end_all_rights)
 
@@ -29,11 +29,14 @@ def _end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
 
 
 def _end_all_rights(database: Database, tables: frozenset[str]) -> str:
-    """Let a person decide on each deployment if the owner's denials may be lost."""
+    """Revoke all deploy permissions if a database repair may have lost the owner's denials."""
     if "agent_records" not in tables or not database.value("SELECT 1 FROM deploy_rights"):
         return ""
     database.execute("DELETE FROM deploy_rights")
-    return "denials may be lost, so nobody may deploy unasked until you allow it again"
+    return (
+        "your denials may have been lost, so deployments need approval until you run `deploy "
+        "allow` again"
+    )
 
 
 def _follow(session: Session, agent: str, wait_s: float) -> None:

@@ -1,7 +1,7 @@
-"""Carry out one order of another node: fetch its package, review it, ask if needed, and install.
+"""Execute another node's deploy order: fetch the package, review it, get approval, and install.
 
-What a person has approved is a text. Right before the change, the order is reviewed again; if that
-gives another text, the person is asked again.
+An approval covers the exact text that the user saw. The order is reviewed again right before the
+change is made, and if the text differs, the user is asked again.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -50,19 +50,21 @@ from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 from sync.errors import StoreError
 
-QUESTIONS_BURST: Final = 12  # of one sender
+QUESTIONS_BURST: Final = 12  # approval requests per sender
 QUESTIONS_PER_S: Final = 1 / 300
-NOT_YOURS: Final = "its owner has changed or removed the agent"
-ONLY_THERE: Final = "it cannot be done there; `deploy received` tells its owner why"
+NOT_YOURS: Final = "the node's owner changed or removed the agent"
+ONLY_THERE: Final = (
+    "the node could not apply the deployment; its owner can see why with `deploy received`"
+)
 
 
 class _Declined(Refused):
-    """A refusal whose reason the sender may know."""
+    """A refused deploy order, with a reason that is safe to reveal to the sender."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Plan:
-    """A reviewed order; `act` makes the change."""
+    """A reviewed deploy order. `text` is the approval request, and `act` applies the change."""
 
     found: Review
     summary: str
@@ -72,7 +74,7 @@ class _Plan:
 
 @dataclass(eq=False, repr=False)
 class OrderInstaller:
-    """Carries out orders; `on_change` is called when the state of one is stored."""
+    """Executes deploy orders, and calls `on_change` whenever it stores an order's state."""
 
     node: NodeContext
     orders: HeldOrders
@@ -80,11 +82,11 @@ class OrderInstaller:
     fetcher: PackageFetcher
     approvals: ApprovalPort
     on_change: Callable[[Place], None]
-    _one_at_a_time: trio.Lock = field(default_factory=trio.Lock)  # ceilings count all agents
+    _one_at_a_time: trio.Lock = field(default_factory=trio.Lock)  # budgets span agents
     _questions: dict[bytes, TokenBucket] = field(default_factory=dict)
 
     async def carry_out(self, row: HeldOrder, interruption: Interruption) -> None:
-        """Bring an order to a final state, or to `busy`. Raises if the database fails."""
+        """Run a deploy order until its state is final or `busy`. Database errors propagate."""
         try:
             if row.order.kind == OrderKind.INSTALL:
                 await self._fetch(row)
@@ -105,25 +107,27 @@ class OrderInstaller:
             state = OrderState.BUSY
             why = str(silence)
             cause = str(silence)
-        except (OperatorError, AkshiError, OSError) as failure:  # it may name the owner's files
+        except (OperatorError, AkshiError, OSError) as failure:  # may reveal local paths
             state = OrderState.REFUSED
             why = ONLY_THERE
             cause = str(failure)
-        self.approvals.withdraw(question_id(row.peer, row.order), "the order has ended")
+        self.approvals.withdraw(
+            question_id(row.peer, row.order), "the deployment is no longer pending"
+        )
         self._set(row, state, why=why, cause=cause)
 
     def report_on(self, rows: list[HeldOrder]) -> list[DeployReport]:
-        """Return the reports on orders, with what their agents do now."""
+        """Build a status report for each order, including its agent's current state."""
         is_needed = any(row.state == OrderState.RUNNING for row in rows)
         infos = self.node.hooks.agent_infos() if is_needed else ()
-        states = {one["name"]: readiness(one) for one in infos}
+        states = {info["name"]: readiness(info) for info in infos}
         return [self._report(row, states.get(row.order.agent, "")) for row in rows]
 
     def may_read_errors(self, peer: bytes, agent: str) -> bool:
-        """Return True if `peer` has deployed this agent, and one of its rights says so."""
+        """Return whether `peer` deployed this agent and has permission to read its errors."""
         row = self.orders.rows.get((peer, agent))
         rights = self.rights.of(peer)
-        is_allowed = any(one.may_read_errors and one.names(agent) for one in rights)
+        is_allowed = any(right.may_read_errors and right.names(agent) for right in rights)
         return is_allowed and row is not None and self._is_theirs(row)
 
     def _report(self, row: HeldOrder, state: str) -> DeployReport:
@@ -136,7 +140,7 @@ class OrderInstaller:
         spec = self.node.agents[agent]
         is_open = trusted is not None and trusted.covers("a2a", agent)
         scope = trusted.scope if trusted and is_open else None
-        caps = {one.capability for one in scope.caps} if scope else set()
+        caps = {cap.capability for cap in scope.caps} if scope else set()
         runs = row.state == OrderState.RUNNING
         return replace(
             report,
@@ -144,7 +148,7 @@ class OrderInstaller:
             why=state if runs and state in (*UNABLE, FAILING) else row.why,
             version=spec.version,
             is_closed=not is_open,
-            caps=frozenset(one for one in spec.capabilities if one not in caps),
+            caps=frozenset(cap for cap in spec.capabilities if cap not in caps),
             spend=spec.spend.daily if spec.spend and not (scope and scope.spend) else None,
         )
 
@@ -157,7 +161,7 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
 
     async def _try(self, row: HeldOrder, interruption: Interruption) -> _Plan | None:
-        """Make the change if nobody must be asked any more; else return what to ask."""
+        """Apply the order if it needs no further approval. Otherwise return the plan to approve."""
         async with self._one_at_a_time, self._upload(row) as upload:
             if row.order.kind == OrderKind.INSTALL:
                 plan = await self._plan_install(row, upload)
@@ -170,19 +174,23 @@ class OrderInstaller:
             if plan.found.needs_person and not is_approved:
                 return plan
             await interruption.forbid()
-            self.approvals.withdraw(question_id(row.peer, row.order), "no answer is needed")
+            self.approvals.withdraw(
+                question_id(row.peer, row.order), "approval is no longer needed"
+            )
             await plan.act()
             return None
 
     async def _ask(self, row: HeldOrder, plan: _Plan) -> None:
-        """Wait for the approval of a plan, and store it. Raises _Declined."""
+        """Request approval for `plan` and store it. Raises _Declined if it is not granted."""
         now_s = trio.current_time()
         account = self.node.trust.sponsor_of(row.peer)
         account = row.peer if self.rights.of(row.peer) else account
         new = TokenBucket(burst=QUESTIONS_BURST, per_s=QUESTIONS_PER_S, now_s=now_s)
         is_new = self.orders.rows[row.place].state != OrderState.WAITING
         if is_new and not self._questions.setdefault(account, new).take(now_s):
-            raise _Declined("its owner was asked too often; deploy again later")
+            raise _Declined(
+                "too many approval requests were sent to the node's owner; deploy again later"
+            )
         did = str(self.node.agent_key(row.order.agent).did)
         try:
             question = question_about(
@@ -206,11 +214,11 @@ class OrderInstaller:
             case ApprovalDenied(note=note):
                 raise _Declined("its owner has denied it" + f": {note}" * bool(note))
             case TimedOut():
-                raise _Declined("its owner has not answered in time")
+                raise _Declined("the node's owner did not approve the deployment in time")
             case TooMany(why=why):
                 raise _Declined(why)
             case _:
-                raise _Declined("the question was withdrawn")
+                raise _Declined("the approval request was withdrawn")
 
     async def _plan_install(self, row: HeldOrder, upload: str) -> _Plan:
         try:
@@ -218,12 +226,12 @@ class OrderInstaller:
         except Refused as refusal:
             raise _Declined(str(refusal)) from refusal
         if seen.name != row.order.agent:
-            raise _Declined("the package is that of another agent")
-        around = await self._surroundings(row)
+            raise _Declined("the package contains a different agent")
+        context = await self._surroundings(row)
         sender = self.node.name_of(row.peer)
-        if seen.is_installed and seen.deployer == around.sender:
+        if seen.is_installed and seen.deployer == context.sender:
             return _Plan(Review(), "", "", partial(self._end, row, OrderState.RUNNING, seen.source))
-        found = review(seen, around)
+        found = review(seen, context)
         return _Plan(
             found,
             f"the deployment of version {seen.version} by {sender}",
@@ -245,7 +253,7 @@ class OrderInstaller:
             raise _Declined(NOT_YOURS)
         found = review_removal(agent, await self._surroundings(row))
         reasons = "".join(
-            f"\nyou are asked since: {one}" for one in (*found.beyond, *found.private)
+            f"\nyou are asked since: {reason}" for reason in (*found.beyond, *found.private)
         )
         data = f"its data: stays, until {purge_line(agent)}"
         text = f"agent: {agent}\nis removed by: {sender}\n{data}{reasons}"
@@ -259,33 +267,33 @@ class OrderInstaller:
 
         def budgets(holder: bytes) -> list[Money]:
             found = (
-                (one if name in node.agents else replace(one, daily=None)).counted(now_ms)
-                for (_, name), one in self.orders.rows.items()
-                if one.holder == holder and name != agent
+                (order if name in node.agents else replace(order, daily=None)).counted(now_ms)
+                for (_, name), order in self.orders.rows.items()
+                if order.holder == holder and name != agent
             )
             return list(filter(None, found))
 
         return ReviewContext(
             sender=str(Did(row.peer)),
-            ceilings=[(one, budgets(one.holder)) for one in self.rights.of(row.peer)],
+            ceilings=[(right, budgets(right.holder)) for right in self.rights.of(row.peer)],
             secrets=[
-                (one.name, EndpointRule.parse(one.endpoint).host)
-                for one in known
-                if one.agent in (None, agent)
+                (secret.name, EndpointRule.parse(secret.endpoint).host)
+                for secret in known
+                if secret.agent in (None, agent)
             ],
             journals=[journal.name for journal in node.config.journals],
             callers=await self._callers(agent),
             is_held=any(
-                (one["name"], one["why"]) == (agent, agents.HELD)
-                for one in node.hooks.agent_infos()
+                (info["name"], info["why"]) == (agent, agents.HELD)
+                for info in node.hooks.agent_infos()
             ),
         )
 
     async def _callers(self, agent: str) -> list[str]:
-        """Return what still refers to a removed agent with this name."""
+        """List the permissions and settings that still refer to a removed agent with this name."""
         if agent in self.node.agents or not await self.node.call(agents.approved, agent):
             return []
-        return [one.what for one in await self.node.call(agents.references, agent, purge=True)]
+        return [ref.what for ref in await self.node.call(agents.references, agent, purge=True)]
 
     async def _install(
         self, row: HeldOrder, upload: str, seen: PackagePreview, found: Review
@@ -294,7 +302,8 @@ class OrderInstaller:
         now_ms = self.node.trust.now_ms()
         ceiling = None if found.needs_person else found.ceiling
         daily = Money.parse(found.after.daily) if ceiling and found.after.daily else None
-        counted = before.with_budget(daily, now_ms=now_ms)  # first: a crash must not forget it
+        # Count the budget before installing, so that a crash cannot leave it uncounted.
+        counted = before.with_budget(daily, now_ms=now_ms)
         self.orders.save(replace(counted, holder=ceiling.holder) if ceiling else counted)
         how = "within the sender's right" if ceiling else "approved by the owner"
         self._set(row, OrderState.INSTALLING, cause=f"{seen.version}, {how}")
@@ -321,28 +330,30 @@ class OrderInstaller:
         await self._end(row, OrderState.REMOVED, "")
 
     async def _end(self, row: HeldOrder, state: OrderState, source: str) -> None:
-        """Store what an order has left here, also if a later one has come meanwhile."""
-        now = self.orders.rows[row.place]
+        """Record what an order installed or removed, even if a newer order has since arrived."""
+        current = self.orders.rows[row.place]
         digest = row.order.digest
         if state == OrderState.REMOVED:
-            now = replace(now.with_budget(None, now_ms=self.node.trust.now_ms()), kept=())
+            current = replace(current.with_budget(None, now_ms=self.node.trust.now_ms()), kept=())
         elif digest:
-            now = replace(now, kept=(*(one for one in now.kept if one != digest), digest)[-2:])
-        self.orders.save(replace(now, source=self.node.home.package_path(source)))
+            current = replace(
+                current, kept=(*(old for old in current.kept if old != digest), digest)[-2:]
+            )
+        self.orders.save(replace(current, source=self.node.home.package_path(source)))
         spec = self.node.agents.get(row.order.agent) if digest else None
         self._set(row, state, cause=spec.version if spec else "")
 
     def _set(self, row: HeldOrder, state: OrderState, *, why: str = "", cause: str = "") -> None:
-        """Record a step; it is the state of the order unless a later one has come."""
-        now = self.orders.rows[row.place]
+        """Audit a state change, and store the state unless a newer order replaced this one."""
+        current = self.orders.rows[row.place]
         cause = one_line(self.node.cleaned(cause))
-        if now.order == row.order:
-            if (now.state, now.cause) == (state, cause):
+        if current.order == row.order:
+            if (current.state, current.cause) == (state, cause):
                 return
             why = one_line(self.node.cleaned_for_others(why))
             at_ms = self.node.trust.now_ms()
-            now = replace(now, state=state, why=why, cause=cause, changed_ms=at_ms)
-        self.orders.save(now, code=f"deploy-{state}", detail=cause)
+            current = replace(current, state=state, why=why, cause=cause, changed_ms=at_ms)
+        self.orders.save(current, code=f"deploy-{state}", detail=cause)
         self.on_change(row.place)
 
     def _is_theirs(self, row: HeldOrder) -> bool:
@@ -354,7 +365,7 @@ class OrderInstaller:
 
     @asynccontextmanager
     async def _upload(self, row: HeldOrder) -> AsyncIterator[str]:
-        """Yield the id under which operations find the package of an order, if it has one."""
+        """Stage the order's package as an upload and yield its ID, or "" if there is no package."""
         uploads = Uploads(self.node.home)
         upload = ""
         try:

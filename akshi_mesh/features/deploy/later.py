@@ -1,4 +1,4 @@
-"""Give a deployment to a tag also to the nodes that get the tag later."""
+"""Extend deployments that target a tag to nodes that get the tag later."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
@@ -11,13 +11,13 @@ from akshi_mesh.features.deploy.sender import DeploySender
 from akshi_mesh.process.containment import contained
 from sandbox.pacing.signal import Signal
 
-POLL_S: Final = 60.0  # between two questions to the registrar, unless something is heard
-GATHER_S: Final = 2.5  # for further joins; and the last answer of the member list is kept for 2 s
+POLL_S: Final = 60.0  # how often to query the registrar if no change is reported
+GATHER_S: Final = 2.5  # batches joins, and outlasts the member list's 2 s cache
 
 
 @dataclass(eq=False, repr=False)
 class LaterMembers:
-    """Follows the tags of deployments; `members_with` returns all nodes with a tag."""
+    """Watches deployed tags for new members. `members_with` returns all nodes with a tag."""
 
     sender: DeploySender
     me: bytes
@@ -38,7 +38,7 @@ class LaterMembers:
             for tag in {tag for rollout in self.sender.rollouts.values() for tag in rollout.tags}:
                 with contained("deploy.delayed"):
                     found = await self.members_with(tag)
-                    names = {one.key: one.name for one in found if one.key != self.me}
+                    names = {member.key: member.name for member in found if member.key != self.me}
                     await self.sender.include(tag, names)
             with trio.move_on_after(POLL_S):
                 await self._changed.wait()

@@ -1,4 +1,4 @@
-"""Write and read the messages of a deployment. Spec: docs/spec/deploy.md."""
+"""Encode and decode deployment messages. Spec: docs/spec/deploy.md."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -14,9 +14,9 @@ from sandbox.formats.plain_text import replace_unprintable
 from sandbox.rules.budget import Money
 from sandbox.rules.names import NAME_PATTERN
 
-DEPLOY: Final = 0x3C  # the type of the message
+DEPLOY: Final = 0x3C  # message type
 FORMAT: Final = "deployment"
-SERIAL_MAX: Final = 2**62  # a sender can always count on from there
+SERIAL_MAX: Final = 2**62  # leaves headroom below the 64-bit limit
 WHY_CHARS_MAX: Final = 400
 ERRORS_MAX: Final = 12
 ERROR_CHARS_MAX: Final = 1_000
@@ -24,7 +24,7 @@ Serial = Annotated[int, Between(1, SERIAL_MAX)]
 
 
 class OrderKind(StrEnum):
-    """What a sender wants; `withdraw` only ends its last order."""
+    """The action that a deploy order requests. `withdraw` only cancels the previous order."""
 
     INSTALL = "install"
     REMOVE = "remove"
@@ -32,17 +32,17 @@ class OrderKind(StrEnum):
 
 
 class OrderState(StrEnum):
-    """How far an order has come at its receiver."""
+    """The progress of a deploy order on the receiving node."""
 
-    BUSY = "busy"  # there is no room now; the sender repeats the order
+    BUSY = "busy"  # no capacity right now; the sender retries
     FETCHING = "fetching"
-    WAITING = "waiting"  # for a person
+    WAITING = "waiting"  # for approval
     INSTALLING = "installing"
     RUNNING = "running"
-    STOPPED = "stopped"  # installed, but the agent does not run now
+    STOPPED = "stopped"  # installed, but not currently running
     REMOVED = "removed"
     WITHDRAWN = "withdrawn"
-    FAILED = "failed"  # the version does not start; the node has kept what it had
+    FAILED = "failed"  # the new version did not start; the node kept the old one
     REFUSED = "refused"
 
     @property
@@ -52,9 +52,9 @@ class OrderState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DeployOrder(Record):
-    """What the sender wants for one agent. It replaces each order with a lower `serial`.
+    """A request to install or remove an agent. It supersedes any order with a lower `serial`.
 
-    `digest` is the SHA-256 of the whole file of the package.
+    `digest` is the SHA-256 of the package file.
     """
 
     BYTES_MAX: ClassVar = 256
@@ -69,19 +69,21 @@ class DeployOrder(Record):
     def check(self) -> None:
         _check_name(self.agent)
         if not (self.kind is OrderKind.INSTALL) == bool(self.digest) == bool(self.size):
-            raise Malformed(FORMAT, "exactly an order to install names a package")
+            raise Malformed(
+                FORMAT, "an install order must specify a package, and other orders must not"
+            )
 
 
 @dataclass(frozen=True, slots=True)
 class DeployReport(Record):
-    """The state of an order.
+    """The receiver's status report for a deploy order.
 
     Attributes:
-        why: with `running`, what the agent lacks, such as ``no-model``.
-        version: what the node has of the sender's agent now, or empty.
-        latest: the higher serial for which this order is refused.
-        is_closed, caps, spend: what the sender lacks to use the agent: the right to send it tasks,
-            the capabilities for these tasks, and money.
+        why: the reason for the state; for `running`, what is missing, such as ``no-model``.
+        version: the installed version of the sender's agent, or empty.
+        latest: the serial that superseded this order, if that is why it was refused.
+        is_closed, caps, spend: what the sender still needs to use the agent: permission to send it
+            tasks, the capabilities for those tasks, and a budget.
     """
 
     BYTES_MAX: ClassVar = 4_096
@@ -100,12 +102,12 @@ class DeployReport(Record):
     def check(self) -> None:
         _check_name(self.agent)
         if not self.why.isprintable() or not VERSION_PATTERN.fullmatch(self.version or "0"):
-            raise Malformed(FORMAT, "its reason or version is not valid")
+            raise Malformed(FORMAT, "invalid reason or version in the report")
 
 
 @dataclass(frozen=True, slots=True)
 class PackagePiece(Record):
-    """The request for the pieces of a package from `offset` on; with `data`, one of them."""
+    """A request for a package's chunks from `offset` onward, or one chunk if `data` is set."""
 
     BYTES_MAX: ClassVar = PIECE_BYTES + 256
     FORMAT: ClassVar = FORMAT
@@ -118,7 +120,7 @@ class PackagePiece(Record):
 
 @dataclass(frozen=True, slots=True)
 class AgentError(Record):
-    """A failed task, a line of the log, or a lack. `task` is empty if it concerns none."""
+    """A failed task, logged error or missing dependency. `task` is empty if none is involved."""
 
     at_ms: Annotated[int, Between(0, 1 << 45)]
     task: Annotated[bytes, Length(0, 32)]
@@ -127,12 +129,12 @@ class AgentError(Record):
 
     def check(self) -> None:
         if not NAME_PATTERN.fullmatch(self.kind):
-            raise Malformed(FORMAT, "the kind of an error is not a word")
+            raise Malformed(FORMAT, "invalid error kind")
 
 
 @dataclass(frozen=True, slots=True)
 class AgentErrors(Record):
-    """The question for the errors of an agent; with `errors` or `is_refused`, its answer."""
+    """A request for an agent's errors, or the response if `errors` or `is_refused` is set."""
 
     BYTES_MAX: ClassVar = PIECE_BYTES + 256
     FORMAT: ClassVar = FORMAT
@@ -161,17 +163,17 @@ def pack(message: DeployMessage) -> bytes:
 
 
 def unpack(body: bytes) -> DeployMessage:
-    """Return the message in `body`. Raises Malformed, and nothing else."""
+    """Decode a deployment message. Only ever raises Malformed."""
     if body[:1] not in _KINDS:
-        raise Malformed(FORMAT, "an unknown kind of message")
+        raise Malformed(FORMAT, "unknown message kind")
     return _KINDS[body[:1]].decode(body[1:])
 
 
 def one_line(text: str) -> str:
-    """Return a reason as a report may have it."""
+    """Reduce `text` to one printable line that fits in `DeployReport.why`."""
     return replace_unprintable(" ".join(text.split()), "")[:WHY_CHARS_MAX]
 
 
 def _check_name(agent: str) -> None:
     if not NAME_PATTERN.fullmatch(agent):
-        raise Malformed(FORMAT, "the name of its agent is not valid")
+        raise Malformed(FORMAT, "invalid agent name")

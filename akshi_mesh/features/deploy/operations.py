@@ -1,4 +1,4 @@
-"""Deploy agents to other nodes, and say who may deploy here."""
+"""Deploy agents to other nodes, and control who may deploy to this one."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -11,24 +11,25 @@ from akshi_mesh.features.agents.operations import LogLine
 if TYPE_CHECKING:
     from akshi_mesh.features.deploy.service import DeployService, StoppedDeploy
 
-COMMAND_S: Final = 600.0  # the check of a package may wait behind the start of another
+COMMAND_S: Final = 600.0  # checking a package may have to wait for another one to start
 Who = Annotated[str, Argument("WHO", help="A peer, @TAG, or a fleet with --tag.")]
-FleetTag = Annotated[str | None, Option(metavar="TAG", help="The members of that fleet with it.")]
-Nodes = Annotated[Sequence[str], Option("--to", metavar="NODE", help="Or @TAG; repeatable.")]
+FleetTag = Annotated[str | None, Option(metavar="TAG", help="The fleet's members with this tag.")]
+Nodes = Annotated[Sequence[str], Option("--to", metavar="NODE", help="Node or @TAG. Repeatable.")]
 
 
 @dataclass(frozen=True, slots=True)
 class DeployTarget:
-    """One node of a deployment.
+    """The state of a deployment on one node.
 
     Attributes:
-        state: `absent` (it follows when it returns), `next` (after the first nodes), `sent`,
-            `busy`, `fetching`, `waiting` (for its owner), `installing`, `running`, `stopped`,
-            `removed`, `failed` (the version does not start), `refused`, or `untouched`.
-        version: the one that it has, as it said last; `wanted` is the one that it should have.
-        hint: a command for that node: to approve, to let this node use the agent, or to delete the
-            data of a removed one.
-        is_unable: it is `running`, but lacks its model, secret, folder or server; `why` says which.
+        state: `absent` (deploys when back online), `next` (after the first nodes), `sent`,
+            `busy`, `fetching`, `waiting` (for approval), `installing`, `running`, `stopped`,
+            `removed`, `failed` (the version did not start), `refused`, or `untouched`.
+        version: the version that the node last reported; `wanted` is the one it should have.
+        hint: a command to run on that node: to approve, to let this node use the agent, or to
+            delete a removed agent's data.
+        is_unable: the agent is `running`, but its model, secret, directory or server is missing;
+            `why` says which.
     """
 
     node: str
@@ -50,10 +51,10 @@ class Deployment:
     """An agent that this node has deployed.
 
     Attributes:
-        version: of the last command; empty for a removal.
-        state: `trying` on the first nodes, `spreading`, `done`, or `stopped` as it does not start.
-        is_settled: True if it waits only for people and for absent nodes.
-        tags: nodes that get one of these later get the agent, too.
+        version: the version that the last command deployed; empty for a removal.
+        state: `trying` on the first nodes, `spreading`, `done`, or `stopped` after a failed start.
+        is_settled: True if nothing is pending except approvals and offline nodes.
+        tags: nodes that get one of these tags later also get the agent.
     """
 
     agent: str
@@ -67,7 +68,7 @@ class Deployment:
 
 @dataclass(frozen=True, slots=True)
 class ReceivedOrder:
-    """The last order of another node for an agent here."""
+    """The latest deploy order that another node sent for an agent on this node."""
 
     agent: str
     sender: str
@@ -78,7 +79,7 @@ class ReceivedOrder:
 
 @dataclass(frozen=True, slots=True)
 class DeployRight:
-    """The right of `who` to deploy these agents here unasked, with its ceiling."""
+    """Permission for `who` to deploy these agents without approval, within the listed limits."""
 
     who: str
     agents: tuple[str, ...]
@@ -89,13 +90,13 @@ class DeployRight:
     errors: bool = False
 
     def in_words(self) -> list[str]:
-        """Return each item of the ceiling for people."""
+        """Return a human-readable string for each capability and limit."""
         daily = [f"{self.daily} a day in all"] * bool(self.daily)
         return [*self.caps, *daily, *self.limits, *["a schedule"] * self.schedule]
 
 
 class CeilingWords(NamedTuple):
-    """The options of `allow`, as they were typed."""
+    """The unparsed options of `deploy allow`."""
 
     agents: Sequence[str]
     caps: Sequence[str] = ()
@@ -106,7 +107,7 @@ class CeilingWords(NamedTuple):
 
 
 def show_line(agent: str) -> str:
-    """Return the command that says what an agent lacks."""
+    """Return the command that shows what an agent is missing."""
     return f"akshi-node agents show {agent}"
 
 
@@ -115,10 +116,10 @@ operations = Operations("deploy")
 
 @operations.changes(timeout_s=COMMAND_S)
 async def start(deploy: "DeployService", upload: str, *, to: Sequence[str]) -> Deployment:
-    """Deploy or update the package of `agents_upload` on these nodes: names, DIDs, or `@TAG`.
+    """Deploy a package from `agents_upload` to these nodes: names, DIDs, or `@TAG`.
 
-    A tag includes the nodes that get it later.
-    It returns once that is stored; `status` shows how far it has come.
+    A tag includes nodes that get it later. Returns once the deployment is stored; use `status` to
+    follow its progress.
     """
     return await deploy.start(upload, to)
 
@@ -139,16 +140,16 @@ async def remove(deploy: "DeployService", agent: str, *, to: Sequence[str] = ())
 async def status(
     deploy: "DeployService", agent: str | None = None, *, ask: bool = False
 ) -> list[Deployment]:
-    """List the agents that this node has deployed, with the state of each node.
+    """List the agents that this node has deployed, with their state on each node.
 
-    With `ask`, the nodes are asked first, for up to 2 s.
+    With `ask`, first query the nodes for their current state, waiting up to 2 s.
     """
     return await deploy.status(agent, ask=ask)
 
 
 @operations.changes(timeout_s=COMMAND_S)
 async def forget(deploy: "DeployService", agent: str, *, to: Nodes = ()) -> list[str]:
-    """Stop looking after a deployed agent, on all nodes or on some. They keep what they have.
+    """Stop managing a deployed agent on some or all nodes. It stays installed there.
 
     Example: akshi-node deploy forget clerk --to old-laptop
     """
@@ -157,7 +158,7 @@ async def forget(deploy: "DeployService", agent: str, *, to: Nodes = ()) -> list
 
 @operations.reads()
 async def received(deploy: "DeployService") -> list[ReceivedOrder]:
-    """List what other nodes have deployed here, or want to.
+    """List deployments that other nodes sent to this node.
 
     Example: akshi-node deploy received
     """
@@ -180,27 +181,34 @@ async def allow(
     *,
     tag: FleetTag = None,
     agents: Annotated[
-        Sequence[str], Option("--agent", metavar="NAME", help="* stands for any part; repeatable.")
+        Sequence[str],
+        Option("--agent", metavar="NAME", help="Agent name or * pattern. Repeatable."),
     ] = (),
     caps: Annotated[
         Sequence[str],
-        Option("--cap", metavar="CAP", help="Such as journal or http_fetch:HOST; repeatable."),
+        Option(
+            "--cap",
+            metavar="CAP",
+            help="Allowed capability, such as journal or http_fetch:HOST. Repeatable.",
+        ),
     ] = (),
     budget: Annotated[
-        str | None, Option(metavar="AMOUNT", help="What all these agents may spend a day.")
+        str | None, Option(metavar="AMOUNT", help="Combined daily budget of these agents.")
     ] = None,
     limits: Annotated[
         Sequence[str],
-        Option("--limit", metavar="KEY=N", help="Such as wall_clock_s=300; repeatable."),
+        Option(
+            "--limit", metavar="KEY=N", help="Resource limit, such as wall_clock_s=300. Repeatable."
+        ),
     ] = (),
-    schedule: Annotated[bool, "They may run on a schedule."] = False,
-    errors: Annotated[bool, "It may read the errors of its agents, with `agents logs`."] = False,
+    schedule: Annotated[bool, "Let the agents run on a schedule."] = False,
+    errors: Annotated[bool, "Let the deployer read its agents' errors with `agents logs`."] = False,
 ) -> DeployRight:
     """Let a peer or a tag deploy agents here, up to a ceiling.
 
-    Nobody is asked below the ceiling. Use it again to raise the ceiling.
-
-    A package that wants more waits for your approval.
+    The ceiling is the set of capabilities, budget and limits that a package may have without
+    approval. A package that requests more waits for your approval. Run this command again to raise
+    the ceiling.
 
     Example: akshi-node deploy allow ann --agent clerk --cap journal --budget 2.00USD
     """
@@ -222,13 +230,13 @@ async def check(
     schedule: bool = False,
     errors: bool = False,
 ) -> None:
-    """Refuse a ceiling that `allow` would refuse."""
+    """Validate the options of `deploy allow` without changing anything."""
     deploy.rights.check(CeilingWords(agents, caps, budget, limits, schedule, errors))
 
 
 @operations.changes(offline=True, urgent=True)
 async def deny(deploy: "StoppedDeploy", who: Who, *, tag: FleetTag = None) -> DeployRight:
-    """Take the right to deploy away. The agents that came by it stay.
+    """Revoke a deploy permission. Agents that are already deployed stay installed.
 
     Example: akshi-node deploy deny ann
     """
@@ -237,7 +245,7 @@ async def deny(deploy: "StoppedDeploy", who: Who, *, tag: FleetTag = None) -> De
 
 @operations.reads(offline=True)
 async def rights(deploy: "StoppedDeploy") -> list[DeployRight]:
-    """List who may deploy agents here unasked, with their ceilings.
+    """List who may deploy here without approval.
 
     Example: akshi-node deploy rights
     """

@@ -1,4 +1,4 @@
-"""Keep the last order of each sender for each agent, and bound what senders may make wait here."""
+"""Store each sender's latest deploy order per agent, and limit how many can be pending."""
 
 import hashlib
 from collections.abc import Callable, Collection
@@ -17,25 +17,25 @@ from sandbox.rules.budget import Money
 from sync.clock import DAY_MS
 from sync.storage.database import Database
 
-# Unfinished orders and the bytes of their packages. Senders with and without a right each have the
-# room of all, so that those who only ask keep nobody from deploying.
+# Limits on unfinished orders, as (count, total package bytes). Senders with and without a deploy
+# permission have separate totals, so that orders awaiting approval cannot block permitted ones.
 ROOM_OF_ONE: Final = 4, 72 << 20
 ROOM_OF_ALL: Final = 16, 256 << 20
-ROWS_MAX: Final = 1_024  # beyond it, the oldest that stands for nothing is forgotten
-Place = tuple[bytes, str]  # a sender and an agent
+ROWS_MAX: Final = 1_024  # above this, the oldest unused row is evicted
+Place = tuple[bytes, str]  # (sender, agent name)
 
 
 @dataclass(frozen=True, slots=True)
 class HeldOrder(Record):
-    """The last order of a sender for an agent, and what its orders have left here.
+    """A sender's latest deploy order for an agent, and what its orders have installed.
 
     Attributes:
-        why: for the sender; `cause` has more for the owner.
-        approved: the hash of the request that a person has approved.
-        source: the `package_place` of the code that it has installed; empty if that is gone.
-        kept: the digests of its last two installed packages.
-        holder, daily: the right by which the agent came, and the budget that counts against it.
-        earlier, earlier_until_ms: a budget that it had, which counts for another day.
+        why: the reason shown to the sender; `cause` is the detailed one for the owner.
+        approved: the hash of the approved request text.
+        source: the path of the installed code; empty if it was removed.
+        kept: the digests of the last two installed packages.
+        holder, daily: the deploy permission that was used, and the budget counted against it.
+        earlier, earlier_until_ms: the previous budget, which still counts for one more day.
     """
 
     peer: Annotated[bytes, 1]
@@ -61,12 +61,16 @@ class HeldOrder(Record):
         return not self.state.is_final and self.state != OrderState.BUSY
 
     def counted(self, now_ms: int) -> Money | None:
-        """Return the budget that counts against its ceiling."""
+        """Return the daily budget that currently counts against the deploy permission."""
         both = (self.daily, self.earlier if now_ms < self.earlier_until_ms else None)
-        return max(filter(None, both), key=lambda one: one.micro, default=None)
+        return max(filter(None, both), key=lambda budget: budget.micro, default=None)
 
     def with_budget(self, daily: Money | None, *, now_ms: int) -> "HeldOrder":
-        """Return it with another budget. Or an agent under a new name could spend it again."""
+        """Return a copy with a new daily budget.
+
+        The old budget still counts for a day. Otherwise the sender could spend it again by
+        redeploying the agent under a new name.
+        """
         if self.daily in (None, daily):
             return replace(self, daily=daily)
         earlier = self.counted(now_ms)
@@ -74,7 +78,7 @@ class HeldOrder(Record):
 
 
 class HeldOrders:
-    """The orders, and in `folder` their packages."""
+    """Stores received deploy orders in the database, and their packages in `folder`."""
 
     def __init__(self, database: Database, audit: AuditLog, folder: Path) -> None:
         self._database = database
@@ -105,7 +109,7 @@ class HeldOrders:
         account_of: Callable[[bytes], tuple[bool, bytes]],
         now_ms: int,
     ) -> bool:
-        """Return True if the order may begin; `account_of` is that of `DeployReceiver`."""
+        """Return whether `order` fits within the quotas, evicting an unused row if necessary."""
         place = (peer, order.agent)
         account = account_of(peer)
         others = [row for row in self.rows.values() if row.is_at_work and row.place != place]
@@ -131,11 +135,11 @@ class HeldOrders:
         return bool(unused)
 
     def path(self, place: Place, digest: bytes) -> Path:
-        """Return the file of a package. No sender can use the file of another."""
+        """Return a package's path. It includes the sender, so senders never share a file."""
         return self._folder / f"{_prefix(place)}-{digest.hex()}"
 
     def delete_packages(self, place: Place, *, but: Collection[bytes]) -> None:
-        """Delete the packages of an order, and parts of them; this blocks."""
+        """Delete an order's complete and partial packages, except those in `but`. Blocking."""
         kept = {self.path(place, digest).name for digest in but}
         with suppress(OSError):
             for path in self._folder.glob(f"{_prefix(place)}-*"):

@@ -1,4 +1,4 @@
-"""Put an order of another node into the queue of approvals."""
+"""Build the approval request for another node's deploy order."""
 
 import hashlib
 from typing import Final
@@ -24,25 +24,25 @@ ANSWER_S: Final = 7 * 24 * 3_600
 
 
 def question_id(peer: bytes, order: DeployOrder) -> bytes:
-    """Return what stands for the task in the question about an order."""
+    """Return the synthetic task ID of a deploy order's approval request."""
     return hashlib.sha256(b"akshi deployment\0" + peer + order.encode()).digest()
 
 
 def question_about(
     peer: bytes, order: DeployOrder, *, agent_did: str, summary: str, text: str
 ) -> Question:
-    """Return the question whose request is `text`. Raises Refused if nobody could read it all."""
+    """Build the approval request for `text`. Raises Refused if it is too long to display."""
     request = text.encode()
     task_id = question_id(peer, order)
     if len(request) > SHOWN_BYTES_MAX:
-        raise Refused("the package wants more than a person can be shown")
+        raise Refused("the package requests too many permissions to display for approval")
     function = f"{DEPLOYMENT}.{order.kind}"
     return Question(
         subject=Subject(
             agent=order.agent,
             agent_did=agent_did,
             module_cid=order.digest.hex(),
-            capability=Capability.A2A,  # a stored question has one; people see `kind`
+            capability=Capability.A2A,  # required for storage; users see `kind` instead
             function=function,
             request_hash=digest_of(request),
             originator=str(Did(peer)),

@@ -1,7 +1,7 @@
-"""Take the orders of other nodes, have each carried out, and report on it.
+"""Accept deploy orders from other nodes, run them, and report their progress.
 
-An order is stored before its work begins, and goes on after a restart. A later order of the same
-sender for the same agent interrupts it, unless runtime.toml is being changed.
+An order is stored before work starts, and resumes after a restart. A newer order from the same
+sender for the same agent interrupts it, unless runtime.toml is already being changed.
 """
 
 from collections.abc import Awaitable, Callable
@@ -25,18 +25,20 @@ from akshi_mesh.process.containment import contained
 from sandbox.pacing.rate import TokenBucket
 from sandbox.pacing.signal import Signal
 
-NOT_FOR_YOU: Final = "it takes deployments only from peers on file and from its own fleet"
-OUTDATED: Final = "a later order for this agent has come; deploy again to replace that"
-NO_ROOM: Final = "too many orders wait there"
+NOT_FOR_YOU: Final = (
+    "the node only accepts deployments from peers in its trust file and from its own fleet"
+)
+OUTDATED: Final = "the node has a newer deployment of this agent; deploy again to replace it"
+NO_ROOM: Final = "too many deployments are pending on the node"
 PAUSE_S: Final = 0.05  # between two rounds of reports
 ERROR_PAUSE_S: Final = 5.0
-ORDERS_BURST: Final = 64  # new orders of one sender, and refusals of all strangers in the audit log
+ORDERS_BURST: Final = 64  # limits each sender's new orders, and the audited refusals of all others
 ORDERS_PER_S: Final = 0.1
 
 
 @dataclass(eq=False)
 class Interruption:
-    """Ends the work on an order, until that may no longer be ended."""
+    """Lets work on a deploy order be cancelled, until `forbid` marks the point of no return."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     is_possible: bool = True
@@ -52,13 +54,13 @@ class Interruption:
 
 @dataclass(eq=False, repr=False)
 class DeployReceiver:
-    """The orders of other nodes.
+    """Accepts and schedules deploy orders from other nodes.
 
     Attributes:
-        carry_out: brings an order to a final state, or to `busy`.
-        report_on: returns the reports on orders, with what their agents do now.
-        withdraw: closes the question with this id.
-        sponsor_of: returns the node whose limits a sender shares.
+        carry_out: runs an order until its state is final or `busy`.
+        report_on: builds status reports for orders.
+        withdraw: cancels the approval request with this ID.
+        sponsor_of: returns the node whose quota a sender uses.
     """
 
     orders: HeldOrders
@@ -95,13 +97,13 @@ class DeployReceiver:
                         nursery.start_soon(self._work, row.place)
                 with contained("deploy.not_reported"):
                     for row, report in zip(rows, self.report_on(rows), strict=True):
-                        self.send(row.peer, report)  # if it is lost, the order comes again
+                        self.send(row.peer, report)  # if lost, the sender resends the order
                 await trio.sleep(PAUSE_S)
                 await self._changed.wait()
         raise AssertionError("unreachable: it runs until cancelled")
 
     def take(self, peer: bytes, order: DeployOrder) -> None:
-        """Handle an order. One that cannot be stored gets no answer, and comes again."""
+        """Handle a deploy order. If it cannot be stored, send nothing, so the sender retries."""
         row = self.orders.rows.get((peer, order.agent))
         with contained("deploy.delayed", agent=order.agent):
             if not self.rights.may_ask(peer):
@@ -116,24 +118,24 @@ class DeployReceiver:
                 self.send(peer, DeployReport(order.agent, order.serial, OrderState.BUSY, NO_ROOM))
 
     def tell(self, place: Place) -> None:
-        """Report on an order soon."""
+        """Schedule a status report for a deploy order."""
         self._untold.add(place)
         self._changed.notify()
 
     def poll_again(self) -> None:
-        """Review the orders that wait for a person, since rights have changed."""
+        """Review the orders awaiting approval again, because permissions have changed."""
         for place, interruption in self._working.items():
             if self.orders.rows[place].state == OrderState.WAITING:
                 interruption.request()
 
     def account_of(self, peer: bytes) -> tuple[bool, bytes]:
-        """Return whether a sender has a right, and whose limits it uses."""
+        """Return whether `peer` has a deploy permission, and the key of its quota owner."""
         return (True, peer) if self.rights.of(peer) else (False, self.sponsor_of(peer))
 
     def _begin(self, peer: bytes, order: DeployOrder, row: HeldOrder | None) -> None:
         state = OrderState.FETCHING if order.kind == OrderKind.INSTALL else OrderState.INSTALLING
         if row is not None:
-            self.withdraw(question_id(peer, row.order), "the sender has changed its order")
+            self.withdraw(question_id(peer, row.order), "the sender replaced this deployment")
         row = replace(
             row or HeldOrder(peer, order, state, 0),
             order=order,

@@ -1,8 +1,12 @@
-"""Decide what a deployed package changes on this node, and why a person must agree. No I/O.
+"""Work out what a deployed package changes, and whether that needs approval. No I/O.
 
-A package gets what it wants in addition to its last version, and loses what only that one wanted.
-So what the owner has given to the agent stays, and it never gets what the owner has denied. The
-ceiling is compared with all that the agent would have.
+A package gains the permissions that it requests beyond its previous version, and loses those that
+only the previous version requested. The owner's own grants therefore survive an update, and so do
+the owner's denials. The sender's deploy permission (its "ceiling") is compared with everything that
+the agent would have afterward.
+
+Approvals store a hash of `request_text`, including its reasons. Rewording that text invalidates the
+approvals of deployments that are pending during an upgrade.
 """
 
 import shlex
@@ -17,24 +21,24 @@ from identity.trust import Capability
 from sandbox.rules.budget import Money
 from sandbox.rules.endpoint import EndpointRule
 
-# Only the owner gives these, with their directories and servers.
+# Only the owner can grant these, because they refer to local directories and servers.
 _OF_THE_HOST: Final = frozenset({Capability.FILESYSTEM, Capability.MCP})
 _DATA: Final = frozenset({"database", "journal"})
 NO_RIGHT: Final = "the sender has no right to deploy an agent with this name"
 STOPPED: Final = "you have stopped this agent"
-NAMED_MAX: Final = 8  # callers in a question
+NAMED_MAX: Final = 8  # callers listed in an approval request
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReviewContext:
-    """What the node knows beside the package.
+    """The local state that a package is reviewed against.
 
     Attributes:
-        sender: its DID.
-        ceilings: its rights, each with the budgets of the other agents that came by it.
-        secrets: the name and the host of each secret that this agent could use.
+        sender: the sender's DID.
+        ceilings: the sender's deploy permissions, each with the budgets already counted against it.
+        secrets: the name and host of each secret that this agent could use.
         journals: the names of the owner's journals.
-        callers: the rights and settings that name a removed agent with this name.
+        callers: the permissions and settings that refer to a removed agent with this name.
         is_held: True if the owner has stopped the agent.
     """
 
@@ -48,16 +52,16 @@ class ReviewContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Review:
-    """The changes of an order.
+    """What a deploy order would change, and why it needs approval, if it does.
 
     Attributes:
-        budget: the new one; empty to take it away, None to keep it.
-        has_settings: True if limits or schedule change.
-        after: all that the agent wants, or would have.
-        ceiling: the right that comes closest to covering it.
-        beyond: what exceeds that right.
-        told: the same for the package alone, which the sender may know.
-        private: further reasons to ask, which only the owner learns.
+        budget: the new daily budget; empty to remove it, None to keep it.
+        has_settings: True if the limits or schedule change.
+        after: everything that the agent requests or would have.
+        ceiling: the deploy permission that comes closest to covering `after`.
+        beyond: what exceeds that permission.
+        told: the same for the package alone, which is safe to report to the sender.
+        private: other reasons to require approval, which only the owner sees.
     """
 
     given: Sequence[str] = ()
@@ -76,17 +80,17 @@ class Review:
 
 
 def review(seen: PackagePreview, around: ReviewContext) -> Review:
-    """Return what the package of `seen` would change, and the reasons to ask a person.
+    """Return what the previewed package would change, and any reasons to require approval.
 
     Raises:
-        Refused: its agent would get the data that the agent of another sender has left.
+        Refused: the agent would inherit data left by another sender's agent.
     """
     wants = seen.wishes
     has = seen.has
     denied = seen.denied
     if seen.deployer not in ("", around.sender) and (data := _DATA.intersection(seen.left)):
-        left = f"another sender's agent has left its {' and '.join(sorted(data))}"
-        raise Refused(f"{left}; to delete that: {purge_line(seen.name)}")
+        left = f"another sender's agent left its {' and '.join(sorted(data))} behind"
+        raise Refused(f"{left}; to delete that data: {purge_line(seen.name)}")
     is_update = bool(seen.source) and seen.deployer == around.sender
     old = seen.old_wishes if is_update else AgentWishes()
     given = sorted({*wants.rights} - {*old.rights} - {*has.rights, *denied.rights} - _OF_THE_HOST)
@@ -104,7 +108,7 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
         if ceiling.names(seen.name)
     ]
     none = [NO_RIGHT], [NO_RIGHT], None
-    beyond, told, ceiling = min(found, key=lambda one: len(one[0]), default=none)
+    beyond, told, ceiling = min(found, key=lambda candidate: len(candidate[0]), default=none)
     return Review(
         given=given,
         taken=taken,
@@ -119,26 +123,29 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
 
 
 def review_removal(agent: str, around: ReviewContext) -> Review:
-    """Return the reasons to ask a person before the sender's own agent is removed."""
+    """Return any reasons to require approval before the sender removes its agent."""
     beyond = [NO_RIGHT] * all(not ceiling.names(agent) for ceiling, _ in around.ceilings)
     return Review(beyond=beyond, told=beyond, private=[STOPPED] * around.is_held)
 
 
 def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money]) -> Iterator[str]:
     over = [right for right in after.rights if not ceiling.covers(right)]
-    over += [f"{key}={one}" for key, one in after.limits.items() if one > ceiling.limit(key)]
+    over += [f"{key}={limit}" for key, limit in after.limits.items() if limit > ceiling.limit(key)]
     over += ["a schedule"] * (bool(after.schedule) and not ceiling.may_schedule)
-    yield from (f"{one} is beyond the ceiling" for one in over)
+    yield from (f"{item} is beyond the ceiling" for item in over)
     if after.daily:
         daily = Money.parse(after.daily)
         most = ceiling.daily
-        used = sum(one.micro for one in others if one.currency == daily.currency)
+        used = sum(budget.micro for budget in others if budget.currency == daily.currency)
         if most is None or most.currency != daily.currency or used + daily.micro > most.micro:
             yield f"{daily} a day is beyond the ceiling" + ", with the other agents" * (used > 0)
 
 
 def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
-    """Yield the reasons that no ceiling removes; `new` are rights that the sender's code lacked."""
+    """Yield the reasons for approval that no deploy permission can waive.
+
+    `new` lists the capabilities that the sender's code did not have before.
+    """
     if seen.deployer != around.sender:
         if seen.source:
             whose = f"the agent of {seen.deployer}" if seen.deployer else "your own agent"
@@ -152,26 +159,26 @@ def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str])
     if Capability.JOURNAL in new and seen.name.lower() in map(str.lower, around.journals):
         yield f"it can read and write your journal {seen.name}"
     prefix = f"{Capability.HTTP_FETCH}:"
-    rules = [EndpointRule.parse(one[len(prefix) :]) for one in new if one.startswith(prefix)]
+    rules = [EndpointRule.parse(cap[len(prefix) :]) for cap in new if cap.startswith(prefix)]
     for name, host in around.secrets:
         if any(rule.covers_host(host) for rule in rules):
             yield f"its requests to {host} carry your secret {name}"
 
 
 def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
-    """Return all that a person approves, an item a line; `sender` is its name here."""
+    """Format a deployment's approval request, one item per line. `sender` is a display name."""
     signer = {"self": "this node", "": "unknown here"}.get(seen.signer_name, seen.signer_name)
     version = f"{seen.old_version or 'none'} -> {seen.version}" if seen.source else seen.version
     requested = seen.wishes
     settings = AgentWishes(limits=requested.limits, schedule=requested.schedule).in_words()
-    kept = [one for one in seen.has.rights if one not in found.taken]
+    kept = [right for right in seen.has.rights if right not in found.taken]
     kept += [f"{seen.has.daily} a day"] * (bool(seen.has.daily) and found.budget is None)
     lacks = AgentWishes(
         tuple(
             sorted({*_OF_THE_HOST.intersection(requested.rights), *seen.denied.rights} - {*kept})
         ),
         seen.denied.daily,
-        servers=tuple(one for one in requested.servers if one not in seen.has.servers),
+        servers=tuple(server for server in requested.servers if server not in seen.has.servers),
     )
     rows = {
         "agent": [seen.name],
@@ -190,7 +197,7 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "package": [seen.digest],
         "to allow such packages": [allow_line(sender, seen.name, found.after)] * bool(found.beyond),
     }
-    return "\n".join(f"{what}: {one}" for what, items in rows.items() for one in items)
+    return "\n".join(f"{what}: {item}" for what, items in rows.items() for item in items)
 
 
 def purge_line(agent: str) -> str:
@@ -199,7 +206,7 @@ def purge_line(agent: str) -> str:
 
 
 def allow_line(sender: str, agent: str, after: AgentWishes) -> str:
-    """Return the command that gives the narrowest right for these requested permissions."""
+    """Return the narrowest `deploy allow` command that covers the requested permissions."""
     argv = ["akshi-node", "deploy", "allow", sender, "--agent", agent]
     argv += [word for right in after.rights for word in ("--cap", right)]
     argv += ["--budget", after.daily] * bool(after.daily)

@@ -1,4 +1,4 @@
-"""Keep the rights to deploy, and say which of them a sender has."""
+"""Store deploy permissions, and look up those that apply to a sender."""
 
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -26,7 +26,7 @@ EVERY_MEMBER: Final = "*"
 
 @dataclass(eq=False, repr=False)
 class DeployRights:
-    """The rights of a running or stopped node."""
+    """The deploy permissions granted by a running or stopped node."""
 
     database: Database
     audit: AuditLog
@@ -37,16 +37,19 @@ class DeployRights:
         self._table = RecordTable(self.database, RIGHTS, DeployCeiling)
 
     def of(self, peer: bytes) -> list[DeployCeiling]:
-        """Return the rights that `peer` has now. A tag counts only in the fleet that was named."""
+        """Return `peer`'s deploy permissions. A fleet tag only matches within its own fleet."""
         entry = self.trust.store.lookup(peer, self.trust.now_ms())
         member = self.trust.members.get(peer)
         held = {(peer, "")} if entry or member else set()
         held |= {(b"", tag) for tag in entry.tags} if entry else set()
         held |= {(member.fleet, tag) for tag in (*member.tags, EVERY_MEMBER)} if member else set()
-        return [one for one in self._table if (one.key, one.tag) in held]
+        return [right for right in self._table if (right.key, right.tag) in held]
 
     def may_ask(self, peer: bytes) -> bool:
-        """Return True for a peer on file, a member of this node's fleet, or one with a right."""
+        """Return whether `peer` may submit deployments, even if only for approval.
+
+        It must have a trust entry, be in this node's fleet, or have a deploy permission.
+        """
         member = self.trust.members.get(peer)
         own = self.trust.members.own
         is_fellow = member is not None and own is not None and member.fleet == own.fleet
@@ -59,7 +62,7 @@ class DeployRights:
         _raised(DeployCeiling(b"", ""), words)
 
     def allow(self, who: str, tag: str | None, words: CeilingWords) -> DeployRight:
-        """Give a right, or add to it. Raises BadRequest, NotFound, MalformedInput."""
+        """Grant or extend a deploy permission. Raises BadRequest, NotFound, MalformedInput."""
         right = self._find(who, tag)
         is_known = self.trust.has_entry(right.key) or self.trust.members.get(right.key)
         if not right.tag and not is_known:
@@ -74,17 +77,17 @@ class DeployRights:
         return shown
 
     def deny(self, who: str, tag: str | None) -> DeployRight:
-        """Take a right away. Raises NotFound."""
+        """Revoke a deploy permission. Raises NotFound."""
         right = self._find(who, tag)
         if not right.agents:
-            raise NotFound(f"{who[:80]} has no right to deploy", hint="akshi-node deploy rights")
+            raise NotFound(f"{who[:80]} has no deploy permission", hint="akshi-node deploy rights")
         with self.database.transaction(fsync=True):
             self._note(right, "deploy-denied", "")
             self._table.delete(right.holder)
         return self._shown(right)
 
     def _find(self, who: str, tag: str | None) -> DeployCeiling:
-        """Return the right of a peer, of `@TAG`, or of a tag of a fleet; an empty one if none."""
+        """Return the permission of a peer, `@TAG` or fleet tag, or an empty one if it has none."""
         if who.startswith("@") and tag is None:
             own = self.trust.members.own
             key = own.fleet if own else b""
@@ -98,9 +101,9 @@ class DeployRights:
         else:
             raise NotFound(f"no trusted fleet is named {who[:80]!r}", hint="akshi-node trust list")
         if tag is not None and not (is_tag(tag) or (key and tag == EVERY_MEMBER)):
-            raise BadRequest(f"tag {tag[:40]!r}: expected small letters, digits, _ and -")
+            raise BadRequest(f"tag {tag[:40]!r}: expected lowercase letters, digits, _ and -")
         empty = DeployCeiling(key, tag or "")
-        return next((one for one in self._table if one.holder == empty.holder), empty)
+        return next((right for right in self._table if right.holder == empty.holder), empty)
 
     def _node(self, who: str) -> bytes:
         """Return the key of a peer, or of a member of this node's fleet by its name."""
@@ -112,8 +115,13 @@ class DeployRights:
                 raise
             with suppress(NotFound):
                 return self.trust.find(f"{who}@{Did(own.fleet)}")
-            why = f"no trusted node is named {who[:80]!r}, and no such member has linked here"
-            raise NotFound(why, hint="give the right to one of its tags: @TAG") from unknown
+            why = (
+                f"no trusted node is named {who[:80]!r}, and no fleet member with that name has "
+                "connected"
+            )
+            raise NotFound(
+                why, hint="grant the permission to one of its tags instead: @TAG"
+            ) from unknown
 
     def _shown(self, right: DeployCeiling) -> DeployRight:
         if not right.tag:
@@ -140,7 +148,7 @@ class DeployRights:
 
 
 def _raised(right: DeployCeiling, words: CeilingWords) -> DeployCeiling:
-    """Return `right` with what `words` add to it. Raises BadRequest, MalformedInput."""
+    """Return `right` extended by the options in `words`. Raises BadRequest, MalformedInput."""
     numbers = dict(map(read_limit, (*right.limits, *words.limits)))
     budget = words.budget
     right = replace(
@@ -153,6 +161,6 @@ def _raised(right: DeployCeiling, words: CeilingWords) -> DeployCeiling:
         may_read_errors=right.may_read_errors or words.errors,
     )
     if not right.agents:
-        raise BadRequest("name the agents that it may deploy: --agent NAME, or --agent '*'")
+        raise BadRequest("specify which agents may be deployed: --agent NAME, or --agent '*'")
     DeployCeiling.decode(right.encode())  # raises if a list is too long
     return right

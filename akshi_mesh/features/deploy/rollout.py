@@ -1,11 +1,12 @@
-"""Decide which node gets which version of one agent next. No I/O, no clock.
+"""The state machine for one agent's canary rollout. No I/O, no clock.
 
-Each target has a history of releases; a deployment adds one, and a rollback takes the last away.
+Each target node has a release history. Deploying pushes a release, and rolling back pops one.
 
-    trying ── the first nodes run it ──▶ proven: every target gets it, whenever it is there
-       └───── it does not start on one ─▶ stopped: every target wants the release before it
+    trying ── runs on the canaries ─────▶ proven: every target gets it when it is online
+       └───── fails to start on one ────▶ stopped: targets fall back to the previous release
 
-A node that is absent, refuses, or waits for a person is not one of the first: the next one is.
+A node that is offline, refuses, or awaits approval does not count as a canary. The next node takes
+its place.
 """
 
 import math
@@ -24,14 +25,14 @@ from akshi_mesh.features.deploy.messages import (
 from identity.cbor import Record
 
 FIRST_NODES_MAX: Final = 5
-HISTORY_MAX: Final = 4  # releases of a target, so three rollbacks
-FORGOTTEN_MAX: Final = 1_024  # of a tag; an earlier one that still has the tag is taken again
+HISTORY_MAX: Final = 4  # releases per target, which allows three rollbacks
+FORGOTTEN_MAX: Final = 1_024  # per tag; an evicted node that still has the tag is added again
 NO_ORDER: Final = 0
-WITHDRAWAL: Final = 1  # in place of a release; their numbers are higher
+WITHDRAWAL: Final = 1  # a sentinel; real release numbers are higher
 
 
 class ReleaseState(StrEnum):
-    """What is known of a release."""
+    """Whether a release is still on its canary nodes, has passed them, or has failed."""
 
     TRYING = "trying"
     PROVEN = "proven"
@@ -40,7 +41,7 @@ class ReleaseState(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class AgentRelease(Record):
-    """One package as one command has deployed it; without `digest`, a removal."""
+    """The package that one deploy command rolls out, or a removal if `digest` is empty."""
 
     agent: Annotated[str, 1]
     number: Annotated[int, 2]
@@ -54,15 +55,15 @@ class AgentRelease(Record):
 
 @dataclass(frozen=True, slots=True)
 class RolloutTarget(Record):
-    """One node of a deployment.
+    """The rollout state of one target node.
 
     Attributes:
-        history: the numbers of its releases, the newest last.
-        ordered: the release of its last order, NO_ORDER or WITHDRAWAL.
-        serial: that of its last order.
-        floor: the next serial is higher. Only a command raises it, so that a node that was restored
-            from a backup takes nobody back by itself.
-        report: the last one, perhaps on an earlier order.
+        history: its release numbers, newest last.
+        ordered: the release number in its latest order, NO_ORDER or WITHDRAWAL.
+        serial: the serial of its latest order.
+        floor: a lower bound for the next serial. Only a user command raises it, so a sender that
+            was restored from a backup never downgrades a target automatically.
+        report: its latest report, which may be for an earlier order.
     """
 
     agent: Annotated[str, 1]
@@ -76,7 +77,7 @@ class RolloutTarget(Record):
 
     @property
     def state(self) -> OrderState | None:
-        """The state of its last order, if that is known."""
+        """The state of the target's latest order, or None if it has not reported on it."""
         return self.report.state if self.report and self.report.serial == self.serial else None
 
     @property
@@ -86,10 +87,10 @@ class RolloutTarget(Record):
 
 @dataclass(frozen=True, slots=True)
 class RolloutTag(Record):
-    """A tag of a deployment: a node that gets it later begins with this `history`.
+    """A tag that a deployment targets. A node that gets the tag later starts with `history`.
 
     Attributes:
-        forgotten: the last nodes that a command has dropped; they are not taken again.
+        forgotten: the latest nodes dropped by `deploy forget`, which are not added again.
     """
 
     agent: Annotated[str, 1]
@@ -103,7 +104,7 @@ Changed = list[AgentRelease | RolloutTarget | RolloutTag]
 
 @dataclass(eq=False)
 class Rollout:
-    """The deployment of one agent. Its methods return changed records, which `apply` takes."""
+    """The deployment of one agent. Methods return changed records to store and pass to `apply`."""
 
     agent: str
     releases: dict[int, AgentRelease] = field(default_factory=dict)
@@ -111,18 +112,21 @@ class Rollout:
     tags: dict[str, RolloutTag] = field(default_factory=dict)  # only those with a history
 
     def apply(self, changed: Changed) -> None:
-        for one in changed:
-            if isinstance(one, AgentRelease):
-                self.releases[one.number] = one
-            elif isinstance(one, RolloutTarget):
-                self.targets[one.peer] = one
-            elif one.history:
-                self.tags[one.tag] = one
+        for record in changed:
+            if isinstance(record, AgentRelease):
+                self.releases[record.number] = record
+            elif isinstance(record, RolloutTarget):
+                self.targets[record.peer] = record
+            elif record.history:
+                self.tags[record.tag] = record
             else:
-                self.tags.pop(one.tag, None)
+                self.tags.pop(record.tag, None)
 
     def wanted(self, target: RolloutTarget) -> AgentRelease | None:
-        """Return the release that a target should have; one that runs there stays."""
+        """Return the release that `target` should have.
+
+        A halted one stays where it is installed.
+        """
         runs = target.state in (OrderState.RUNNING, OrderState.STOPPED)
         for release in map(self.releases.__getitem__, reversed(target.history)):
             if release.standing != ReleaseState.STOPPED or (
@@ -132,13 +136,13 @@ class Rollout:
         return None
 
     def due(self, target: RolloutTarget) -> int:
-        """Return what the order of a target should be; it has that if `ordered` is the same."""
+        """Return what `target.ordered` should be. If the two differ, a new order is due."""
         if (release := self.wanted(target)) is not None:
             return release.number
         return target.ordered if target.is_finished else WITHDRAWAL
 
     def order_of(self, target: RolloutTarget) -> DeployOrder | None:
-        """Return the order of a target, unless it has none or an outdated one."""
+        """Return the deploy order to send to `target`, or None if it has no up-to-date order."""
         if target.ordered == NO_ORDER or target.ordered != self.due(target):
             return None
         if target.ordered == WITHDRAWAL:
@@ -150,7 +154,9 @@ class Rollout:
     def unused(self) -> list[AgentRelease]:
         """Return the releases that no target and no tag refers to."""
         used = {
-            one for target in self.targets.values() for one in (*target.history, target.ordered)
+            number
+            for target in self.targets.values()
+            for number in (*target.history, target.ordered)
         }
         used.update(*(tag.history for tag in self.tags.values()))
         return [release for number, release in self.releases.items() if number not in used]
@@ -161,7 +167,7 @@ class Rollout:
         return max(self.releases, default=WITHDRAWAL) + 1
 
     def deploy(self, release: AgentRelease, names: dict[bytes, str], *, now_ms: int) -> Changed:
-        """Let these nodes want `release`; a removal ends their history."""
+        """Make `release` the desired release of these nodes. A removal clears their history."""
         changed: Changed = [release]
         for peer, name in names.items():
             target = self.targets.get(peer) or RolloutTarget(self.agent, peer, name)
@@ -170,7 +176,7 @@ class Rollout:
         return changed
 
     def deploy_to_tags(self, release: AgentRelease, tags: Iterable[str]) -> Changed:
-        """Let the later members of these tags want `release`; a removal ends that."""
+        """Make future members of these tags get `release`. A removal stops tracking the tags."""
         known = (self.tags.get(tag) or RolloutTag(self.agent, tag) for tag in tags)
         return [
             RolloutTag(self.agent, one.tag, self._with(one.history, release) * bool(release.digest))
@@ -178,7 +184,7 @@ class Rollout:
         ]
 
     def include(self, tag: str, names: dict[bytes, str], *, now_ms: int) -> Changed:
-        """Give the history of a tag to those of its nodes that are new."""
+        """Add a tag's new members as targets, starting with the tag's release history."""
         if (known := self.tags.get(tag)) is None:
             return []
         new = names.keys() - self.targets.keys() - set(known.forgotten)
@@ -188,25 +194,25 @@ class Rollout:
         ]
 
     def forget(self, peers: Sequence[bytes], tags: Collection[str]) -> Changed:
-        """End these tags, and keep the others from taking these nodes again."""
+        """Stop tracking `tags`, and prevent the remaining tags from adding `peers` again."""
         return [
             RolloutTag(self.agent, tag)
             if tag in tags
-            else replace(one, forgotten=(*one.forgotten, *peers)[-FORGOTTEN_MAX:])
-            for tag, one in self.tags.items()
+            else replace(record, forgotten=(*record.forgotten, *peers)[-FORGOTTEN_MAX:])
+            for tag, record in self.tags.items()
         ]
 
     def roll_back_tags(self, tags: Iterable[str]) -> Changed:
         known = (self.tags[tag] for tag in tags if tag in self.tags)
-        earlier = ((one, tuple(self._working(one.history[:-1]))) for one in known)
-        return [replace(one, history=history) for one, history in earlier if history]
+        earlier = ((tag, tuple(self._working(tag.history[:-1]))) for tag in known)
+        return [replace(tag, history=history) for tag, history in earlier if history]
 
     def roll_back(self, peers: Iterable[bytes], *, now_ms: int) -> Changed:
-        """Take the last release from those of these nodes that have one before it."""
+        """Pop the latest release of each of these nodes that has an earlier working release."""
         changed: Changed = []
         for target in map(self.targets.__getitem__, peers):
             if history := tuple(self._working(target.history[:-1])):
-                ordered = NO_ORDER if target.is_finished else target.ordered  # so it is told anew
+                ordered = NO_ORDER if target.is_finished else target.ordered  # forces a new order
                 changed.append(
                     replace(_commanded(target, now_ms), history=history, ordered=ordered)
                 )
@@ -220,12 +226,16 @@ class Rollout:
 
     def _working(self, history: Iterable[int]) -> list[int]:
         found = map(self.releases.__getitem__, history)
-        return [one.number for one in found if one.digest and one.standing != ReleaseState.STOPPED]
+        return [
+            release.number
+            for release in found
+            if release.digest and release.standing != ReleaseState.STOPPED
+        ]
 
     # --- events -----------------------------------------------------------------------------------
 
     def reported(self, peer: bytes, report: DeployReport) -> Changed:
-        """Take the report of a node. One on another order than its last changes nothing."""
+        """Process a node's report, ignoring it unless it is for the node's latest order."""
         target = self.targets.get(peer)
         if target is None or report.serial != target.serial or report == target.report:
             return []
@@ -244,9 +254,9 @@ class Rollout:
     def step(
         self, *, is_there: Callable[[bytes], bool], is_slow: Callable[[bytes], bool]
     ) -> Changed:
-        """Give orders to the nodes whose turn it is; call it until nothing changes.
+        """Issue the deploy orders that are due. Apply the result and repeat until it is empty.
 
-        A node that `is_slow` has taken too long to hold up the others.
+        A canary that `is_slow` no longer blocks the other nodes.
         """
         changed: Changed = []
         trying: dict[int, list[RolloutTarget]] = {}
@@ -258,17 +268,21 @@ class Rollout:
                 changed.append(_ordered(target, due))
         at_work = (None, OrderState.FETCHING, OrderState.INSTALLING)
         for number, targets in trying.items():
-            first = min(FIRST_NODES_MAX, math.ceil(len(targets) / 10))
+            # A tenth of the targets are canaries, up to a limit.
+            canaries = min(FIRST_NODES_MAX, math.ceil(len(targets) / 10))
             good = sum(t.ordered == number and t.state == OrderState.RUNNING for t in targets)
-            there = [target for target in targets if is_there(target.peer)]
+            online = [target for target in targets if is_there(target.peer)]
             busy = sum(
-                t.ordered == number and t.state in at_work and not is_slow(t.peer) for t in there
+                t.ordered == number and t.state in at_work and not is_slow(t.peer) for t in online
             )
-            free = [target for target in there if target.ordered != number]
-            if good >= first or (good and not busy and not free):
+            free = [target for target in online if target.ordered != number]
+            # If no other node can be tried right now, a single success proves the release.
+            if good >= canaries or (good and not busy and not free):
                 changed.append(replace(self.releases[number], standing=ReleaseState.PROVEN))
             else:
-                changed += [_ordered(one, number) for one in free[: max(0, first - good - busy)]]
+                changed += [
+                    _ordered(target, number) for target in free[: max(0, canaries - good - busy)]
+                ]
         return changed
 
 

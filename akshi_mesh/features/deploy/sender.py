@@ -1,4 +1,4 @@
-"""Carry out this node's deployments: store each step, then send its orders until they are over."""
+"""Drive this node's deployments: persist each step, then resend its orders until they finish."""
 
 import math
 import shutil
@@ -30,27 +30,27 @@ from sandbox.audit import AuditEvent
 from sandbox.pacing.signal import Signal
 from sync.storage.database import Database
 
-AGAIN_S: Final = 10.0  # until an order at work is repeated, in case a report was lost
-WAITING_S: Final = 600.0  # the same for one that waits for a person
-SLOW_S: Final = 300.0  # after which a first node no longer holds up the others
-HELLO_S: Final = 5.0  # in which the hello of a new link says whether its node understands orders
+AGAIN_S: Final = 10.0  # resend interval for an order in progress, in case a report was lost
+WAITING_S: Final = 600.0  # resend interval for an order that awaits approval
+SLOW_S: Final = 300.0  # after this, a canary no longer blocks the other nodes
+HELLO_S: Final = 5.0  # time for a new link's hello to show whether the peer supports deployments
 POLL_S: Final = 0.25
 PAUSE_S: Final = 0.05  # reports within this time share one step
-DIALS_MAX: Final = 64  # absent nodes that are dialled at a time; they take turns
+DIALS_MAX: Final = 64  # offline nodes dialed at a time, in rotation
 DIAL_TURN_S: Final = 30.0
 REFRESH_S: Final = 2.0
-Place = tuple[str, bytes]  # an agent and a node
+Place = tuple[str, bytes]  # (agent name, node key)
 
 
 @dataclass(eq=False, repr=False)
 class DeploySender:
-    """The deployments of this node; a `LinkObserver`.
+    """Sends this node's deployments to their targets. A `LinkObserver`.
 
     Attributes:
-        folder: has the packages of its releases.
-        is_there: returns True if a node has a link and understands deployments.
-        need: dials a node.
-        dialled: the nodes for which something waits.
+        folder: stores the packages of the releases.
+        is_there: returns whether a node is connected and supports deployments.
+        need: requests a link to a node.
+        dialled: the nodes with pending work, whose links should stay open.
     """
 
     database: Database
@@ -69,14 +69,14 @@ class DeploySender:
         self._tags = RecordTable(self.database, TAGS, RolloutTag)
         self.rollouts: dict[str, Rollout] = {}
         records: Changed = [*self._releases, *self._targets, *self._tags]
-        for one in records:
-            self.rollouts.setdefault(one.agent, Rollout(one.agent)).apply([one])
+        for record in records:
+            self.rollouts.setdefault(record.agent, Rollout(record.agent)).apply([record])
         self.server = PackageServer(self.send, self._path_of)
         self.dialled: set[bytes] = set()
-        self._repeat_at: dict[Place, float] = {}  # missing: at once
+        self._repeat_at: dict[Place, float] = {}  # no entry means immediately
         self._slow_at: dict[Place, float] = {}
-        self._unheard: list[set[Place]] = []  # of each `refresh`
-        self._noted: dict[Place, set[OrderState]] = {}  # the states of the last order
+        self._unheard: list[set[Place]] = []  # reports that each `refresh` is waiting for
+        self._noted: dict[Place, set[OrderState]] = {}  # states already audited for the order
         self._hello_until_s = -math.inf
         self._files = trio.Lock()
         self._changed = Signal()
@@ -84,7 +84,7 @@ class DeploySender:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Give and repeat orders until cancelled."""
+        """Send and resend deploy orders until cancelled."""
         task_status.started()
         while True:
             self._changed.clear()
@@ -107,7 +107,7 @@ class DeploySender:
         names: dict[bytes, str],
         tags: Sequence[str] = (),
     ) -> None:
-        """Let these nodes, and later members of `tags`, run a package. Raises OSError."""
+        """Deploy a package to these nodes and to future members of `tags`. Raises OSError."""
         async with self._files:
             digest, size = await trio.to_thread.run_sync(self._keep, file)
             rollout = self.rollouts.get(agent) or Rollout(agent)
@@ -119,7 +119,7 @@ class DeploySender:
             await self._command(rollout, changed, "deploy-started", version)
 
     async def include(self, tag: str, names: dict[bytes, str]) -> None:
-        """Give the deployments of a tag to those of its nodes that are new."""
+        """Extend every deployment that targets `tag` to the tag's new members."""
         async with self._files:
             for rollout in list(self.rollouts.values()):
                 if changed := rollout.include(tag, names, now_ms=self.now_ms()):
@@ -134,7 +134,7 @@ class DeploySender:
             await self._command(rollout, changed, "deploy-started", "removal")
 
     async def roll_back(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
-        """Let these nodes want their release before the last. Raises BadRequest."""
+        """Return these nodes to their previous release. Raises BadRequest if none has one."""
         async with self._files:
             rollout = self.rollout(agent)
             known = [peer for peer in peers if peer in rollout.targets]
@@ -147,7 +147,7 @@ class DeploySender:
             await self._command(rollout, changed, "deploy-started", "rollback")
 
     async def forget(self, agent: str, peers: Sequence[bytes], tags: Sequence[str] = ()) -> None:
-        """Stop looking after the agent on these nodes."""
+        """Stop managing the agent on these nodes, leaving it installed."""
         async with self._files:
             rollout = self.rollout(agent)
             is_all = not rollout.targets.keys() - set(peers)
@@ -179,7 +179,7 @@ class DeploySender:
                     unasked -= {place for place in unasked if self._send_order(*place)}
                     await trio.sleep(PAUSE_S)
         finally:
-            self._unheard = [one for one in self._unheard if one is not unheard]
+            self._unheard = [other for other in self._unheard if other is not unheard]
 
     def rollout(self, agent: str) -> Rollout:
         """Return the deployment of an agent. Raises NotFound."""
@@ -189,7 +189,7 @@ class DeploySender:
         return self.rollouts[agent]
 
     async def _command(self, rollout: Rollout, changed: Changed, code: str, what: str) -> None:
-        names = ", ".join(one.name for one in changed if isinstance(one, RolloutTarget))
+        names = ", ".join(record.name for record in changed if isinstance(record, RolloutTarget))
         self._save(rollout, changed, [(code, f"{what} for {names}", b"")])
         self.rollouts[rollout.agent] = rollout
         self._changed.notify()
@@ -205,7 +205,7 @@ class DeploySender:
             del rollout.releases[release.number]
         if not rollout.targets:
             del self.rollouts[rollout.agent]
-        kept = {r.digest.hex() for one in self.rollouts.values() for r in one.releases.values()}
+        kept = {r.digest.hex() for other in self.rollouts.values() for r in other.releases.values()}
         await trio.to_thread.run_sync(self._delete_others, kept)
 
     def _keep(self, file: Path) -> tuple[bytes, int]:
@@ -224,7 +224,7 @@ class DeploySender:
     # --- events -----------------------------------------------------------------------------------
 
     def take(self, peer: bytes, report: DeployReport) -> None:
-        """Handle a report. One that cannot be stored comes again with the repeated order."""
+        """Handle a status report. If storing it fails, resending the order triggers another."""
         rollout = self.rollouts.get(report.agent)
         place = (report.agent, peer)
         target = rollout.targets.get(peer) if rollout else None
@@ -234,6 +234,7 @@ class DeploySender:
         noted = self._noted.setdefault(place, {target.state} if target.state else set())
         notes = [(f"deploy-{report.state}", report.why or report.version, peer)]
         notes *= report.state not in noted
+        # A second changed record is the release, which this failure has halted.
         if len(changed) > 1:
             notes.append(("deploy-halted", report.why, peer))
         with contained("deploy.delayed", agent=report.agent):
@@ -258,12 +259,12 @@ class DeploySender:
 
     def link_down(self, peer: bytes) -> None:
         self.server.link_down(peer)
-        self._changed.notify()  # a first node may have gone
+        self._changed.notify()  # a canary may have gone offline
 
     # --- steps ------------------------------------------------------------------------------------
 
     def _step(self) -> bool:
-        """Do what is due; return True while a target is not finished."""
+        """Advance all rollouts and send due orders. Return True while a target is unfinished."""
         now_s = trio.current_time()
         awaited = list[bytes]()
         is_open = False
@@ -294,16 +295,16 @@ class DeploySender:
 
         while changed := rollout.step(is_there=self.is_there, is_slow=is_slow):
             notes = []
-            for one in changed:
-                if isinstance(one, AgentRelease):
-                    notes.append(("deploy-proven", one.version, b""))
-                if not isinstance(one, RolloutTarget):
+            for record in changed:
+                if isinstance(record, AgentRelease):
+                    notes.append(("deploy-proven", record.version, b""))
+                if not isinstance(record, RolloutTarget):
                     continue
-                release = rollout.releases.get(one.ordered)
+                release = rollout.releases.get(record.ordered)
                 what = "withdrawal" if release is None else release.version or "removal"
-                notes.append(("deploy-ordered", what, one.peer))
+                notes.append(("deploy-ordered", what, record.peer))
                 for facts in (self._repeat_at, self._slow_at, self._noted):
-                    facts.pop((rollout.agent, one.peer), None)
+                    facts.pop((rollout.agent, record.peer), None)
             self._save(rollout, changed, notes)
 
     def _send_order(self, agent: str, peer: bytes) -> bool:
@@ -313,7 +314,7 @@ class DeploySender:
         return order is not None and self.is_there(peer) and self.send(peer, order)
 
     def _path_of(self, peer: bytes, request: PackagePiece) -> Path | None:
-        """Return the package of the unfinished order of `peer`, if it asks for that one."""
+        """Return the requested package's path, but only if `peer` has an open order for it."""
         rollout = self.rollouts.get(request.agent)
         target = rollout.targets.get(peer) if rollout else None
         if rollout is None or target is None or target.is_finished:
@@ -328,15 +329,15 @@ class DeploySender:
         with self.database.transaction(fsync=bool(notes)):
             for code, detail, peer in notes:
                 self._note(rollout.agent, code, detail, peer)
-            for one in changed:
-                if isinstance(one, AgentRelease):
-                    self._releases.put(_key_of(one), one)
-                elif isinstance(one, RolloutTarget):
-                    self._targets.put(one.peer + one.agent.encode(), one)
-                elif one.history:
-                    self._tags.put(f"{one.agent}/{one.tag}".encode(), one)
+            for record in changed:
+                if isinstance(record, AgentRelease):
+                    self._releases.put(_key_of(record), record)
+                elif isinstance(record, RolloutTarget):
+                    self._targets.put(record.peer + record.agent.encode(), record)
+                elif record.history:
+                    self._tags.put(f"{record.agent}/{record.tag}".encode(), record)
                 else:
-                    self._tags.delete(f"{one.agent}/{one.tag}".encode())
+                    self._tags.delete(f"{record.agent}/{record.tag}".encode())
         rollout.apply(changed)
 
     def _note(self, agent: str, code: str, detail: str, peer: bytes) -> None:

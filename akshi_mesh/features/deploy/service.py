@@ -1,4 +1,4 @@
-"""Put the sender and the receiver of deployments together, and find the nodes of a command."""
+"""Wire up the deployment sender and receiver, and resolve the target nodes of commands."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -45,12 +45,12 @@ if TYPE_CHECKING:
     from akshi_mesh.context.stopped_node import StoppedNode
 
 TABLES: Final = SCHEMA
-DIAL_S: Final = 5.0  # before a command counts a node as absent
+DIAL_S: Final = 5.0  # after this, a command treats a node as offline
 
 
 @dataclass(eq=False, repr=False)
 class StoppedDeploy:
-    """What also works while the node is stopped."""
+    """The deploy operations that also work while the node is stopped."""
 
     rights: DeployRights
 
@@ -60,7 +60,7 @@ class StoppedDeploy:
 
 @dataclass(eq=False, repr=False)
 class DeployService(StoppedDeploy):
-    """The deployments of a running node, to others and from others."""
+    """Manages a running node's outgoing and incoming deployments."""
 
     node: NodeContext
     sender: DeploySender
@@ -74,14 +74,14 @@ class DeployService(StoppedDeploy):
     async def start(self, upload: str, to: Sequence[str]) -> Deployment:
         seen = await self.node.call(agents.preview, upload)
         if not to:
-            raise BadRequest("name the nodes: --to NODE, or --to @TAG")
+            raise BadRequest("specify the target nodes: --to NODE, or --to @TAG")
         names = await self._find(to)
         await self._dial(names)
         try:
             file = Uploads(self.node.home).path(upload)
             await self.sender.deploy(seen.name, seen.version, file, names, _tags_in(to))
         except OSError as failure:
-            why = f"the package cannot be kept: {failure.strerror}"
+            why = f"could not store the package: {failure.strerror}"
             raise BadRequest(why, hint="akshi-node doctor") from failure
         return self.views.of(self.sender.rollout(seen.name))
 
@@ -108,15 +108,15 @@ class DeployService(StoppedDeploy):
         if ask:
             await self.sender.refresh(names)
         views = self.views if ask else replace(self.views, state_there=self.node.hooks.state_there)
-        return [views.of(rollouts[one]) for one in names if one in rollouts]
+        return [views.of(rollouts[name]) for name in names if name in rollouts]
 
     async def errors(self, who: str, agent: str) -> list[agents.LogLine]:
         if who.startswith("@"):
-            raise BadRequest("name one node", hint="akshi-node deploy status")
+            raise BadRequest("specify a single node, not a tag", hint="akshi-node deploy status")
         peer, name = next(iter((await self._targets(agent, [who])).items()))
         await self._dial({peer: name})
         if peer not in self.node.router.is_linked:
-            raise PeerSilent(f"{name} is not linked", hint="akshi-node peers")
+            raise PeerSilent(f"{name} is not connected", hint="akshi-node peers")
         self.node.mesh.support.require(peer, Feature.DEPLOY_ERRORS, name=name)
         answer = await self.exchange.ask(peer, agent)
         if answer.errors is None:
@@ -124,12 +124,12 @@ class DeployService(StoppedDeploy):
             why = f"{name} does not let this node read the errors of {agent}"
             raise Denied(why, hint=f"on that machine: akshi-node deploy allow {words}")
         return [
-            agents.LogLine(number, one.at_ms, one.task.hex(), one.kind, one.text, "")
-            for number, one in enumerate(answer.errors, 1)
+            agents.LogLine(number, error.at_ms, error.task.hex(), error.kind, error.text, "")
+            for number, error in enumerate(answer.errors, 1)
         ]
 
     def _tags(self, agent: str, to: Sequence[str]) -> list[str]:
-        """Return the tags that a command is for; all of the deployment, if it names no node."""
+        """Return the tags in `to`, or all of the deployment's tags if `to` is empty."""
         return _tags_in(to) if to else list(self.sender.rollout(agent).tags)
 
     def received(self) -> list[ReceivedOrder]:
@@ -149,11 +149,11 @@ class DeployService(StoppedDeploy):
         agent = row.order.agent
         is_gone = row.state == OrderState.REMOVED and agent not in self.node.agents
         if is_gone and self.node.hooks.has_agent_records(agent):  # a purge deletes them
-            return f"its data stays; to delete that: {purge_line(agent)}"
+            return f"its data was kept; to delete it: {purge_line(agent)}"
         return row.cause
 
     async def _find(self, to: Sequence[str]) -> dict[bytes, str]:
-        """Return the keys and names of nodes and of the other nodes with a tag."""
+        """Resolve node names, DIDs and `@TAG`s to a {key: name} dict that excludes this node."""
         node = self.node
         names = dict[bytes, str]()
         for who in to:
@@ -164,13 +164,15 @@ class DeployService(StoppedDeploy):
                 if not members:
                     why = f"no other node has the tag {who[1:41]!r}"
                     raise NotFound(why, hint=hint_for_tag(node.trust, who[1:41]))
-                names |= {one.key: one.name for one in sorted(members, key=lambda one: one.name)}
+                names |= {m.key: m.name for m in sorted(members, key=lambda m: m.name)}
                 continue
             key = None
             with suppress(NotFound):
                 key = node.me if who == "self" else node.trust.find(who)
             if key == node.me:
-                raise BadRequest("that is this node; give its package to `agents add` instead")
+                raise BadRequest(
+                    "cannot deploy to this node itself; pass the package to `agents add` instead"
+                )
             if key is not None and node.trust.has_entry(key):
                 names[key] = node.name_of(key)
             elif (member := await node.hooks.members().find_member(who)) and member.key != node.me:
@@ -184,8 +186,8 @@ class DeployService(StoppedDeploy):
         return names
 
     async def _targets(self, agent: str, to: Sequence[str]) -> dict[bytes, str]:
-        """Return those nodes of a deployment that are named, also if their trust has ended."""
-        known = {peer: one.name for peer, one in self.sender.rollout(agent).targets.items()}
+        """Return the deployment's targets that match `to`, even if they are no longer trusted."""
+        known = {peer: target.name for peer, target in self.sender.rollout(agent).targets.items()}
         found = {peer: name for peer, name in known.items() if not to or name in to}
         for who in (who for who in to if who not in found.values()):
             among = {peer: known[peer] for peer in await self._find([who]) if peer in known}
@@ -211,7 +213,7 @@ def _tags_in(to: Sequence[str]) -> list[str]:
 
 
 def _deployer(node: NodeContext, peer: bytes) -> str:
-    """Return the words by which a command on `peer` names this node."""
+    """Return the arguments that identify this node in a command run on `peer`."""
     return str(node.did) if node.trust.has_entry(peer) else as_grantee(node.trust, node.did)
 
 
@@ -263,11 +265,11 @@ def build(node: NodeContext) -> DeployService:
 
 
 def _follow_tags(node: NodeContext, sender: DeploySender) -> None:
-    later = LaterMembers(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
-    node.trust.listen(lambda _before, _after: later.poll_soon())
-    node.trust.members.listen(lambda _key: later.poll_soon())
-    node.hooks.on_member_seen.append(later.poll_soon)
-    node.runs.append(later.run)
+    watcher = LaterMembers(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
+    node.trust.listen(lambda _before, _after: watcher.poll_soon())
+    node.trust.members.listen(lambda _key: watcher.poll_soon())
+    node.hooks.on_member_seen.append(watcher.poll_soon)
+    node.runs.append(watcher.run)
 
 
 def _receiver(

@@ -1,4 +1,4 @@
-"""Store the records of deployments, each under a key."""
+"""Key-value tables for deployment records."""
 
 from collections.abc import Iterator
 from typing import Final, Generic, TypeVar
@@ -10,7 +10,7 @@ from sync.storage.database import Database
 
 RecordT = TypeVar("RecordT", bound=Record)
 RIGHTS: Final = "deploy_rights"
-ORDERS: Final = "deploy_orders"  # those of others
+ORDERS: Final = "deploy_orders"  # received from other nodes
 RELEASES: Final = "deploy_releases"
 TARGETS: Final = "deploy_targets"
 TAGS: Final = "deploy_tags"
@@ -21,7 +21,7 @@ SCHEMA: Final = tuple(
 
 
 class RecordTable(Generic[RecordT]):
-    """One of the tables. The caller opens the transaction for each write."""
+    """A key-value table of CBOR records. The caller opens the transaction for each write."""
 
     def __init__(self, database: Database, name: str, kind: type[RecordT]) -> None:
         self._database = database
@@ -41,14 +41,14 @@ class RecordTable(Generic[RecordT]):
 
 
 def end_right(database: Database, peer: bytes, reserve: DiskReserve) -> None:
-    """Delete the right of a peer whose trust ends, so that new trust does not bring it back."""
+    """Delete an untrusted peer's deploy permission, so that trusting it again cannot revive it."""
 
     def delete() -> None:
         with database.transaction(fsync=True):
             database.execute("DELETE FROM deploy_rights WHERE key = ?", (peer,))
 
     if not database.has_table(RIGHTS):
-        return  # this release has never run here
+        return  # the database comes from a release without this table
     try:
         if database.value("SELECT 1 FROM deploy_rights WHERE key = ?", (peer,)):
             delete()

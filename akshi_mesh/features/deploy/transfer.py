@@ -1,6 +1,6 @@
-"""Move the file of a package: the receiver asks for a window of pieces, and the sender sends them.
+"""Transfer a package file. The receiver requests one window of chunks at a time.
 
-A file is named by its SHA-256, and nobody reads it before that is checked.
+A file is identified by its SHA-256, and is not parsed until that hash is verified.
 """
 
 import hashlib
@@ -15,7 +15,7 @@ from akshi_mesh.errors import Refused, Unreachable
 from akshi_mesh.features.deploy.messages import DeployMessage, DeployOrder, PackagePiece
 from identity.blobs import PIECE_BYTES
 
-WINDOW_BYTES: Final = 40 * PIECE_BYTES  # about the window of a link
+WINDOW_BYTES: Final = 40 * PIECE_BYTES  # roughly a link's flow control window
 AGAIN_S: Final = 5.0
 SILENCE_S: Final = 120.0
 FETCH_S: Final = 3_600.0  # the largest package at 10 KB/s
@@ -24,11 +24,12 @@ Send = Callable[[bytes, DeployMessage], bool]  # returns False if the link is fu
 
 @dataclass(eq=False, repr=False)
 class PackageServer:
-    """Answers requests; `path_of` returns the file that a peer may have now, or None."""
+    """Serves package chunks. `path_of` returns the file that a peer may download, or None."""
 
     send: Send
     path_of: Callable[[bytes, PackagePiece], Path | None]
-    _next: dict[bytes, tuple[PackagePiece, int]] = field(default_factory=dict)  # with its end
+    # The next chunk to send to each peer, and the offset where its window ends.
+    _next: dict[bytes, tuple[PackagePiece, int]] = field(default_factory=dict)
 
     def take(self, peer: bytes, request: PackagePiece) -> None:
         self._next[peer] = request, request.offset + WINDOW_BYTES
@@ -54,13 +55,13 @@ class PackageServer:
                     file.seek(request.offset)
                     return file.read(PIECE_BYTES)
         except OSError:
-            pass  # as if it were not served
+            pass  # an empty chunk tells the peer that the package is unavailable
         return b""
 
 
 @dataclass(eq=False)
 class _Window:
-    """The pieces that have come since the last write; `is_denied` if one was not served."""
+    """Chunks received since the last disk write. `is_denied` is set if the sender refused one."""
 
     order: DeployOrder
     start: int
@@ -82,35 +83,35 @@ class PackageFetcher:
     _turns: dict[bytes, trio.Lock] = field(default_factory=dict)
 
     async def fetch(self, peer: bytes, order: DeployOrder, path: Path) -> None:
-        """Store the package of an order at `path`, unless it is there; go on with a part of it.
+        """Download an order's package to `path` unless it exists, resuming a partial download.
 
         Raises:
-            Refused: the sender does not serve these bytes.
-            Unreachable: it does not answer.
-            OSError: the disk fails.
+            Refused: the sender does not have the package, or its digest is wrong.
+            Unreachable: the sender does not respond.
+            OSError: the file could not be written.
         """
         if await trio.Path(path).exists():
             return
         part = path.with_suffix(".part")
-        turn = self._turns.setdefault(peer, trio.Lock())
+        lock = self._turns.setdefault(peer, trio.Lock())
         try:
-            async with turn:
+            async with lock:
                 with trio.move_on_after(FETCH_S) as late:
                     size = await trio.to_thread.run_sync(_append, part, b"")
                     while size < order.size:
                         data = await self._window(peer, order, size)
                         size = await trio.to_thread.run_sync(_append, part, data)
         finally:
-            if not turn.locked():
+            if not lock.locked():
                 self._turns.pop(peer, None)
         if late.cancelled_caught:
-            raise Unreachable("the package comes too slowly")
+            raise Unreachable("the package download timed out")
         if await trio.to_thread.run_sync(digest_of_file, part) != order.digest:
-            raise Refused("the package is not the one that the order names")
+            raise Refused("the downloaded package does not match the expected SHA-256")
         await trio.Path(part).replace(path)
 
     def take(self, peer: bytes, piece: PackagePiece) -> None:
-        """Keep a piece if it is the next one."""
+        """Buffer a chunk if it is the next expected one; otherwise ignore it."""
         window = self._windows.get(peer)
         if window is None or piece.data is None or window.missing <= 0:
             return
@@ -137,9 +138,9 @@ class PackageFetcher:
                 must_ask = waited.cancelled_caught
                 silent_s = silent_s + AGAIN_S if must_ask else 0.0
                 if window.is_denied:
-                    raise Refused("the sender does not have the package any more")
+                    raise Refused("the sender no longer has the package")
                 if silent_s >= SILENCE_S:
-                    raise Unreachable("the sender does not answer")
+                    raise Unreachable("the sender did not respond")
         finally:
             del self._windows[peer]
         return bytes(window.data)
@@ -151,7 +152,7 @@ def digest_of_file(path: Path) -> bytes:
 
 
 def make_folder(path: Path) -> None:
-    """Create a folder of packages, and that of all packages above it."""
+    """Create a package directory and its parent, both private to the owner."""
     path.parent.mkdir(mode=0o700, exist_ok=True)
     path.mkdir(mode=0o700, exist_ok=True)
 

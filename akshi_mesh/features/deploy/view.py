@@ -1,4 +1,4 @@
-"""Show a deployment to its owner. No I/O."""
+"""Summarize a rollout's state for its owner. No I/O."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -24,12 +24,12 @@ _OVER: Final = frozenset({"running", "stopped", "removed", "failed", "refused", 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeploymentViews:
-    """The views of a sender.
+    """Converts rollouts to the `Deployment` values that operations return.
 
     Attributes:
-        me: returns the words by which `trust add` on a node names this one.
-        too_old: returns the refusal for a node of an earlier release.
-        state_there: returns a state of an agent on a node that is newer than its report, if any.
+        me: returns the arguments that identify this node in `trust add` on a peer.
+        too_old: returns an error if a peer's release does not support deployments.
+        state_there: returns a remote agent's state if one newer than its report is known.
     """
 
     me: Callable[[bytes], str]
@@ -38,22 +38,23 @@ class DeploymentViews:
     state_there: Callable[[bytes, str], str] = lambda _peer, _agent: ""
 
     def of(self, rollout: Rollout) -> Deployment:
-        last = rollout.releases[max(one.history[-1] for one in rollout.targets.values())]
-        targets = tuple(self._target(rollout, one) for one in rollout.targets.values())
-        states = {one.state for one in targets}
+        last = rollout.releases[max(target.history[-1] for target in rollout.targets.values())]
+        targets = tuple(self._target(rollout, target) for target in rollout.targets.values())
+        states = {target.state for target in targets}
         state = str(last.standing)
         why = ""
         if last.standing == ReleaseState.STOPPED:
             first = rollout.targets.get(last.failed_on)
-            why = f"it does not start on {first.name if first else 'a node'}: {last.why}"
+            why = f"the agent failed to start on {first.name if first else 'a node'}: {last.why}"
         elif states <= _OVER:
             state = "done"
         elif last.standing == ReleaseState.PROVEN:
             state = "spreading"
         is_settled = not states & _AT_WORK and all(
-            rollout.due(one) == one.ordered and (one.ordered == NO_ORDER or one.state is not None)
-            for one in rollout.targets.values()
-            if self.is_linked(one.peer) and not self.too_old(one.peer, one.name)
+            rollout.due(target) == target.ordered
+            and (target.ordered == NO_ORDER or target.state is not None)
+            for target in rollout.targets.values()
+            if self.is_linked(target.peer) and not self.too_old(target.peer, target.name)
         )
         return Deployment(
             rollout.agent,
@@ -113,8 +114,8 @@ class DeploymentViews:
         return "sent" if due == target.ordered else "next", "", ""
 
     def _line_to_use(self, peer: bytes, report: DeployReport) -> str:
-        """Return the command that lets this node use the agent; empty if it can."""
-        words = [f"--cap {one}" for one in sorted(report.caps)]
+        """Return the command that lets this node use the agent, or "" if it already can."""
+        words = [f"--cap {cap}" for cap in sorted(report.caps)]
         words += [f"--spend {report.spend}/day"] * bool(report.spend and report.spend.micro)
         if not (words or report.is_closed):
             return ""

@@ -1,9 +1,9 @@
-"""See which agents you may ask, here and on other nodes, and what each of them does.
+"""List the agents that you can use on this and other nodes, and what each does.
 
-There is no registry: a node asks a peer over their link, and the peer names the agents that this
-node may use. Begin with `service.py`.
+There is no registry: a node queries a peer over their link, and the peer lists the agents that this
+node may use. Start with `service.py`.
 
-`exchange.py` asks and answers with the messages of `messages.py`, and `survey.py` asks many nodes
-side by side. `profiles.py` knows what this node's agents do; `docstring.py` reads that from Python
-source without running it. Spec: docs/spec/directory.md.
+`exchange.py` implements the protocol in `messages.py`, and `survey.py` queries many nodes
+concurrently. `profiles.py` tracks the descriptions of local agents, which `docstring.py` can
+extract from Python source without running it. Spec: docs/spec/directory.md.
 """

@@ -21,7 +21,7 @@ _HEAD_END: Final = re.compile(r"\A.{0,512}?\)[^:\n]{0,128}:", re.DOTALL)
 
 
 def docstring_of(agent: AgentSpec) -> str:
-    """Return the description in the main file of `agent`, or nothing. Reads the disk."""
+    """Read the docstring of the agent's main file, or return an empty string. Blocking."""
     if agent.url or not agent.source:
         return ""
     source = Path(agent.source)
@@ -55,7 +55,7 @@ def _after_comments(code: str) -> str:
 
 
 def _files_in(command: tuple[str, ...]) -> list[str]:
-    """Return the files of its folder that a command may run: `app.py`, `-m app`, or `app:app`."""
+    """Return the relative paths that a command may run, as `app.py`, `-m app` or `app:app`."""
     found = []
     for before, word in zip(("", *command), command, strict=False):
         if word.endswith(".py"):

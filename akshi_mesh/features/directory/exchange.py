@@ -1,7 +1,7 @@
-"""Ask peers for their agents, and answer their questions. Spec: docs/spec/directory.md.
+"""Query peers for their agents, and serve their queries. Spec: docs/spec/directory.md.
 
-A node of an earlier release ignores the question. So the first question on a link waits for its
-answer a short time, and after such a silence the others do not wait at all.
+Older releases ignore the query. The first query on a link therefore waits only briefly, and after a
+timeout later queries do not wait at all.
 """
 
 import math
@@ -24,17 +24,17 @@ from sandbox.formats.a2a.profile import Profile
 from sandbox.pacing.background import Background
 from sandbox.pacing.signal import Signal
 
-ANSWER_S: Final = 2.5  # for a peer to answer; a card must leave the node within 3 s
-PAUSE_S: Final = 0.2  # between two answers to one peer
-HEALTH_S: Final = 10.0  # for which the health in an answer is believed
-NO_LINK: Final = "there is no link to it"
-SILENT: Final = "it does not say which agents it has; its release may be older"
-CUT: Final = "it has more agents than one list holds"
+ANSWER_S: Final = 2.5  # response timeout; an agent card must be served within 3 s
+PAUSE_S: Final = 0.2  # delay between responses to the same peer
+HEALTH_S: Final = 10.0  # how long reported health stays valid
+NO_LINK: Final = "there is no link to the node"
+SILENT: Final = "the node did not list its agents; it may run an older release"
+CUT: Final = "the node has too many agents to list them all"
 
 
 @dataclass(slots=True)
 class _Asked:
-    """The questions to one peer on its current link."""
+    """The query state for one peer's current link."""
 
     answered: trio.Event = field(default_factory=trio.Event)
     asked_s: float = -math.inf
@@ -44,12 +44,12 @@ class _Asked:
 
 
 class DirectoryExchange:
-    """Both ends of the exchange; a `LinkObserver`.
+    """Queries peers for their agents and serves their queries. A `LinkObserver`.
 
     Args:
-        send: queues the body of a message to a peer, and returns False if it cannot.
+        send: queues a message body for a peer, and returns False if it cannot.
         offered: returns the agents that a peer may use.
-        health: returns the health of all agents of this node.
+        health: returns the health of all local agents.
     """
 
     def __init__(
@@ -62,7 +62,7 @@ class DirectoryExchange:
         self._send = send
         self._offered = offered
         self._asked: dict[bytes, _Asked] = {}  # for each peer with a link
-        self._answers: dict[bytes, DirectoryAnswer] = {}  # the last one of each peer that was asked
+        self._answers: dict[bytes, DirectoryAnswer] = {}  # each peer's latest response
         self._asking: set[bytes] = set()  # peers that wait for an answer
         self._answering: set[bytes] = set()  # peers for which `_answer` runs
         self._new_link = Signal()
@@ -70,14 +70,14 @@ class DirectoryExchange:
         self.run = self._background.run
 
     async def ask(self, peer: bytes, *, age_s_max: float) -> tuple[dict[str, Profile], str]:
-        """Return the agents that `peer` has named last, and why that list is not whole and current.
+        """Return `peer`'s latest agent list, and why it is stale or incomplete ("" if neither).
 
-        A question that is younger than `age_s_max` is not asked again.
+        The peer is not queried again if the last query is less than `age_s_max` old.
         """
         end_s = trio.current_time() + ANSWER_S
         asked = await self._ask_on_link(peer, age_s_max)
         if asked is not None and self._asked.get(peer) is not asked:
-            # Two nodes that have dialled each other close one link, perhaps with the question.
+            # After a simultaneous dial, one link is closed, and the query may be lost with it.
             with trio.move_on_at(end_s):
                 while peer not in self._asked:
                     await self._new_link.wait()
@@ -88,7 +88,7 @@ class DirectoryExchange:
         return answer.agents, SILENT if asked.is_silent else CUT if answer.has_more else ""
 
     def health_of(self, peer: bytes) -> Mapping[str, AgentHealth]:
-        """Return the health that `peer` has told lately on its current link, by agent."""
+        """Return the agent health that `peer` recently reported on its current link, by agent."""
         asked = self._asked.get(peer)
         answer = self._answers.get(peer)
         if asked is None or answer is None or trio.current_time() - asked.answered_s > HEALTH_S:
@@ -96,7 +96,7 @@ class DirectoryExchange:
         return answer.health
 
     def take(self, peer: bytes, body: bytes) -> None:
-        """Handle a message of `peer`. Raises Malformed for a wrong answer."""
+        """Handle a query or response from `peer`. Raises Malformed for an invalid response."""
         asked = self._asked.get(peer)
         if body.startswith(QUESTION) and self._background.is_running:
             self._asking.add(peer)
@@ -104,7 +104,7 @@ class DirectoryExchange:
                 self._answering.add(peer)
                 self._background.start_soon(self._answer, peer)
         elif body.startswith(ANSWER) and asked is not None and asked.is_open:
-            asked.is_open = False  # first: one question buys one reading
+            asked.is_open = False  # set before parsing, so each query costs at most one parse
             asked.is_silent = True
             self._answers[peer] = unpack_answer(body)
             asked.is_silent, asked.answered_s = False, trio.current_time()
@@ -112,22 +112,22 @@ class DirectoryExchange:
             asked.answered = trio.Event()
 
     def forget(self, is_trusted: Callable[[bytes], bool]) -> None:
-        """Drop the answers of nodes that are not trusted any more."""
-        self._answers = {peer: one for peer, one in self._answers.items() if is_trusted(peer)}
+        """Drop the cached responses of nodes that are no longer trusted."""
+        self._answers = {peer: answer for peer, answer in self._answers.items() if is_trusted(peer)}
 
     def link_up(self, peer: bytes) -> None:
         self._asked[peer] = _Asked()
         self._new_link.notify()
 
     def link_room(self, peer: bytes) -> None:
-        """Do nothing: the asker repeats a question whose answer was lost."""
+        """Do nothing: the requester retries if a response was dropped."""
 
     def link_down(self, peer: bytes) -> None:
         if asked := self._asked.pop(peer, None):
             asked.answered.set()
 
     async def _ask_on_link(self, peer: bytes, age_s_max: float) -> _Asked | None:
-        """Ask on the current link, and wait for the answer or the end of that link."""
+        """Query `peer` on its current link, and wait for a response, timeout or disconnect."""
         asked = self._asked.get(peer)
         if asked is None:
             return None
@@ -143,7 +143,7 @@ class DirectoryExchange:
         return asked
 
     async def _answer(self, peer: bytes) -> None:
-        """Answer `peer` while it asks; the questions that come during a pause share one answer."""
+        """Serve `peer`'s queries at a limited rate. Those arriving in a pause share a response."""
         while peer in self._asking:
             self._asking.discard(peer)
             with contained("directory.not_answered"):

@@ -1,4 +1,4 @@
-"""Write and read the question for a peer's agents, and its answer. Spec: docs/spec/directory.md."""
+"""Encode and decode agent directory queries and responses. Spec: docs/spec/directory.md."""
 
 import re
 from collections.abc import Mapping
@@ -12,13 +12,13 @@ from sandbox.agent_spec import VERSION_PATTERN
 from sandbox.formats.a2a.profile import Profile
 from sandbox.rules.names import NAME_PATTERN
 
-DIRECTORY: Final = 0x34  # the type of the message
+DIRECTORY: Final = 0x34  # message type
 QUESTION: Final = b"\x01"  # the first byte of its body
 ANSWER: Final = b"\x02"
 AGENTS_MAX: Final = 256
-ENTRIES_BYTES_MAX: Final = 24 << 10  # with the densest CBOR, reading it takes a turn of the loop
+ENTRIES_BYTES_MAX: Final = 24 << 10  # bounds how long parsing blocks the event loop
 ANSWER_BYTES_MAX: Final = ENTRIES_BYTES_MAX + 1_024
-_ENTRY_BYTES: Final = 32  # of an entry, beside its name, description and skills
+_ENTRY_BYTES: Final = 32  # per-entry overhead, excluding name, description and skills
 _HEALTH_KEY_BYTES: Final = 7
 _STATE: Final = re.compile(r"[a-z-]{1,20}")
 
@@ -35,7 +35,7 @@ class DirectoryAnswer:
 def pack_answer(
     agents: dict[str, Profile], health: Mapping[str, AgentHealth] | None = None
 ) -> bytes:
-    """Return the answer that names `agents`. Long profiles are cut to equal shares of its room."""
+    """Encode a response listing `agents`. Long profiles are truncated to share the space."""
     names = sorted(agents)[:AGENTS_MAX]
     room = ENTRIES_BYTES_MAX - sum(len(name) + _ENTRY_BYTES for name in names)
     told: dict[str, Any] = {}
@@ -54,13 +54,13 @@ def pack_answer(
 
 
 def unpack_answer(body: bytes) -> DirectoryAnswer:
-    """Read an answer; ignore the fields that this release does not know.
+    """Decode a directory response, ignoring unknown fields.
 
     Raises:
-        Malformed: too long, or not a map with a list of named agents.
+        Malformed: it is too long, or is not a map with a list of named agents.
     """
     if len(body) > ANSWER_BYTES_MAX:
-        raise Malformed("directory", f"an answer over {ANSWER_BYTES_MAX} bytes")
+        raise Malformed("directory", f"the response exceeds {ANSWER_BYTES_MAX} bytes")
     fields: Any = cbor.loads(body[len(ANSWER) :])
     entries = fields.get("agents") if isinstance(fields, dict) else None
     if not isinstance(entries, list) or len(entries) > AGENTS_MAX:
@@ -70,7 +70,7 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
     for entry in entries:
         name = entry.get("name") if isinstance(entry, dict) else None
         if not isinstance(name, str) or not NAME_PATTERN.fullmatch(name):
-            raise Malformed("directory", "an agent without a valid name")
+            raise Malformed("directory", "an agent has no valid name")
         agents[name] = Profile.read(entry)
         if told := _health(entry.get("health")):
             health[name] = told
@@ -78,24 +78,24 @@ def unpack_answer(body: bytes) -> DirectoryAnswer:
 
 
 def _health(facts: object) -> AgentHealth | None:
-    """Return the health of an entry; None if it has none, or one of another form."""
+    """Parse an entry's health field. Return None if it is missing or malformed."""
     match facts:
         case [str(state), str(version), int(running), int(waiting), *more]:
             is_version = not version or VERSION_PATTERN.fullmatch(version)
             if _STATE.fullmatch(state) and is_version and min(running, waiting) >= 0:
-                parked = more[0] if more and type(more[0]) is int else 0  # 0.2 does not tell
+                parked = more[0] if more and type(more[0]) is int else 0  # 0.2 omits it
                 parked = parked if 0 <= parked <= running else 0
                 return AgentHealth(state, version, int(running), int(waiting), parked)
     return None
 
 
 def _weight(profile: Profile) -> int:
-    """Return about how long a profile is; short ones leave their room to the others."""
-    return len(profile.description) + sum(64 + len(one.description) for one in profile.skills)
+    """Estimate a profile's size. Short profiles are packed first, leaving space for long ones."""
+    return len(profile.description) + sum(64 + len(skill.description) for skill in profile.skills)
 
 
 def _entry(name: str, profile: Profile, room: int) -> tuple[dict[str, Any], int]:
-    """Return the entry of an agent with as much of its profile as fits, and the room it takes."""
+    """Return an agent's entry, truncated to `room` bytes, and the number of bytes it uses."""
     description = profile.description.encode()[:room].decode(errors="ignore")
     used = len(description.encode())
     skills = []

@@ -1,4 +1,4 @@
-"""Ask which agents may be used, here and on other nodes, and what each of them does."""
+"""List the available agents on this and other nodes, with their descriptions."""
 
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Literal
@@ -14,15 +14,15 @@ TAG_S = 45.0  # for all nodes with a tag to answer
 
 @dataclass(frozen=True, slots=True)
 class AgentHealth:
-    """The state of an agent, as its own node tells it.
+    """The state of an agent, as reported by the node that hosts it.
 
     Attributes:
-        state: `starting`, `ready`, `backing-off` or `stopped`; `draining` is ready, but takes no
-            tasks of pools. In place of `ready`: `no-model`, `no-secret`, `no-folder` or `no-server`
-            if it lacks that, and `failing` if its last tasks have failed.
-        version: empty if it has none.
-        running, waiting: its unfinished tasks, of all senders.
-        parked: those of `running` that wait without a process.
+        state: `starting`, `ready`, `backing-off` or `stopped`; `draining` is ready, but accepts no
+            pool tasks. Instead of `ready`: `no-model`, `no-secret`, `no-folder` or `no-server` if
+            that dependency is missing, and `failing` if the latest tasks failed.
+        version: empty if the agent has none.
+        running, waiting: its unfinished tasks, from all senders.
+        parked: how many of the `running` tasks are waiting without a process.
     """
 
     state: str
@@ -38,12 +38,12 @@ class AgentHealth:
 
 @dataclass(frozen=True, slots=True)
 class ListedAgent:
-    """An agent that the caller may ask. Its own node has written its description and skills.
+    """An agent that the caller may send tasks to, as described by the node that hosts it.
 
     Attributes:
-        address: for `task send`, such as ``bob/reader``.
+        address: the address for `task send`, such as ``bob/reader``.
         description: one line, or empty.
-        health: None if its node has not just told it, and for clients.
+        health: None if it was not reported recently, or if the caller is an API client.
     """
 
     address: str
@@ -54,12 +54,12 @@ class ListedAgent:
 
 @dataclass(frozen=True, slots=True)
 class AgentListing:
-    """The agents of one node that the caller may ask.
+    """The agents on one node that the caller may send tasks to.
 
     Attributes:
-        node: `self`, the name of the node, or its DID.
-        why: empty if the list is whole and current; else the reason. A node that does not answer
-            is shown with the agents that it named last.
+        node: `self`, the node's name, or its DID.
+        why: why the list is stale or incomplete, or empty. An unresponsive node is shown with the
+            agents that it last reported.
         is_absent: there is no link to the node.
     """
 
@@ -71,13 +71,13 @@ class AgentListing:
 
 @dataclass(frozen=True, slots=True)
 class Machine:
-    """A node as this one sees it, with the agents there that this node may use.
+    """A known node, with its connection state and the agents that this node may use on it.
 
     Attributes:
-        way: of its link; `via` names the neighbour or the broker.
-        why: why it is absent, or why its agents are not all known. `hint` says what helps.
-        release: the one of its last link; empty if it never had one.
-        seen_ms: when it last had a link to this node; None if never.
+        way: the link's network path; `via` names the relaying peer or broker.
+        why: why the node is offline or its agent list is incomplete. `hint` suggests a fix.
+        release: the release that it ran when last connected; empty if never.
+        seen_ms: when it was last connected to this node; None if never.
     """
 
     did: str
@@ -95,12 +95,13 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class MachineList:
-    """One page of machines: first those with an agent that does not run, then the absent ones.
+    """One page of machines, starting with those that have unhealthy agents, then offline ones.
 
     Attributes:
-        total, wrong, unasked: count the machines of all pages.
-        tags: the most frequent ones, each with the number of its machines.
-        fresh_s: the age at which an answer is asked for again.
+        total, wrong, unasked: how many machines on all pages exist, have a problem, or have not
+            been queried yet.
+        tags: the most common tags, with their machine counts.
+        fresh_s: the age at which a machine is queried again.
     """
 
     machines: tuple[Machine, ...]
@@ -118,9 +119,9 @@ operations = Operations("directory")
 async def agents(
     directory: "DirectoryService", caller: Caller, node: str | None = None
 ) -> list[AgentListing]:
-    """List the agents that you may ask, with their descriptions and skills.
+    """List the agents that you can send tasks to, with their descriptions and skills.
 
-    `node` is `self`, a name, a DID or `@TAG`. Without it, this node and all its peers are asked.
+    `node` is `self`, a name, a DID or `@TAG`. By default, this node and all its peers are queried.
     """
     return await directory.listings(caller, node)
 
@@ -134,9 +135,9 @@ async def machines(
     offset: int = 0,
     limit: int = 50,
 ) -> MachineList:
-    """List this node, its peers and the members of its fleet, with what is wrong first.
+    """List this node, its peers and its fleet's members, starting with those that have problems.
 
-    It returns what they have answered last, and goes on asking them for some seconds.
+    Returns their latest responses, and keeps querying them in the background for a few seconds.
     """
     member_list = await directory.member_list()
     found = await directory.survey.poll(member_list, tag=tag, text=text, offset=offset, limit=limit)

@@ -1,8 +1,8 @@
-"""Know the description and the skills of this node's agents.
+"""Track the descriptions and skills of this node's agents.
 
-Each of the two comes from the first place that has it: runtime.toml, the card of the A2A server
-that does the agent's work, the docstring of its source. Cards are stored, since a server may be
-away, and a program with an `a2a_port` runs only for tasks.
+Each comes from the first source that has it: runtime.toml, the agent card of the backing A2A
+server, or the source docstring. Cards are stored, because a server may be offline, and a native
+agent with an `a2a_port` only runs while it has tasks.
 """
 
 import json
@@ -38,16 +38,16 @@ CREATE TABLE IF NOT EXISTS agent_cards (
 ) STRICT, WITHOUT ROWID
 """
 FILE_FRESH_S: Final = 2.0
-CARD_FRESH_S: Final = 300.0  # as long as this node lets others keep its own cards
+CARD_FRESH_S: Final = 300.0  # matches the cache lifetime of this node's own cards
 CARD_RETRY_S: Final = 15.0
 CARD_S: Final = 10.0  # for one request
 CARD_CHARS_MAX: Final = 128 << 10
-WAIT_S: Final = 1.5  # for a reading, until the last one is used; less than a peer waits
+WAIT_S: Final = 1.5  # then the cached profile is used; shorter than a peer's timeout
 
 
 @dataclass(slots=True)
 class _Reading:
-    """The profile outside runtime.toml of an agent with the configuration `spec`."""
+    """The cached agent card and docstring of the agent configured by `spec`."""
 
     spec: AgentSpec
     card: Profile
@@ -57,15 +57,15 @@ class _Reading:
 
 
 class AgentProfiles:
-    """The profiles of this node's agents.
+    """Loads and caches the profiles (description and skills) of this node's agents.
 
     Args:
-        database: stores the cards.
-        agents: the agents, as they run now.
-        http: reads the cards of servers elsewhere.
-        is_stopped: returns whether an agent is stopped; then its server is not asked.
-        note: records that the card of an agent is read at a URL.
-        cleaned: removes secrets from a text.
+        database: stores the agent cards.
+        agents: the currently configured agents.
+        http: fetches cards from remote servers.
+        is_stopped: returns whether an agent is stopped, in which case its card is not fetched.
+        note: audits that an agent's card is being fetched from a URL.
+        cleaned: redacts secrets from a string.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class AgentProfiles:
         return {name: profile for name, profile in found.items() if is_wanted(name)}
 
     def keep_card(self, agent: str, card: Profile) -> None:
-        """Remember what the server of `agent` says of itself."""
+        """Store the agent card that the server behind `agent` published."""
         if agent not in self._agents:
             return
         reading = self._reading(self._agents[agent])
@@ -122,7 +122,7 @@ class AgentProfiles:
         text = json.dumps(profile.as_json(), ensure_ascii=False)
         try:
             return profile if (clean := self._cleaned(text)) == text else _read(clean)
-        except ValueError:  # a secret has spanned the syntax
+        except ValueError:  # redacting a secret broke the JSON syntax
             return Profile()
 
     def _reading(self, spec: AgentSpec) -> _Reading:
@@ -140,7 +140,7 @@ class AgentProfiles:
         fresh_s = FILE_FRESH_S
         with contained("directory.not_read", agent=spec.name):
             if not spec.url:
-                if spec.release_defaults.shows_docstring:  # else it was written for nobody else
+                if spec.release_defaults.shows_docstring:  # older docstrings were private
                     description = await trio.to_thread.run_sync(docstring_of, spec)
                     reading.docstring = Profile.read({"description": description})
             elif self._may_ask_server(spec):
@@ -153,7 +153,7 @@ class AgentProfiles:
         reading.done.set()
 
     def _may_ask_server(self, spec: AgentSpec) -> bool:
-        """Return False if the agent is stopped, or its owner wants to see its requests first."""
+        """Return False if the agent is stopped, or its HTTP requests need approval."""
         when = spec.approval.get(Capability.HTTP_FETCH, RULE_DEFAULT).when
         return when in {"high", "never"} and not self._is_stopped(spec.name)
 
@@ -171,7 +171,9 @@ class AgentProfiles:
                 rules=tuple(replace(rule, follows=True) for rule in spec.endpoints),
                 timeout_s=CARD_S,
                 still_allowed=lambda: None if self._agents.get(spec.name) is spec else "changed",
-                hop=lambda url, _: None if url.origin == origin else "it leaves the server",
+                hop=lambda url, _: (
+                    None if url.origin == origin else "the redirect leaves the server"
+                ),
             )
             try:
                 reply = json.loads(await self._http.fetch(request))
@@ -185,7 +187,7 @@ class AgentProfiles:
 
 
 def _server_of(spec: AgentSpec) -> str:
-    """Return what tells the server of an agent from another one that had the same name."""
+    """Return a cache key that distinguishes this agent from earlier ones with the same name."""
     return spec.url or json.dumps([spec.source, spec.command, spec.a2a_port])
 
 

@@ -1,4 +1,4 @@
-"""List the agents that somebody may ask: this node's own, and those that its peers name."""
+"""List the agents that a caller may use: local ones, and those that peers report."""
 
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, replace
@@ -33,10 +33,10 @@ from sandbox.audit import AuditEvent
 from sandbox.formats.a2a.profile import Profile
 
 TABLES: Final = (CARDS, SIGHTINGS)
-FRESH_S: Final = 1.0  # of a peer's answer, for clients: anybody may ask for a card
-DIAL_S: Final = 8.0  # until a member counts as absent
-NOT_ASKED: Final = f"it was not asked: not all nodes answer within {TAG_S:g} s"
-BRIEF_S: Final = 0.5  # for which the wait for a task may grow, to learn why it waits
+FRESH_S: Final = 1.0  # cache lifetime for API clients, since anyone can request a card
+DIAL_S: Final = 8.0  # after this, a member counts as offline
+NOT_ASKED: Final = f"the node was not queried: the {TAG_S:g} s time limit for all nodes ran out"
+BRIEF_S: Final = 0.5  # extra wait to find out why a task is still pending
 
 
 @dataclass(eq=False, repr=False)
@@ -52,30 +52,30 @@ class DirectoryService:
     health: Callable[[], Mapping[str, AgentHealth]]  # of this node's agents
     links: Links
     hooks: NodeHooks
-    history: Callable[[Machine], Machine] = lambda machine: machine  # adds release and last sight
+    history: Callable[[Machine], Machine] = lambda machine: machine  # adds release and last seen
 
     def __post_init__(self) -> None:
         self.survey = MachineSurvey(self._machine)
 
     async def listings(self, caller: Caller, node: str | None) -> list[AgentListing]:
-        """Return the agents that `caller` may ask, of one node or of all.
+        """Return the agents that `caller` may use on `node`, or on all nodes if it is None.
 
         Raises:
-            NotFound: no trusted node has this name, or `caller` may ask no agent there.
+            NotFound: no trusted node has this name, or `caller` may not use any agent there.
         """
         if node is not None and caller.client is None and (members := await self._members(node)):
             machines = await ask_all(members, self._machine, within_s=TAG_S)
             return [
                 AgentListing(
-                    one.name,
-                    one.agents,
-                    NOT_ASKED if one.state == "unasked" else one.why,
-                    one.state == "absent",
+                    machine.name,
+                    machine.agents,
+                    NOT_ASKED if machine.state == "unasked" else machine.why,
+                    machine.state == "absent",
                 )
-                for one in machines
+                for machine in machines
             ]
         if node is None:
-            on_file = (one.public_key for one in self.trust.store)
+            on_file = (entry.public_key for entry in self.trust.store)
             known = dict.fromkeys((self.me, *on_file, *sorted(self.linked)))
         else:
             known = {self._find(node): None}
@@ -99,10 +99,13 @@ class DirectoryService:
 
     async def member_list(self) -> list[Member]:
         """Return this node, its peers, and the members of its fleet."""
-        on_file = (one.public_key for one in self.trust.store)
+        on_file = (entry.public_key for entry in self.trust.store)
         keys = [key for key in (*on_file, *self.linked) if self.trust.is_trusted(key)]
         found = {key: Member(key, self.trust.name_of(key), self.trust.tags_of(key)) for key in keys}
-        found |= {one.key: self._named(one) for one in await self.hooks.members().members_with("*")}
+        found |= {
+            member.key: self._named(member)
+            for member in await self.hooks.members().members_with("*")
+        }
         found[self.me] = Member(self.me, "self", self.trust.own_tags())
         return list(found.values())
 
@@ -117,19 +120,19 @@ class DirectoryService:
             if not tagged:
                 why = f"no node has the tag {node[1:80]!r}"
                 raise NotFound(why, hint=hint_for_tag(self.trust, node[1:80]))
-            return sorted(map(self._named, tagged), key=lambda one: one.name)
+            return sorted(map(self._named, tagged), key=lambda member: member.name)
         key = self._find(node)
         if key == self.me or (key and self.trust.store.is_on_file(key)):
             return []
         found = await self.hooks.members().find_member(str(Did(key)) if key else node)
         key = key or self.hooks.members().member_named(node) or b""
         if found is None and key and self.trust.store.fleets and self.trust.members.get(key):
-            # The registrar is away, but this member has shown its membership here before.
+            # The registrar is offline, but this member has presented its membership before.
             found = Member(key, self.trust.name_of(key), self.trust.tags_of(key))
         return [self._named(found)] if found else []
 
     def _named(self, member: Member) -> Member:
-        """Return `member` with the name under which it takes tasks from this node."""
+        """Return `member` renamed to the name that this node uses to address it."""
         if member.key == self.me:
             return member._replace(name="self")
         if self.trust.store.is_on_file(member.key):
@@ -163,7 +166,7 @@ class DirectoryService:
             except DialFailed as failure:
                 return failure
             return None
-        return DialFailed(f"it does not answer within {DIAL_S:g} s")
+        return DialFailed(f"the node did not respond within {DIAL_S:g} s")
 
     def state_there(self, peer: bytes, agent: str) -> str:
         health = self.exchange.health_of(peer).get(agent)
@@ -174,7 +177,7 @@ class DirectoryService:
             await self.exchange.ask(peer, age_s_max=FRESH_S)
 
     def _find(self, node: str) -> bytes:
-        """Return the key of a node, or nothing."""
+        """Return a node's public key, or empty bytes if it is unknown."""
         try:
             return self.me if node == "self" else self.trust.find(node)
         except NotFound:
@@ -199,7 +202,7 @@ class DirectoryService:
             age_s_max = 0.0 if caller.client is None else FRESH_S
             agents, why = await self.exchange.ask(key, age_s_max=age_s_max)
         health: Mapping[str, AgentHealth] = {}
-        if caller.agents is None:  # a client learns nothing of the work of others
+        if caller.agents is None:  # API clients must not see other callers' load
             health = self.health() if key == self.me else self.exchange.health_of(key)
         listed = tuple(
             ListedAgent(f"{node}/{name}", profile.description, profile.skills, health.get(name))
@@ -215,14 +218,14 @@ def build(node: NodeContext) -> DirectoryService:
     def health() -> dict[str, AgentHealth]:
         is_draining = node.hooks.is_draining()
         return {
-            one["name"]: AgentHealth(
-                "draining" if is_draining and one["state"] == "ready" else readiness(one),
-                one["version"],
-                one["tasks_running"] + one["tasks_parked"],
-                one["tasks_waiting"],
-                one["tasks_parked"],
+            info["name"]: AgentHealth(
+                "draining" if is_draining and info["state"] == "ready" else readiness(info),
+                info["version"],
+                info["tasks_running"] + info["tasks_parked"],
+                info["tasks_waiting"],
+                info["tasks_parked"],
             )
-            for one in node.hooks.agent_infos()
+            for info in node.hooks.agent_infos()
         }
 
     def is_stopped(agent: str) -> bool:

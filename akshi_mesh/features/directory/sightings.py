@@ -19,13 +19,13 @@ CREATE TABLE IF NOT EXISTS directory_sightings (
     seen_ms INTEGER NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-STORE_S: Final = 60.0  # after a crash, a time may be so much too early
+STORE_S: Final = 60.0  # after a crash, a stored time can be this much too early
 KEPT_MS: Final = 366 * DAY_MS
 
 
 @dataclass(eq=False, repr=False)
 class Sightings:
-    """A `LinkObserver`. `release_of` returns the release that a node has named last."""
+    """Tracks when each peer was last connected. `release_of` returns a peer's release."""
 
     database: Database
     release_of: Callable[[bytes], str | None]
@@ -54,7 +54,7 @@ class Sightings:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Store the times together, now and then and at the end."""
+        """Flush the last-seen times periodically, and on shutdown."""
         task_status.started()
         try:
             while True:
@@ -67,7 +67,7 @@ class Sightings:
         now_ms = self.now_ms()
         if not (seen := self._unstored | dict.fromkeys(self._linked, now_ms)):
             return
-        with suppress(StoreError):  # a full disk is reported elsewhere, and the times wait here
+        with suppress(StoreError):  # a full disk is reported elsewhere; retry on the next flush
             with self.database.transaction():
                 for row in seen.items():
                     self.database.execute("REPLACE INTO directory_sightings VALUES (?, ?)", row)

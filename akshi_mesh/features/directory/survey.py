@@ -1,7 +1,7 @@
-"""Ask many nodes for their agents, side by side, and order them by what is wrong.
+"""Query many nodes for their agents concurrently, and sort them with problems first.
 
-A fleet may have thousands of members, most of them without a link. So only some are asked at once,
-and only while somebody looks; the list shows what each has answered last.
+A fleet can have thousands of members, most of them not connected. Concurrency is therefore limited,
+and nodes are only queried while a client is polling. The list shows each node's latest response.
 """
 
 import math
@@ -18,15 +18,15 @@ from akshi_mesh.process.containment import contained
 from identity.keys import Did
 from sandbox.pacing.background import Background
 
-AT_ONCE: Final = 32  # dials and questions
-PAUSE_S: Final = 0.2  # after each, so that the handshakes of a first round leave the loop to others
-FRESH_S: Final = 3.0  # for which an answer is shown without a new question
-AGAIN_PER_S: Final = 10  # questions to nodes that were asked before, at most
-POLLING_S: Final = 15.0  # after the last poll, until no further node is asked
-WAIT_S: Final = 1.0  # of a poll, for new answers
+AT_ONCE: Final = 32  # concurrent dials and queries
+PAUSE_S: Final = 0.2  # after each query, so that handshakes do not starve the event loop
+FRESH_S: Final = 3.0  # minimum cache lifetime of a response
+AGAIN_PER_S: Final = 10  # rate limit for repeat queries
+POLLING_S: Final = 15.0  # querying stops this long after the last poll
+WAIT_S: Final = 1.0  # how long a poll waits for new responses
 PAGE_MAX: Final = 200
 TAGS_SHOWN: Final = 64
-_UNASKED: Final = 2  # a rank; those before it are wrong
+_UNASKED: Final = 2  # a sort rank; lower ranks indicate a problem
 
 Ask = Callable[[Member], Awaitable[Machine]]
 
@@ -39,7 +39,7 @@ class _Answer:
 
 
 async def ask_all(members: Sequence[Member], ask: Ask, *, within_s: float) -> list[Machine]:
-    """Return the answer of each member; those that time has left out are `unasked`."""
+    """Query all members. Those that are not done after `within_s` are marked `unasked`."""
     found: dict[bytes, Machine] = {}
     waiting = deque(members)
 
@@ -64,7 +64,7 @@ def unasked(member: Member) -> Machine:
 
 
 class MachineSurvey:
-    """Keeps the last answer of each node. Construct, then start `run`."""
+    """Queries nodes in the background while `run` runs, and caches their latest responses."""
 
     def __init__(self, ask: Ask) -> None:
         self._ask = ask
@@ -80,20 +80,20 @@ class MachineSurvey:
     async def poll(
         self, member_list: Sequence[Member], *, tag: str, text: str, offset: int, limit: int
     ) -> MachineList:
-        """Return a page of the nodes with `tag`, and `text` in their name; this takes WAIT_S."""
+        """Return a page of the nodes with `tag` and with `text` in their name. Waits <= WAIT_S."""
         keys = {member.key for member in member_list}
-        self._answers = {key: one for key, one in self._answers.items() if key in keys}
+        self._answers = {key: answer for key, answer in self._answers.items() if key in keys}
         text = text.casefold()
         wanted = [
-            one
-            for one in member_list
-            if text in one.name.casefold() and (not tag or tag in one.tags)
+            member
+            for member in member_list
+            if text in member.name.casefold() and (not tag or tag in member.tags)
         ]
         fresh_s = max(FRESH_S, len(wanted) / AGAIN_PER_S)
         await self._refresh(wanted, fresh_s)
         ranks = {key: answer.rank for key, answer in self._answers.items()}
-        wanted.sort(key=lambda one: (ranks.get(one.key, _UNASKED), one.name))
-        counts = Counter(ranks.get(one.key, _UNASKED) for one in wanted)
+        wanted.sort(key=lambda member: (ranks.get(member.key, _UNASKED), member.name))
+        counts = Counter(ranks.get(member.key, _UNASKED) for member in wanted)
         start = max(0, offset)
         return MachineList(
             tuple(map(self._machine, wanted[start : start + min(max(0, limit), PAGE_MAX)])),
@@ -101,7 +101,9 @@ class MachineSurvey:
             wrong=sum(count for rank, count in counts.items() if rank < _UNASKED),
             unasked=counts[_UNASKED],
             tags=dict(
-                Counter(tag for one in member_list for tag in one.tags).most_common(TAGS_SHOWN)
+                Counter(tag for member in member_list for tag in member.tags).most_common(
+                    TAGS_SHOWN
+                )
             ),
             fresh_s=fresh_s,
         )
@@ -113,10 +115,10 @@ class MachineSurvey:
 
     async def _refresh(self, wanted: Sequence[Member], fresh_s: float) -> None:
         now_s = trio.current_time()
-        asked_s: Mapping[bytes, float] = {key: one.at_s for key, one in self._answers.items()}
-        due = [one for one in wanted if now_s - asked_s.get(one.key, -math.inf) >= fresh_s]
-        due.sort(key=lambda one: asked_s.get(one.key, -math.inf))
-        self._due = deque(one for one in due if one.key not in self._asking)
+        asked_s: Mapping[bytes, float] = {key: answer.at_s for key, answer in self._answers.items()}
+        due = [member for member in wanted if now_s - asked_s.get(member.key, -math.inf) >= fresh_s]
+        due.sort(key=lambda member: asked_s.get(member.key, -math.inf))
+        self._due = deque(member for member in due if member.key not in self._asking)
         self._until_s = now_s + POLLING_S
         if not self._due or not self._background.is_running:
             return
@@ -143,7 +145,7 @@ class MachineSurvey:
 
 
 def _rank(machine: Machine) -> int:
-    """Return the place of a machine: agents that do not run, absent, not asked, here, the rest."""
+    """Return a sort rank: unhealthy agents, offline, not queried, this node, then the rest."""
     if any(agent.health and agent.health.is_wrong for agent in machine.agents):
         return 0
     return {"absent": 1, "unasked": _UNASKED, "here": 3, "linked": 4}[machine.state]

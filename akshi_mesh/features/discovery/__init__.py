@@ -1,6 +1,6 @@
 """Find trusted peers on the local network.
 
-Discovery finds addresses and never gives trust: the handshake still proves the key. `service.py`
-asks the local network through `lan.py`, and `records.py` asks the peers that both nodes know.
-Spec: docs/spec/addresses.md.
+Discovery only finds addresses and never grants trust: the handshake still verifies the key. Start
+with `service.py`, which uses multicast DNS through `lan.py`. `records.py` finds a peer through
+mutual peers instead. Spec: docs/spec/addresses.md.
 """

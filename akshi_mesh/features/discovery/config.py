@@ -1,4 +1,4 @@
-"""[discovery] in runtime.toml: where a node looks for its peers, and can be found by them."""
+"""The [discovery] section of runtime.toml, which controls how peers find each other."""
 
 from dataclasses import dataclass
 from typing import Final
@@ -6,11 +6,11 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class DiscoveryConfig:
-    """[discovery]: the ways to find trusted peers whose address has changed.
+    """[discovery]: how to find trusted peers whose address has changed.
 
-    `lan` announces this node on the local network, and finds peers there. Everybody on the local
-    network then sees the DID of this node. `peers` tells the addresses of this node to its trusted
-    peers, and asks them for those of others.
+    `lan` announces this node on the local network and looks for peers there, which reveals its DID
+    to everyone on that network. `peers` shares this node's addresses with its trusted peers, and
+    asks them for the addresses of others.
     """
 
     lan: bool = False
@@ -21,6 +21,6 @@ SECTIONS: Final = {"discovery": DiscoveryConfig}
 
 
 def lan_hint(*, is_on: bool) -> str:
-    """Return how two nodes get to find each other; `is_on` if this one has `lan` already."""
-    where = "on the other machine, too" if is_on else "on both machines"
-    return f"to find it on the local network, write [discovery] lan = true {where}, and reload"
+    """Return a hint for enabling LAN discovery. `is_on` means that this node already has it."""
+    where = "on the other machine as well" if is_on else "on both machines"
+    return f"to find the peer on the local network, set [discovery] lan = true {where}, and reload"

@@ -10,8 +10,8 @@ if TYPE_CHECKING:
     from akshi_mesh.cli.session import Session
 
 _QUESTION: Final = (
-    "Shall both nodes find each other on the local network if an address changes?"
-    " Everybody on each network that this machine joins then sees the DID of this node"
+    "Let the two nodes find each other on the local network if an address changes? This reveals "
+    "this node's DID to everyone on each network that this machine joins"
 )
 
 
@@ -20,7 +20,7 @@ def fill_commands(hooks: CommandHooks) -> None:
 
 
 def _offer_lan(session: Session, is_agreed: bool) -> None:
-    """Turn on `[discovery] lan` if the owner has agreed, or does when asked on a terminal."""
+    """Enable `[discovery] lan` if `is_agreed`, or if the user confirms at a prompt."""
     import click
 
     from akshi_mesh.cli import output
@@ -31,7 +31,7 @@ def _offer_lan(session: Session, is_agreed: bool) -> None:
     config = session.last_config()
     is_on = config.section(DiscoveryConfig).lan
     if not (is_on or is_agreed):
-        if not (sys.stdin.isatty() and sys.stdout.isatty()):  # a script is asked nothing
+        if not (sys.stdin.isatty() and sys.stdout.isatty()):  # never prompt a script
             output.note(f"an address may change; {lan_hint(is_on=False)}")
             return
         if not click.confirm(_QUESTION, err=True):
@@ -42,4 +42,4 @@ def _offer_lan(session: Session, is_agreed: bool) -> None:
         if session.home.is_held():
             with reloading():
                 session.call(node_operations.reload)
-    output.note("[discovery] lan is on here; the other machine needs it, too")
+    output.note("[discovery] lan is on here; enable it on the other machine as well")

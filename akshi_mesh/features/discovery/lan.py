@@ -1,10 +1,10 @@
-"""Speak multicast DNS for the node, in a process of its own.
+"""The helper process that handles multicast DNS for the node.
 
-Everybody on the local network can send packets to this process, and some take it a second to read.
-So they cost neither the event loop nor the memory of the node, and no key of the node is here.
+Anyone on the local network can send it packets, and some take a second to parse. A separate process
+keeps them away from the node's event loop, memory and keys.
 
-    input     the announcement of this node, or null; then names to look for
-    output    for each of these an `FoundPlace`, or null
+    input     this node's announcement, or null; then names to look up
+    output    a `FoundPlace` or null for each input line
 
 Each line is one JSON value.
 """
@@ -23,13 +23,13 @@ from sandbox.worker import confine
 
 SERVICE: Final = "_akshi._tcp.local."
 NETWORK: Final = "network"
-ANSWER_MS: Final = 1_500  # for the question after one name
+ANSWER_MS: Final = 1_500  # timeout for one lookup
 HOSTS_MAX: Final = 8  # in one answer
-MEMORY_BYTES_MAX: Final = 512 << 20  # of addresses; strangers can fill a cache of 10,000 records
+MEMORY_BYTES_MAX: Final = 512 << 20  # address space; other hosts can fill a 10,000-record cache
 
 
 class FoundPlace(TypedDict):
-    """An unproven answer from the local network about a name."""
+    """An unverified multicast DNS response for a node name."""
 
     hosts: list[str]
     port: int
@@ -37,7 +37,7 @@ class FoundPlace(TypedDict):
 
 
 def record(name: str, answer: FoundPlace) -> ServiceInfo:
-    """Return `answer` in the form in which the local network gets it."""
+    """Build the DNS-SD service record that announces `name` at these addresses."""
     return ServiceInfo(
         SERVICE,
         f"{name}.{SERVICE}",
@@ -49,7 +49,7 @@ def record(name: str, answer: FoundPlace) -> ServiceInfo:
 
 
 def answer_of(found: ServiceInfo | None) -> FoundPlace | None:
-    """Return what `found` says; None if nobody answered completely."""
+    """Convert a zeroconf lookup result, or return None if it is missing or incomplete."""
     if found is None or not found.port:
         return None
     return FoundPlace(
@@ -60,17 +60,17 @@ def answer_of(found: ServiceInfo | None) -> FoundPlace | None:
 
 
 def main(node_pid: int) -> None:
-    """Serve the process `node_pid` until it closes the input."""
+    """Serve lookups for the parent process `node_pid` until stdin closes."""
     confine.die_with(node_pid)
     confine.go_behind()
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     if libc.LINUX and (version := landlock.abi()):
         libc.prctl(libc.PR_SET_NO_NEW_PRIVS, 1)
-        landlock.restrict(version)  # no file can be opened any more
+        landlock.restrict(version)  # no files can be opened after this
     with closing(Zeroconf()) as lan:
         own = json.loads(sys.stdin.readline())
         if own is not None:
-            # The name is a key, so nobody else can have it.
+            # The name is derived from a public key, so there is no need to probe for conflicts.
             lan.register_service(record(*own), cooperating_responders=True)
         _print_json(None)
         for line in sys.stdin:
@@ -85,6 +85,6 @@ def _print_json(value: Any) -> None:
 if __name__ == "__main__":
     try:
         main(int(sys.argv[1]))
-    except OSError as failure:  # no network yet, or another program keeps the port
+    except OSError as failure:  # no network yet, or the port is in use
         _print_json({"failure": failure.strerror or str(failure)})
         os._exit(1)

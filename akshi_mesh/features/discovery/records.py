@@ -1,16 +1,17 @@
-"""Find a trusted peer that has moved, through the peers that both sides know.
+"""Find a trusted peer that has moved, through mutual peers.
 
     bob ── record ──▶ carol ── record ──▶ alice
                         ▲────── tags ───────┘
 
-Each node signs a record of its addresses and gives it to its trusted peers. It asks them for the
-records of those peers to which it has no direct link.
+Each node signs a record of its addresses and sends it to its trusted peers. It asks them for the
+records of peers that it has no direct link to.
 
-A question names nobody. It has a tag for each wanted peer, which only that peer and the asking node
-can compute. The record of a node has the tags of the nodes that it trusts. So a record reaches only
-nodes that its author trusts and that know the author, and nobody else learns who knows whom.
+A query does not identify those peers. It has an opaque tag for each, which only that peer and the
+querying node can compute. A node's record lists the tags of the nodes that it trusts. So a record
+only reaches nodes that know its author and that the author trusts, and no one else learns who knows
+whom.
 
-A record suggests addresses and gives no trust: whoever answers there must prove the peer's key.
+A record only suggests addresses: whoever answers there must still prove the peer's key.
 
 Spec: docs/spec/addresses.md.
 """
@@ -49,16 +50,16 @@ CREATE TABLE IF NOT EXISTS address_records (
     data BLOB NOT NULL
 ) STRICT, WITHOUT ROWID
 """
-SOURCE: Final = "peers"  # of these addresses, in the address book
-ADDRESSES_MAX: Final = 4  # each may take a dialler 5 s
+SOURCE: Final = "peers"  # the source label in the address book
+ADDRESSES_MAX: Final = 4  # dialing each can take 5 s
 TAG_BYTES: Final = 16
-TAGS_MAX: Final = 256  # peers that a record or a question names
+TAGS_MAX: Final = 256  # peers per record or query
 HOST_LENGTH_MAX: Final = 45  # of an IPv6 address
-SEEN_MAX: Final = 2  # public addresses from which peers see this node come: one of each family
-GAP_MS: Final = 10_000  # between two records of an author; a reader ignores more
+SEEN_MAX: Final = 2  # public addresses observed by peers: one per IP family
+GAP_MS: Final = 10_000  # minimum interval between an author's records; others are ignored
 RENEW_MS: Final = 24 * 3_600_000
 POLL_S: Final = 10.0  # between two polls for changes
-DIAL_PAUSE_S: Final = 30.0  # a record can name the address of a victim
+DIAL_PAUSE_S: Final = 30.0  # limits dials, because a record could point at a victim
 WAITING_MAX: Final = 256  # messages for a peer whose link is full; then the oldest is dropped
 _TAG: Final = b"akshi address"
 
@@ -108,7 +109,7 @@ class _Kept(NamedTuple):
 
 
 class LinksForRecords(Protocol):
-    """Tells which peers are connected, and from where."""
+    """The link manager methods that `AddressRecords` needs."""
 
     def is_neighbour(self, peer: bytes) -> bool: ...
 
@@ -166,26 +167,26 @@ class AddressRecords:
         self._reached_at = reached_at
         self._wall_ms = wall_ms
         self._clock_s = clock_s
-        self._kept: dict[bytes, _Kept] = {}  # by author; this node's own one, too
-        self._shared: dict[bytes, bytes] = {}  # the secrets behind tags, by peer
-        self._asked: tuple[bytes, ...] = ()  # what this node wants
-        self._wanted: dict[bytes, frozenset[bytes]] = {}  # what each linked peer wants
-        self._seen: dict[bytes, str] = {}  # where each linked peer sees this node
+        self._kept: dict[bytes, _Kept] = {}  # by author, including this node
+        self._shared: dict[bytes, bytes] = {}  # the shared secret for each peer's tags
+        self._asked: tuple[bytes, ...] = ()  # the tags that this node last requested
+        self._wanted: dict[bytes, frozenset[bytes]] = {}  # the tags that each peer requested
+        self._seen: dict[bytes, str] = {}  # this node's IP address as each peer sees it
         self._waiting: dict[bytes, deque[bytes]] = {}
 
     def restore(self) -> None:
-        """Suggest the addresses in the stored records."""
+        """Load the stored records and add their addresses to the address book."""
         for author, data in self._database.rows("SELECT author, data FROM address_records"):
             with contained("discovery.bug", exc_info=True):
                 try:
                     self._kept[author] = self._open(data)
-                except IdentityError:  # it has expired, or is of another network
+                except IdentityError:  # expired, or from another network
                     self._forget(author)
                 else:
                     self._suggest(author)
 
     async def run(self) -> None:
-        """Keep the peers informed until cancelled. Return at once unless this is on."""
+        """Exchange address records until cancelled. Returns immediately if disabled."""
         self.restore()
         while self._is_on:
             for peer in {*self._readers(), *self._missed()} - self._shared.keys():
@@ -196,7 +197,7 @@ class AddressRecords:
             await wait_tick(POLL_S)
 
     def poll(self) -> None:
-        """Tell the peers a changed record, and which peers this node misses now."""
+        """Publish this node's record if it changed, and request records for unconnected peers."""
         self._renew()
         wanted = tuple(sorted(self._tag(peer, author=peer) for peer in self._missed()))
         if wanted != self._asked:
@@ -205,7 +206,7 @@ class AddressRecords:
                 self._send_or_queue(peer, AddressMessage(wanted=wanted))
 
     def changed(self, _before: TrustStore, after: TrustStore) -> None:
-        """Forget the records of nodes that are not trusted any more."""
+        """Delete the records of nodes that are no longer trusted."""
         for author in self._kept.keys() - {self._me}:
             if after.get(author) is None:
                 del self._kept[author]
@@ -215,7 +216,7 @@ class AddressRecords:
     # --- links ------------------------------------------------------------------------------------
 
     def link_up(self, peer: bytes) -> None:
-        """Tell a new neighbour this node's record, its question, and where it comes from."""
+        """Send a newly connected peer our record, our query, and the IP address we see it at."""
         if not self._is_on or not self._trusts(peer):
             return
         own = self._kept.get(self._me)
@@ -224,7 +225,7 @@ class AddressRecords:
         self._send_or_queue(peer, AddressMessage(record, self._asked, seen_at))
 
     def link_room(self, peer: bytes) -> None:
-        """Send what waits for a peer whose link was full."""
+        """Send the messages that were queued while `peer`'s link was full."""
         waiting = self._waiting.get(peer, ())
         while waiting and self._send(peer, ADDRESS, waiting[0]):
             waiting.popleft()
@@ -232,7 +233,7 @@ class AddressRecords:
             self._waiting.pop(peer, None)
 
     def link_down(self, peer: bytes) -> None:
-        """Forget what a peer has asked and said on its link."""
+        """Discard the per-link state for `peer`."""
         for of_links in (self._wanted, self._seen, self._waiting):
             of_links.pop(peer, None)
 
@@ -263,7 +264,7 @@ class AddressRecords:
             return
         new = self._open(data)
         if before and not self._follows(new.issued_ms, before):
-            return  # an older one, or one of too many
+            return  # stale, or issued too soon after the last one
         if not all(self._may_dial(address, giver) for address in new.record.addresses):
             return
         self._keep(author, new)
@@ -273,25 +274,25 @@ class AddressRecords:
             self._pass_on(author, peer)
 
     def _follows(self, issued_ms: int, before: _Kept) -> bool:
-        """Return whether a record that was issued then replaces `before`.
+        """Return whether a record issued at `issued_ms` supersedes `before`.
 
-        The time of issue is the sequence number. A record from the future was signed or stored
-        while a clock was ahead, so it counts for nothing.
+        The issue time acts as a sequence number. A stored record dated in the future came from a
+        wrong clock, so any record replaces it.
         """
         is_ahead = before.issued_ms > self._wall_ms() + SKEW_MS
         return is_ahead or issued_ms >= before.issued_ms + GAP_MS
 
     def _may_dial(self, address: Address, giver: bytes) -> bool:
-        """Return whether a record from `giver` may send this node to `address`."""
+        """Return whether it is safe to dial `address` from a record that `giver` sent."""
         ip = parse_ip(address.host)
-        if ip is None or ip.is_loopback:  # right only for nodes on one machine, such as a testnet
+        if ip is None or ip.is_loopback:  # only valid between nodes on one machine
             host = self._links.host_of(giver)
             there = parse_ip(host) if host else None
             return ip is not None and there is not None and there.is_loopback
         return not (ip.is_link_local or ip.is_multicast or ip.is_unspecified or ip.is_reserved)
 
     def _pass_on(self, author: bytes, peer: bytes) -> None:
-        """Give `peer` the record of `author` if it has asked for it, and the author agrees."""
+        """Forward `author`'s record to `peer` if the peer requested it and is a listed reader."""
         kept = self._kept[author]
         if author in (peer, self._me) or self._wanted[peer].isdisjoint(kept.record.readers):
             return
@@ -299,10 +300,10 @@ class AddressRecords:
             self._send_or_queue(peer, AddressMessage(kept.data))
 
     def _renew(self) -> None:
-        """Sign another record and tell it, if something has changed or the last one is old."""
+        """Sign and publish a new address record if the current one is outdated or old."""
         addresses = self._own_addresses()
         if not addresses:
-            return  # it listens nowhere, or has no network for now
+            return  # not listening, or currently offline
         readers = sorted(self._tag(peer, author=self._me) for peer in self._readers())
         record = AddressRecord(addresses, tuple(readers))
         now_ms = self._wall_ms()
@@ -339,8 +340,8 @@ class AddressRecords:
             clock_high_ms=self._trust.now_ms(),
         )
         if opened.kind is not Kind.ADDRESS:
-            raise Malformed("envelope", f"of kind {opened.kind.value}, where an address belongs")
-        assert opened.expires_ms is not None, "the rule of this kind"
+            raise Malformed("envelope", f"expected an address record, not kind {opened.kind.value}")
+        assert opened.expires_ms is not None, "address envelopes always expire"
         record = AddressRecord.decode(opened.body)
         return _Kept(data, opened.issued_ms, opened.expires_ms, record)
 
@@ -351,14 +352,14 @@ class AddressRecords:
                 self._database.execute(
                     "INSERT OR REPLACE INTO address_records VALUES (?, ?)", (author, new.data)
                 )
-        except StorageUnavailable as error:  # the next one is stored again
+        except StorageUnavailable as error:  # the next record will be stored instead
             log.warning("store.trouble", why=str(error), hint=error.hint)
 
     def _forget(self, author: bytes) -> None:
         try:
             with self._database.transaction():
                 self._database.execute("DELETE FROM address_records WHERE author = ?", (author,))
-        except StorageUnavailable as error:  # `restore` forgets it again
+        except StorageUnavailable as error:  # `restore` retries the deletion
             log.warning("store.trouble", why=str(error), hint=error.hint)
 
     def _suggest(self, author: bytes) -> None:
@@ -380,8 +381,12 @@ class AddressRecords:
         return self._trust.store.get(peer) is not None and self._trust.lookup(peer) is not None
 
     def _peers(self) -> Iterator[bytes]:
-        """Yield the trusted peers, first those whose records are here: others may be long gone."""
-        others = (one.public_key for one in self._trust.store if one.public_key not in self._kept)
+        """Yield trusted peers, starting with those that have a record; the rest may be long
+        gone.
+        """
+        others = (
+            entry.public_key for entry in self._trust.store if entry.public_key not in self._kept
+        )
         keys = chain(sorted(self._kept), others)
         return (key for key in keys if key != self._me and self._trusts(key))
 
@@ -402,7 +407,7 @@ class AddressRecords:
         self._waiting.setdefault(peer, deque(maxlen=WAITING_MAX)).append(body)
 
     def _tag(self, peer: bytes, *, author: bytes) -> bytes:
-        """Return the tag of the record of `author` for the other node: one of them is `peer`."""
+        """Return the opaque tag that this node and `peer` use for `author`'s address record."""
         secret = self._secret_with(peer)
         return hashlib.blake2b(author, key=secret, digest_size=TAG_BYTES, person=_TAG).digest()
 
@@ -413,9 +418,10 @@ class AddressRecords:
 
 
 def parse_ip(host: str) -> IPv4Address | IPv6Address | None:
-    """Return the IP address `host`, or None for a name.
+    """Parse `host` as an IP address, or return None for a hostname.
 
-    An address with a zone is none: the zone is free text, and means nothing on another machine.
+    Also returns None for an address with a zone, which is free text and meaningless on another
+    machine.
     """
     if "%" in host:
         return None
@@ -427,6 +433,6 @@ def parse_ip(host: str) -> IPv4Address | IPv6Address | None:
 
 
 def _public(host: str | None) -> str | None:
-    """Return the IP address `host` if the whole Internet can reach it, else None."""
+    """Return `host` if it is a globally routable IP address, otherwise None."""
     address = parse_ip(host) if host else None
     return str(address) if address is not None and address.is_global else None

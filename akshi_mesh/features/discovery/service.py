@@ -1,9 +1,8 @@
-"""Announce this node on the local network, and ask there for trusted peers without a link.
+"""Announce this node on the local network, and look there for unconnected trusted peers.
 
-The protocol is DNS-SD over multicast DNS (RFC 6762 and 6763). Its records are not signed, so they
-give an address and no trust: whoever answers there must still prove the key of the peer. Names of
-strangers are never looked at, so they cannot be listed here. Their packets reach only the process
-of `lan.py`.
+The protocol is DNS-SD over multicast DNS (RFC 6762 and 6763). Its records are unsigned, so they
+only provide an address: whoever answers there must still prove the peer's key. Untrusted nodes are
+never looked up, so they cannot be listed, and their packets only reach the `lan.py` process.
 """
 
 import hashlib
@@ -40,7 +39,7 @@ if TYPE_CHECKING:
 TABLES: Final = (TABLE,)
 LAN: Final = "akshi_mesh.features.discovery.lan"
 POLL_S: Final = 10.0  # between two rounds
-PAUSE_S: Final = 1.0  # at least, however often links end
+PAUSE_S: Final = 1.0  # minimum time between rounds, however often links drop
 TIMEOUT_S: Final = 20.0  # for one answer of `lan.py`, which usually takes up to 1.5 s
 END_S: Final = 2.0
 ANSWER_BYTES_MAX: Final = 65_536
@@ -90,7 +89,7 @@ class DiscoveryService:
         return self._config.lan
 
     def use(self, config: DiscoveryConfig) -> None:
-        """Follow another [discovery]."""
+        """Apply a reloaded [discovery] section."""
         self._config = config
         self._changed.notify()
 
@@ -100,11 +99,11 @@ class DiscoveryService:
     link_room = link_up
 
     def link_down(self, _peer: bytes, /) -> None:
-        """Begin the next round soon: one of the two machines may have another address."""
+        """Start the next round early, because either machine's address may have changed."""
         self._changed.notify()
 
     async def run(self) -> None:
-        """Look for peers until cancelled, while [discovery] wants it."""
+        """Look for peers whenever `[discovery] lan` is enabled, until cancelled."""
         while True:
             await self._wait_on()
             with contained("discovery.bug", exc_info=True):
@@ -112,7 +111,7 @@ class DiscoveryService:
                     while self.is_on:
                         await self._poll()
                     continue
-                except OSError as failure:  # no network yet, or another program keeps the port
+                except OSError as failure:  # no network yet, or the port is in use
                     log.warning("discovery.failed", why=str(failure), again_s=POLL_S)
             await wait_tick(POLL_S)
 
@@ -127,7 +126,7 @@ class DiscoveryService:
             await lan.ask(self._announcement(here) if here else None)
             if here:
                 log.info("discovery.announced", addresses=[str(address) for address in here])
-            networks = own_networks()  # the process has a socket in each, also without a listener
+            networks = own_networks()  # the helper binds to each, even if we do not listen
             while self.is_on and (self._here(), own_networks()) == (here, networks):
                 for peer in list(self._missing())[:ASKED_MAX]:
                     await self._find(lan, peer)
@@ -146,10 +145,13 @@ class DiscoveryService:
             log.info("discovery.found", did=str(Did(peer)), address=str(address))
 
     def _address(self, answer: "FoundPlace") -> Address | None:
-        """Return the nearest address in an answer; None if it is of another network, or bad."""
+        """Pick a usable address from a response, preferring local subnets.
+
+        None if there is none.
+        """
         if answer["network"] != self._network:
             return None
-        networks = [one.network for one in own_networks()]
+        networks = [interface.network for interface in own_networks()]
 
         def is_far(host: str) -> bool:
             ip = parse_ip(host)
@@ -158,7 +160,7 @@ class DiscoveryService:
         for host in sorted(answer["hosts"], key=is_far):
             ip = parse_ip(host.partition("%")[0])
             if ip is None or ip.is_loopback or ip.is_unspecified or ip.is_multicast:
-                continue  # a stranger must not send this node to the ports of its own machine
+                continue  # an untrusted host must not make this node dial its own machine
             try:
                 return Address(host, answer["port"])
             except MalformedAddress:
@@ -172,12 +174,13 @@ class DiscoveryService:
 
 
 class LanProcess:
-    """The process that speaks with the local network, until the end of the ``with`` block."""
+    """A context manager that runs the multicast DNS helper process."""
 
     def __enter__(self) -> Self:
         ours, theirs = socket.socketpair()
         with theirs:
-            # As for workers: a thread of trio would end, and the process with it.
+            # trio spawns from a worker thread, and the parent-death signal would kill the process
+            # when that thread exits.
             self._process = subprocess.Popen(
                 [sys.executable, "-I", "-m", LAN, str(os.getpid())],
                 stdin=theirs.fileno(),
@@ -185,7 +188,7 @@ class LanProcess:
                 stderr=subprocess.DEVNULL,
                 env={},
                 cwd="/",
-                start_new_session=True,  # only the node handles signals of the terminal
+                start_new_session=True,  # only the node handles terminal signals
             )
         self._stream = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
         self._lines = LineSplitter(bytes_max=ANSWER_BYTES_MAX)
@@ -193,14 +196,14 @@ class LanProcess:
 
     def __exit__(self, *_: object) -> None:
         self._stream.socket.close()
-        # The process announces its end on the network, which takes 0.3 s.
+        # Wait in a thread, because the helper takes 0.3 s to send its mDNS goodbye.
         threading.Thread(target=_end, args=(self._process,), name="discovery-end").start()
 
     async def ask(self, question: object) -> Any:
-        """Return the answer to a line of `lan.py`.
+        """Send one JSON request to the helper process and return its response.
 
         Raises:
-            OSError: there is no network, or the process does not answer any more.
+            OSError: there is no network, or the process stopped responding.
         """
         with trio.move_on_after(TIMEOUT_S), suppress(trio.BrokenResourceError):
             await self._send(json.dumps(question).encode() + b"\n")
@@ -210,10 +213,10 @@ class LanProcess:
                     if answer is not None and "failure" in answer:
                         raise OSError(answer["failure"])
                     return answer
-        raise OSError("the process for multicast DNS does not answer")
+        raise OSError("the multicast DNS process did not respond")
 
     async def _send(self, line: bytes) -> None:
-        with suppress(trio.BrokenResourceError):  # it has ended, and the answer says why
+        with suppress(trio.BrokenResourceError):  # it exited, and its output says why
             await self._stream.send_all(line)
 
 
