@@ -47,9 +47,8 @@ class ErrorExchange:
 
     def __post_init__(self) -> None:
         self._open: dict[tuple[bytes, int], trio.MemorySendChannel[AgentErrors]] = {}
-        self._asking: dict[
-            bytes, AgentErrors | None
-        ] = {}  # the next question of each that is served
+        # The next queued request of each peer that is being served.
+        self._asking: dict[bytes, AgentErrors | None] = {}
         self._background = Background()
         self.run = self._background.run
 
@@ -107,7 +106,8 @@ async def errors_of(node: NodeContext, agent: str) -> list[AgentError]:
     info = await node.call(agents.show, agent)
     now_ms = node.trust.now_ms()
     found.sort()
-    found += [(now_ms, "", info["state"], info["why"])] * bool(info["why"])
+    if info["why"]:
+        found.append((now_ms, "", info["state"], info["why"]))
     found += [(now_ms, "", missing["state"], missing["why"]) for missing in lacks_of(info)]
     errors = []
     for at_ms, task, kind, text in found[-ERRORS_MAX:]:

@@ -212,7 +212,8 @@ class OrderInstaller:
                     self.approvals.consume(approval, question.subject.hash, now_ms=now_ms)
                     self.orders.save(approved)
             case ApprovalDenied(note=note):
-                raise _Declined("its owner has denied it" + f": {note}" * bool(note))
+                reason = "the node's owner denied the deployment"
+                raise _Declined(f"{reason}: {note}" if note else reason)
             case TimedOut():
                 raise _Declined("the node's owner did not approve the deployment in time")
             case TooMany(why=why):

@@ -91,8 +91,9 @@ class DeployRight:
 
     def in_words(self) -> list[str]:
         """Return a human-readable string for each capability and limit."""
-        daily = [f"{self.daily} a day in all"] * bool(self.daily)
-        return [*self.caps, *daily, *self.limits, *["a schedule"] * self.schedule]
+        daily = [f"{self.daily} a day in total"] if self.daily else []
+        schedule = ["a schedule"] if self.schedule else []
+        return [*self.caps, *daily, *self.limits, *schedule]
 
 
 class CeilingWords(NamedTuple):

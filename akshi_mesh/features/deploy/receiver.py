@@ -183,5 +183,7 @@ class DeployReceiver:
         del self._working[place]
 
     async def _tidy(self, row: HeldOrder) -> None:
-        kept = [*row.kept, *[row.order.digest] * row.is_at_work]
+        kept = list(row.kept)
+        if row.is_at_work:
+            kept.append(row.order.digest)
         await trio.to_thread.run_sync(partial(self.orders.delete_packages, row.place, but=kept))

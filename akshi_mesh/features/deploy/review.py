@@ -124,21 +124,24 @@ def review(seen: PackagePreview, around: ReviewContext) -> Review:
 
 def review_removal(agent: str, around: ReviewContext) -> Review:
     """Return any reasons to require approval before the sender removes its agent."""
-    beyond = [NO_RIGHT] * all(not ceiling.names(agent) for ceiling, _ in around.ceilings)
-    return Review(beyond=beyond, told=beyond, private=[STOPPED] * around.is_held)
+    is_permitted = any(ceiling.names(agent) for ceiling, _ in around.ceilings)
+    beyond = [] if is_permitted else [NO_RIGHT]
+    return Review(beyond=beyond, told=beyond, private=[STOPPED] if around.is_held else [])
 
 
 def _beyond(ceiling: DeployCeiling, after: AgentWishes, others: Sequence[Money]) -> Iterator[str]:
     over = [right for right in after.rights if not ceiling.covers(right)]
     over += [f"{key}={limit}" for key, limit in after.limits.items() if limit > ceiling.limit(key)]
-    over += ["a schedule"] * (bool(after.schedule) and not ceiling.may_schedule)
+    if after.schedule and not ceiling.may_schedule:
+        over.append("a schedule")
     yield from (f"{item} is beyond the ceiling" for item in over)
     if after.daily:
         daily = Money.parse(after.daily)
         most = ceiling.daily
         used = sum(budget.micro for budget in others if budget.currency == daily.currency)
         if most is None or most.currency != daily.currency or used + daily.micro > most.micro:
-            yield f"{daily} a day is beyond the ceiling" + ", with the other agents" * (used > 0)
+            suffix = ", with the other agents" if used > 0 else ""
+            yield f"{daily} a day is beyond the ceiling{suffix}"
 
 
 def _private(seen: PackagePreview, around: ReviewContext, *, new: Sequence[str]) -> Iterator[str]:
@@ -172,7 +175,13 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
     requested = seen.wishes
     settings = AgentWishes(limits=requested.limits, schedule=requested.schedule).in_words()
     kept = [right for right in seen.has.rights if right not in found.taken]
-    kept += [f"{seen.has.daily} a day"] * (bool(seen.has.daily) and found.budget is None)
+    if seen.has.daily and found.budget is None:
+        kept.append(f"{seen.has.daily} a day")
+    gains = list(found.given)
+    if found.budget:
+        gains.append(f"{found.budget} a day")
+    if found.has_settings:
+        gains += settings
     lacks = AgentWishes(
         tuple(
             sorted({*_OF_THE_HOST.intersection(requested.rights), *seen.denied.rights} - {*kept})
@@ -185,15 +194,13 @@ def request_text(seen: PackagePreview, found: Review, *, sender: str) -> str:
         "version": [version],
         "sent by": [sender],
         "signed by": [f"{seen.signer} ({signer})"],
-        "signed before by": [seen.old_signer] * (seen.old_signer not in ("", seen.signer)),
-        "gets": [*found.given, *[f"{found.budget} a day"] * bool(found.budget)]
-        + settings * found.has_settings
-        or ["no further right"],
-        "loses": [*found.taken, *["its budget"] * (found.budget == "")],
+        "signed before by": [] if seen.old_signer in ("", seen.signer) else [seen.old_signer],
+        "gets": gains or ["no further right"],
+        "loses": [*found.taken, "its budget"] if found.budget == "" else list(found.taken),
         "keeps": kept,
         "wants, and gets only by your command": lacks.in_words(),
         "you are asked since": [*found.beyond, *found.private],
-        "says of itself": [seen.description] * bool(seen.description),
+        "says of itself": [seen.description] if seen.description else [],
         "package": [seen.digest],
         "to allow such packages": [allow_line(sender, seen.name, found.after)] * bool(found.beyond),
     }
@@ -209,7 +216,11 @@ def allow_line(sender: str, agent: str, after: AgentWishes) -> str:
     """Return the narrowest `deploy allow` command that covers the requested permissions."""
     argv = ["akshi-node", "deploy", "allow", sender, "--agent", agent]
     argv += [word for right in after.rights for word in ("--cap", right)]
-    argv += ["--budget", after.daily] * bool(after.daily)
+    if after.daily:
+        argv += ["--budget", after.daily]
     for key, number in after.limits.items():
-        argv += ["--limit", f"{key}={number}"] * (number > LIMITS_FREE[key])
-    return shlex.join(argv + ["--schedule"] * bool(after.schedule))
+        if number > LIMITS_FREE[key]:
+            argv += ["--limit", f"{key}={number}"]
+    if after.schedule:
+        argv.append("--schedule")
+    return shlex.join(argv)

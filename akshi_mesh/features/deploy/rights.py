@@ -71,7 +71,8 @@ class DeployRights:
         shown = self._shown(right)
         with self.database.transaction(fsync=True):
             detail = f"{', '.join(shown.agents)}: {', '.join(shown.in_words()) or 'no capability'}"
-            detail += "; it reads their errors" * right.may_read_errors
+            if right.may_read_errors:
+                detail += "; it reads their errors"
             self._note(right, "deploy-allowed", detail)
             self._table.put(right.holder, right)
         return shown

@@ -179,8 +179,10 @@ class Rollout:
         """Make future members of these tags get `release`. A removal stops tracking the tags."""
         known = (self.tags.get(tag) or RolloutTag(self.agent, tag) for tag in tags)
         return [
-            RolloutTag(self.agent, one.tag, self._with(one.history, release) * bool(release.digest))
-            for one in known
+            RolloutTag(
+                self.agent, old.tag, self._with(old.history, release) if release.digest else ()
+            )
+            for old in known
         ]
 
     def include(self, tag: str, names: dict[bytes, str], *, now_ms: int) -> Changed:

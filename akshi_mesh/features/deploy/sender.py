@@ -232,8 +232,9 @@ class DeploySender:
             return
         changed = rollout.reported(peer, report)
         noted = self._noted.setdefault(place, {target.state} if target.state else set())
-        notes = [(f"deploy-{report.state}", report.why or report.version, peer)]
-        notes *= report.state not in noted
+        notes = []
+        if report.state not in noted:
+            notes.append((f"deploy-{report.state}", report.why or report.version, peer))
         # A second changed record is the release, which this failure has halted.
         if len(changed) > 1:
             notes.append(("deploy-halted", report.why, peer))

@@ -116,7 +116,8 @@ class DeploymentViews:
     def _line_to_use(self, peer: bytes, report: DeployReport) -> str:
         """Return the command that lets this node use the agent, or "" if it already can."""
         words = [f"--cap {cap}" for cap in sorted(report.caps)]
-        words += [f"--spend {report.spend}/day"] * bool(report.spend and report.spend.micro)
+        if report.spend and report.spend.micro:
+            words.append(f"--spend {report.spend}/day")
         if not (words or report.is_closed):
             return ""
         return " ".join(

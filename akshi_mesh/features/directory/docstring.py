@@ -43,7 +43,8 @@ def docstring_in(code: str) -> str:
     code = code.replace("\r\n", "\n")
     found = _DOCSTRING.match(_after_comments(code))
     if found is None and (function := _ANSWER.search(code)):
-        head = _HEAD_END.match(rest := code[function.end() :])
+        rest = code[function.end() :]
+        head = _HEAD_END.match(rest)
         found = _DOCSTRING.match(_after_comments(rest[head.end() :])) if head else None
     return found[2].replace("\\\n", "").strip() if found else ""
 

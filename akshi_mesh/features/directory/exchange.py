@@ -107,7 +107,8 @@ class DirectoryExchange:
             asked.is_open = False  # set before parsing, so each query costs at most one parse
             asked.is_silent = True
             self._answers[peer] = unpack_answer(body)
-            asked.is_silent, asked.answered_s = False, trio.current_time()
+            asked.is_silent = False
+            asked.answered_s = trio.current_time()
             asked.answered.set()
             asked.answered = trio.Event()
 

@@ -94,7 +94,8 @@ class AgentProfiles:
         readings = [self._reading(spec) for name, spec in self._agents.items() if is_wanted(name)]
         for reading in readings:
             if reading.stale_s <= trio.current_time() and self._background.is_running:
-                reading.stale_s, reading.done = math.inf, trio.Event()
+                reading.stale_s = math.inf
+                reading.done = trio.Event()
                 self._background.start_soon(self._read, reading)
         with trio.move_on_after(WAIT_S):
             for reading in readings:
