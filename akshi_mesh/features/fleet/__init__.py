@@ -1,11 +1,13 @@
-"""Run a fleet: many nodes that get rights by their tags.
+"""Run a fleet: many nodes with tag-based permissions.
 
-    fleet key ──appoints──▶ registrar ──signs──▶ memberships, logins at the broker, revocations
-                               ▲
-              join, renew, leave, look up: one Noise round trip (`messages.py`)
+    fleet key ──certifies──▶ registrar ──signs──▶ memberships, broker credentials, revocations
+                                ▲
+               join, renew, leave, look up: one Noise round trip (`messages.py`)
 
-`registrar.py` answers from the member list (`member_list.py`), and `registrar_broker.py` keeps the
-broker in step. `member.py` asks, through `registrar_client.py`. `founding.py` is `fleet init`.
+The registrar is the node that admits and revokes members. Start with `registrar.py`, which serves
+requests from `member_list.py`; `registrar_broker.py` keeps the NATS broker in sync with that list.
+`member.py` makes the requests through `registrar_client.py`, and `founding.py` implements `fleet
+init`. Public names call a fleet invitation a "line".
 
 Spec: docs/spec/registrar.md.
 """

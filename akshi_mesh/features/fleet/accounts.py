@@ -1,16 +1,17 @@
-"""The keys and JWTs with which nats-server confines each node of a fleet. No I/O.
+"""The keys and JWTs that nats-server uses to restrict each node in a fleet. No I/O.
 
-    operator ─┬─ system account ── the registrar, to announce revocations; each site, to hear them
-              ├─ mail account ── nobody; it has the stream, and exports some requests
-              └─ fleet's account ─┬─ the registrar; each line, for its one subject; each site
-                                  └─ scoped key, with the template ── each member
+    operator ─┬─ system account ── the registrar (publishes revocations); sites (receive them)
+              ├─ mail account ── no users; owns the stream and exports some requests
+              └─ fleet account ─┬─ the registrar; sites; invitations (one subject each)
+                                └─ scoped signing key with the permission template ── members
 
-The broker knows the template and no member, so a join changes nothing there. All keys above are
-derived from the registrar's: its backup has them. Format: nats-io/jwt, version 2.
+The broker only knows the template, not the members, so a join needs no change there. All of these
+keys are derived from the registrar's key, so its backup covers them. Format: nats-io/jwt, version
+2.
 
-nats-server checks no permission when it answers to a reply subject, and its answer can be a request
-to JetStream. So the fleet's account has no JetStream, and imports the requests of mail only under
-subjects that no client may name for a reply.
+nats-server checks no permissions when it responds to a reply subject, and its response could be a
+JetStream request. So the fleet account has no JetStream, and imports mail requests only under
+subjects that clients cannot use as reply subjects.
 """
 
 import base64
@@ -28,14 +29,14 @@ from identity.errors import BadSignature
 from identity.keys import SEED_BYTES, SignedFormat, SigningKey, verify
 
 ACCOUNT, OPERATOR, SEED, USER = 0, 14, 18, 20  # the first letter of an NKey, in base32
-LOGIN_LIFE_S: Final = 90 * 86_400  # far beyond a membership, so that a node can renew late
-SITE_END_S: Final = 1 << 36  # of the login of a site, which does not expire
-SUBSCRIPTIONS_MAX: Final = 1_024  # of a member: one for each agent in each of its pools
+LOGIN_LIFE_S: Final = 90 * 86_400  # much longer than a membership, so a node can renew late
+SITE_END_S: Final = 1 << 36  # stands for "never": site credentials do not expire
+SUBSCRIPTIONS_MAX: Final = 1_024  # per member: one per agent per pool
 PAYLOAD_BYTES_MAX: Final = 1 << 17
 _DERIVED: Final = b"akshi broker key"  # the 16 bytes of BLAKE2b's personalisation
-_NO_POOL: Final = "_none"  # not a tag; servers differ in what they make of a missing value
+_NO_POOL: Final = "_none"  # not a valid tag; server versions handle a missing value differently
 _UNLIMITED: Final = dict.fromkeys(("subs", "data", "payload"), -1)
-_MUTED: Final = "akshi.muted.$1"  # nobody listens there
+_MUTED: Final = "akshi.muted.$1"  # has no subscribers
 _ME: Final = "{{name()}}"
 TEMPLATE: Final = {
     "pub": {
@@ -60,7 +61,7 @@ TEMPLATE: Final = {
     "data": -1,
     "payload": PAYLOAD_BYTES_MAX,
 }
-# What a leaf node may send to the hub, and get from it.
+# What a leaf node may send to and receive from the hub.
 _SITE: Final = {
     "pub": {
         "allow": [
@@ -81,27 +82,29 @@ _REQUESTS: Final = (
     f"{GET_LIST}.*",
     *(f"CONSUMER.{act}.{STREAM}.*" for act in ("DURABLE.CREATE", "DELETE", "INFO", "MSG.NEXT")),
 )
-# Each import of the fleet's account, with its subject in the mail account.
+# Maps each subject that the fleet account imports to its subject in the mail account.
 _IMPORTS: Final = {
     f"{LETTERS}.*.*": f"{LETTERS}.*.*",
     f"{LISTS}.*": f"{LISTS}.*",
     f"{ACKS}.>": f"{ACKS}.>",
     **{f"{FLEET_API}.{request}": f"{API}.{request}" for request in _REQUESTS},
-    # Nobody listens there. Without this, nats-server connects even this account to JetStream.
+    # A sink with no subscribers. Without it, nats-server connects this account to JetStream too.
     f"{API}.>": "akshi.nowhere.>",
 }
 
 
 def login_key(secret: bytes, fleet: bytes) -> SigningKey:
-    """Return the key with which a node, or a line, logs in; `secret` is its seed or its secret.
+    """Derive a broker login key from a node's seed or an invitation's secret.
 
-    The broker chooses the text that this key signs, so the key has no other use.
+    The broker chooses the challenge that this key signs, so the key must have no other use.
     """
     return _derived(secret, fleet, "login")
 
 
 def credentials(jwt: str, key: SigningKey) -> str:
-    """Return a login as the text of a credentials file."""
+    """Format a user JWT and its key as a NATS credentials file."""
+    # A user's NKey seed starts with "SU" in base32. Pack those two 5-bit letters into the top ten
+    # bits of a two-byte prefix.
     seed = _encoded(bytes([SEED << 3 | USER >> 2, (USER << 6) & 0xFF]) + key.seed)
     return (
         f"-----BEGIN NATS USER JWT-----\n{jwt}\n------END NATS USER JWT------\n\n"
@@ -110,19 +113,19 @@ def credentials(jwt: str, key: SigningKey) -> str:
 
 
 def nkey(public_key: bytes, kind: int) -> str:
-    """Return a public key as NATS writes it."""
+    """Encode a public key as a NATS NKey."""
     return _encoded(bytes([kind << 3]) + public_key)
 
 
 def line_jwt(
     account: bytes, login: bytes, registrar: bytes, *, until_s: int, signature: bytes
 ) -> str:
-    """Return the JWT of a line, of which the line carries only the signature."""
+    """Rebuild an invitation's broker JWT. To stay short, the invitation only has the signature."""
     return f"{_line_claims(account, login, registrar, until_s)}.{_base64url(signature)}"
 
 
 class BrokerAccounts:
-    """The keys of a fleet's broker, and all that they sign."""
+    """Derives the NATS keys for a fleet's broker, and signs its account and user JWTs."""
 
     def __init__(self, registrar: SigningKey, fleet: bytes) -> None:
         self._registrar = registrar.public_key
@@ -143,18 +146,18 @@ class BrokerAccounts:
         return _signed(self._operator, OPERATOR, name, now_s, {"type": "operator"})
 
     def system_jwt(self, now_s: int, *, revoked: Mapping[bytes, int] | None = None) -> str:
-        """Return the system account, with those of the `revoked` logins that are of sites."""
+        """Return the system account JWT, which revokes the site logins among `revoked`."""
         nats: dict[str, Any] = {"type": "account", "limits": _UNLIMITED | {"conn": -1, "leaf": -1}}
-        sites = {nkey(one, USER): end for one, end in (revoked or {}).items() if end == SITE_END_S}
+        sites = {nkey(key, USER): end for key, end in (revoked or {}).items() if end == SITE_END_S}
         nats["revocations"] = sites
         return _signed(self._operator, OPERATOR, self.system_name, now_s, nats)
 
     def mail_jwt(self, now_s: int) -> str:
-        """Return the account of the stream. It allows no connection."""
+        """Return the JWT of the account that owns the mail stream. It allows no connections."""
         limits = dict.fromkeys(("exports", "disk_storage", "streams", "consumer"), -1)
         exports = [
             {"type": "service", "subject": subject}
-            | ({"response_type": "Stream"} if ".MSG.NEXT." in subject else {})  # many answers
+            | ({"response_type": "Stream"} if ".MSG.NEXT." in subject else {})  # many responses
             for subject in _IMPORTS.values()
         ]
         nats = {
@@ -167,12 +170,12 @@ class BrokerAccounts:
     def account_jwt(
         self, revoked: Mapping[bytes, int], now_s: int, *, muted: Iterable[bytes] = ()
     ) -> str:
-        """Return the fleet's account.
+        """Return the fleet account JWT.
 
         Args:
-            revoked: the end of each revoked login's last JWT.
-            now_s: the time of issue.
-            muted: the nodes whose letters go nowhere.
+            revoked: maps each revoked login key to the expiry of its last JWT.
+            now_s: the issue time.
+            muted: the nodes whose mail is discarded.
         """
         limits = dict.fromkeys(("conn", "leaf", "imports"), -1)
         scope = {"kind": "user_scope", "key": nkey(self._scoped.public_key, ACCOUNT)}
@@ -194,7 +197,7 @@ class BrokerAccounts:
         return _signed(self._operator, OPERATOR, self.account_name, now_s, nats)
 
     def revoked_in(self, account_jwt: bytes) -> dict[bytes, int]:
-        """Return the revoked logins of an account from `account_jwt`; none if it is not one."""
+        """Return the logins that an account JWT revokes, or nothing if its signature is invalid."""
         revoked = self._settings_in(account_jwt).get("revocations", {})
         return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
 
@@ -223,18 +226,18 @@ class BrokerAccounts:
         return self._account.sign_as(SignedFormat.JWS, claims.encode())
 
     def site_key(self, name: str, number: int) -> SigningKey:
-        """Return the key with which a leaf node logs in at the hub."""
+        """Derive the key that a leaf node uses to log in to the hub."""
         return _derived(self._own.seed, self._fleet, f"site {name} {number}")
 
     def site_login(self, key: SigningKey, *, of_system: bool = False) -> str:
-        """Return the login of a leaf node, which no client can use."""
+        """Return a site's credentials, which are only valid for leaf node connections."""
         issuer, subjects = (self._system, _SITE_IN_SYSTEM) if of_system else (self._account, _SITE)
         kinds = {"type": "user", "allowed_connection_types": ["LEAFNODE"]}
         jwt = _signed(issuer, ACCOUNT, nkey(key.public_key, USER), 1, _UNLIMITED | subjects | kinds)
         return credentials(jwt, key)
 
     def registrar_login(self, *, of_system: bool = False) -> str:
-        """Return the registrar's login, which has no limits in its account."""
+        """Return the registrar's credentials, which are unrestricted within their account."""
         issuer = self._system if of_system else self._account
         nats = _UNLIMITED | {"type": "user"}
         jwt = _signed(issuer, ACCOUNT, nkey(self.own_login, USER), 1, nats, {"name": "registrar"})
@@ -270,12 +273,12 @@ def _signed(  # noqa: PLR0917 - the parts of a JWT, in their order
 def _claims(
     issuer: str, subject: str, issued_s: int, nats: Mapping[str, Any], more: Mapping[str, Any]
 ) -> str:
-    """Return the part of a JWT that is signed. The same arguments give the same text."""
+    """Return a JWT's encoded header and claims. The output is deterministic."""
     claims = {"iss": issuer, "sub": subject, "iat": issued_s, "nats": {**nats, "version": 2}}
     claims |= more
     claims["jti"] = hashlib.sha256(_json(claims)).hexdigest()[:32]
     return ".".join(
-        _base64url(_json(one)) for one in ({"typ": "JWT", "alg": "ed25519-nkey"}, claims)
+        _base64url(_json(part)) for part in ({"typ": "JWT", "alg": "ed25519-nkey"}, claims)
     )
 
 

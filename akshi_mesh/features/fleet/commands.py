@@ -1,4 +1,4 @@
-"""`fleet …`, and `join` with the line of a fleet, as people type and read them."""
+"""The `fleet` commands, and `join` with a fleet invitation."""
 
 import shlex
 import sys
@@ -41,7 +41,7 @@ def register(app: click.Group) -> None:
     operation_command(app, operations.invite, _print_line)
     operation_command(app, operations.members, output.table_of(_member_row, empty="no member"))
     operation_command(app, operations.status, lambda found: output.print_lines(*_status(found)))
-    no_lines = "no lines; make one: akshi-node fleet invite --tag TAG --uses 10"
+    no_lines = "no invitations; create one: akshi-node fleet invite --tag TAG --uses 10"
     operation_command(app, operations.lines, output.table_of(_line_row, empty=no_lines))
     operation_command(app, operations.end, lambda done: output.print_lines(done["note"]))
     operation_command(app, operations.revoke, _print_revoked)
@@ -53,13 +53,13 @@ def register(app: click.Group) -> None:
 
 def _print_drain(state: "pool_operations.DrainState") -> None:
     if not state.is_draining:
-        output.print_lines("this node takes the tasks of pools")
+        output.print_lines("this node accepts pool tasks")
         return
-    left = [f"{output.plural(state.tasks, 'task')} not ended"] if state.tasks else []
+    left = [f"{output.plural(state.tasks, 'task')} not finished"] if state.tasks else []
     left += [f"{output.plural(state.results, 'result')} not delivered"] if state.results else []
     said = f"draining: {', '.join(left)}" if left else "drained: this node can be stopped"
     output.print_lines(said)
-    output.hint("to take the tasks of pools again: akshi-node fleet resume")
+    output.hint("to accept pool tasks again: akshi-node fleet resume")
 
 
 def init(
@@ -67,33 +67,34 @@ def init(
     *,
     name: Annotated[str | None, Option(help="Name of the fleet; by default `fleet`.")] = None,
     node_name: Annotated[
-        str | None, Option(metavar="NAME", help="Name of this node; by default the machine's.")
+        str | None, Option(metavar="NAME", help="Name of this node; by default the hostname.")
     ] = None,
-    tag: Annotated[list[str] | None, Option(help="A tag of this node; repeatable.")] = None,
+    tag: Annotated[list[str] | None, Option(help="Tag for this node. Repeatable.")] = None,
     broker: Annotated[
         list[str] | None,
-        Option(metavar="URL", help="Where nodes reach nats-server; three times for a cluster."),
+        Option(metavar="URL", help="URL that nodes use for nats-server. Pass three for a cluster."),
     ] = None,
-    stock: Annotated[bool, Option(help="The broker runs already, without accounts.")] = False,
+    stock: Annotated[bool, Option(help="Use an existing broker, without fleet accounts.")] = False,
     no_broker: Annotated[
-        bool, Option("--no-broker", help="Members reach each other by address.")
+        bool, Option("--no-broker", help="Connect members directly, without a broker.")
     ] = False,
     route_port: Annotated[
         list[int] | None,
-        Option(metavar="PORT", help="Port between the servers; by default 2000 above theirs."),
+        Option(metavar="PORT", help="Cluster route port; by default the client port + 2000."),
     ] = None,
     cert: Annotated[
         Path | None, Option(metavar="FILE", help="The servers' certificate, for tls:// and wss://.")
     ] = None,
-    cert_key: Annotated[Path | None, Option(metavar="FILE", help="The key of --cert.")] = None,
+    cert_key: Annotated[Path | None, Option(metavar="FILE", help="Private key for --cert.")] = None,
     ca: Annotated[
-        Path | None, Option(metavar="FILE", help="The signer of --cert, for TLS between servers.")
+        Path | None, Option(metavar="FILE", help="CA certificate for TLS between cluster servers.")
     ] = None,
     data: Annotated[
-        Path | None, Option(metavar="DIR", help="Where the servers keep their files.")
+        Path | None, Option(metavar="DIR", help="Data directory for the NATS servers.")
     ] = None,
     key: Annotated[
-        Path | None, Option(metavar="FILE", help="The key of a fleet that needs a new registrar.")
+        Path | None,
+        Option(metavar="FILE", help="Key of an existing fleet, to replace its registrar."),
     ] = None,
 ) -> None:
     """Make this node a fleet's registrar, and configure its broker.
@@ -101,7 +102,7 @@ def init(
     Example: akshi-node fleet init --name acme --broker nats://broker.example.com:4222
     """
     if stock and no_broker:
-        raise UsageError("give --stock or --no-broker, not both")
+        raise UsageError("pass either --stock or --no-broker, not both")
     ensure_node(session)
     made = session.call(
         operations.init,
@@ -128,31 +129,33 @@ def site(
     name: Annotated[str, Argument("NAME", help="Name of the site, such as berlin.")],
     *,
     broker: Annotated[
-        list[str] | None, Option(metavar="URL", help="Where its members reach its nats-server.")
+        list[str] | None,
+        Option(metavar="URL", help="URL that members use for the site's nats-server."),
     ] = None,
     data: Annotated[
-        Path | None, Option(metavar="DIR", help="Where its files will be on its machine.")
+        Path | None,
+        Option(metavar="DIR", help="Directory for the site's files on its own machine."),
     ] = None,
     cert: Annotated[
-        Path | None, Option(metavar="FILE", help="Its certificate, for tls:// and wss://.")
+        Path | None, Option(metavar="FILE", help="The site's certificate, for tls:// and wss://.")
     ] = None,
-    cert_key: Annotated[Path | None, Option(metavar="FILE", help="The key of --cert.")] = None,
+    cert_key: Annotated[Path | None, Option(metavar="FILE", help="Private key for --cert.")] = None,
     ca: Annotated[
-        Path | None, Option(metavar="FILE", help="Your own signer of the hub's certificate.")
+        Path | None, Option(metavar="FILE", help="Private CA that signed the hub's certificate.")
     ] = None,
     hub_port: Annotated[
         list[int] | None,
-        Option(metavar="PORT", help="Port of the hub for sites; by default 3200 above its own."),
+        Option(metavar="PORT", help="The hub's leaf node port; by default its client port + 3200."),
     ] = None,
-    remove: Annotated[bool, Option(help="Shut the site's server out.")] = False,
+    remove: Annotated[bool, Option(help="Remove the site and revoke its credentials.")] = False,
 ) -> None:
-    """Configure a NATS leaf node for the members at one place.
+    """Configure a NATS leaf node for the members at one site.
 
     Example: akshi-node fleet site berlin --broker nats://10.1.0.2:4222 --data /var/lib/nats
     """
     if remove:
         if broker or data or cert or cert_key or ca or hub_port:
-            raise UsageError("--remove takes no other option")
+            raise UsageError("--remove cannot be combined with other options")
         done = session.call(operations.remove_site, name)
         session.answer(done, text=[done["note"]])
         return
@@ -170,7 +173,7 @@ def site(
     if not session.as_json:
         for config in made.hub_configs:
             output.note(f"{config} has a new port for sites: restart that server with it")
-        place = f"as {data.absolute()}" if data else "at the same path; --data names another"
+        place = f"as {data.absolute()}" if data else "at the same path (use --data to change it)"
         output.note(f"copy {made.folder} to the site's machine, {place}")
         output.hint(f"nats-server -c {shlex.quote(made.config)}")
         output.hint(f"akshi-node fleet invite --site {made.name} --tag TAG --uses 10")
@@ -182,7 +185,9 @@ def _absolute(path: Path | None) -> str:
 
 def _print_next_steps(session: Session, made: NewFleet) -> None:
     if made.key_file:
-        output.note(f"move {made.key_file} to a safe place: only a new registrar needs it")
+        output.note(
+            f"move {made.key_file} to a safe place: you only need it to replace the registrar"
+        )
     if len(made.configs) > 1:
         output.note("copy each of these files to its server, in the order of --broker")
     for config in made.configs:
@@ -198,20 +203,20 @@ def _print_start(*, has_broker: bool) -> None:
 
 
 def join(session: Session, line: str, name: str | None, accept: bool, starts: bool) -> None:
-    """Join the fleet that made `line`; a home without a node gets one."""
+    """Join a fleet with the invitation `line`, initializing the node first if necessary."""
     from akshi_mesh.features.fleet.line import FleetInvitation
 
     contact = FleetInvitation.parse(line).contact
     ensure_node(session, network=contact.network)
-    more = {"accept": True} if accept else {}  # a running node of release 0.2 does not know it
+    more = {"accept": True} if accept else {}  # a running 0.2 node rejects this argument
     joined = session.call(operations.join, line, name=name, **more)
-    rights = (f"{_ACCEPTED[joined.accepted]}: {one}" for one in joined.proposed)
+    rights = (f"{_ACCEPTED[joined.accepted]}: {right}" for right in joined.proposed)
     session.answer(joined, text=[f"joined: {joined.fleet_name}", *_status(joined)[1:], *rights])
     if not session.as_json:
         _print_rights_to_give(joined)
     if session.home.is_held():
         return
-    if starts:  # at a broker, a node needs no port
+    if starts:  # with a broker, the node does not need to listen
         listen = "off" if contact.brokers else "0.0.0.0:4820"
         _start(session, listen=None if _has_chosen_address(session) else listen)
     elif not session.as_json:
@@ -220,12 +225,15 @@ def join(session: Session, line: str, name: str | None, accept: bool, starts: bo
 
 def _print_rights_to_give(joined: FleetStatus) -> None:
     if not joined.proposed:
-        output.note("members may do nothing here until you give rights to a tag")
+        output.note("members have no permissions on this node until you grant some to a tag")
         output.hint(f"akshi-node trust add {joined.fleet} --tag TAG --allow a2a:AGENT")
     elif joined.accepted == "no":
-        output.hint("to give these rights, with the same line: akshi-node join --accept")
+        output.hint(
+            "to grant these permissions, join again with the same invitation: akshi-node "
+            "join --accept"
+        )
     elif joined.accepted == "before":
-        output.note("what you have changed since then stays")
+        output.note("any permission changes that you made since then were kept")
 
 
 def _has_chosen_address(session: Session) -> bool:
@@ -237,7 +245,7 @@ def _has_chosen_address(session: Session) -> bool:
 
 
 def _start(session: Session, *, listen: str | None) -> None:
-    """Start the node in the background; keep `listen`, if there is one."""
+    """Start the node in the background, saving `listen` in its configuration if given."""
     import subprocess
 
     argv = ["run", "--detach", "--home", str(session.home.path)]
@@ -246,11 +254,11 @@ def _start(session: Session, *, listen: str | None) -> None:
     command = [sys.executable, "-I", "-m", "akshi_mesh", *argv]
     printed = subprocess.DEVNULL if session.as_json else None
     if subprocess.run(command, stdout=printed, check=False).returncode:
-        raise Refused("the node has joined, but does not start", hint="akshi-node doctor")
+        raise Refused("joined the fleet, but could not start the node", hint="akshi-node doctor")
 
 
 def note_unused_tag(session: Session, tag: str, did: str) -> None:
-    """Say so if no member has `tag`. The command has done its work, so nothing here may fail it."""
+    """Warn if no member has `tag`. Errors are ignored, because the command already succeeded."""
     with suppress(OperatorError, AkshiError), passphrase.never_asking():
         if (others := session.call(operations.other_tags, tag, did=did)) is not None:
             named = ", ".join(others[:TAGS_SHOWN]) + (", …" if others[TAGS_SHOWN:] else "")
@@ -267,7 +275,9 @@ def _status(status: FleetStatus) -> list[str]:
         else f"the registrar is {status.registrar}",
         "the membership was revoked: only a node with a new key can join"
         if status.is_revoked
-        else f"the membership renews itself; it holds until {output.when(status.until_ms)}",
+        else (
+            f"the membership renews automatically; it is valid until {output.when(status.until_ms)}"
+        ),
         *(f"this node uses the broker {url}; see [mesh] brokers" for url in status.brokers),
     ]
 
@@ -275,38 +285,52 @@ def _status(status: FleetStatus) -> list[str]:
 def _print_line(made: NewLine) -> None:
     output.print_lines(made.line)
     if made.is_local:
-        output.note("only this machine reaches the registrar, so the line works only here")
+        output.note(
+            "the registrar is only reachable from this machine, so the invitation only works here"
+        )
     nodes = output.plural(made.uses, "node")
     until = output.when(made.until_ms)
-    output.note(f"line {made.id[:SHORT_DIGITS]}: for {nodes}, until {until}; keep it secret")
+    output.note(f"invitation {made.id[:SHORT_DIGITS]}: for {nodes}, until {until}; keep it secret")
     for right in made.proposed:
         output.note(f"it proposes: {right}")
     typed = "akshi-node join --accept --start" if made.proposed else "akshi-node join"
-    output.hint(f"copy the line; on each machine, run: {typed}")
+    output.hint(f"copy the invitation; on each machine, run: {typed}")
 
 
 def _print_revoked(result: RevokedMembers) -> None:
-    output.print_lines(*(f"revoked: {one.did} {one.name}".rstrip() for one in result.revoked))
+    output.print_lines(
+        *(f"revoked: {member.did} {member.name}".rstrip() for member in result.revoked)
+    )
     if result.line:
-        output.print_lines(f"revoked: the line {result.line[:SHORT_DIGITS]}")
+        output.print_lines(f"revoked: invitation {result.line[:SHORT_DIGITS]}")
     if result.broker_trouble:
-        output.note(f"the broker is told as soon as possible: {result.broker_trouble}")
+        output.note(f"could not update the broker yet, and will retry: {result.broker_trouble}")
     for line in result.open_lines:
-        output.note("it knows a line that still lets a new key in; to end that:")
+        output.note(
+            "the revoked node could rejoin with a new key while its invitation is open; to "
+            "close it:"
+        )
         output.hint(f"akshi-node fleet end {line[:SHORT_DIGITS]}")
 
 
-def _member_row(one: MemberInfo) -> Sequence[str]:
-    renewed = f"renewed {output.when(one.renewed_ms)}" if one.renewed_ms else ""
-    line = f"line {one.line[:SHORT_DIGITS]}" if one.line else ""
-    return (one.name or "-", ",".join(one.tags) or "-", one.state, one.did, renewed, line)
-
-
-def _line_row(one: LineInfo) -> Sequence[str]:
+def _member_row(member: MemberInfo) -> Sequence[str]:
+    renewed = f"renewed {output.when(member.renewed_ms)}" if member.renewed_ms else ""
+    line = f"invitation {member.line[:SHORT_DIGITS]}" if member.line else ""
     return (
-        one.id[:SHORT_DIGITS],
-        one.state,
-        ",".join(one.tags) or "-",
-        f"used {one.used} of {one.uses}",
-        f"until {output.when(one.until_ms)}",
+        member.name or "-",
+        ",".join(member.tags) or "-",
+        member.state,
+        member.did,
+        renewed,
+        line,
+    )
+
+
+def _line_row(invitation: LineInfo) -> Sequence[str]:
+    return (
+        invitation.id[:SHORT_DIGITS],
+        invitation.state,
+        ",".join(invitation.tags) or "-",
+        f"used {invitation.used} of {invitation.uses}",
+        f"until {output.when(invitation.until_ms)}",
     )

@@ -1,4 +1,4 @@
-"""`fleet init`: make this node the registrar of a fleet, and write the files of its broker."""
+"""`fleet init`: make this node a fleet's registrar, and write the broker configuration."""
 
 import secrets
 from collections.abc import Sequence
@@ -52,11 +52,11 @@ class FleetPlan:
 
 
 def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
-    """Make the fleet; on its registrar, change its broker.
+    """Create a fleet, or reconfigure its broker if this node is already the registrar.
 
     Raises:
-        BadRequest, Malformed: an argument is not valid; nothing has changed.
-        Denied: this node is a member of a fleet.
+        BadRequest, Malformed: an argument is invalid; nothing was changed.
+        Denied: this node is an ordinary member of a fleet.
     """
     before = host.enrolment
     _check(host, plan)
@@ -69,7 +69,7 @@ def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
     enrolment = Enrolment(RegistrarContact(fleet, host.me, network, (), urls), "", len(servers))
     registrar = Registrar(host, enrolment, appointment)
     with host.database.transaction(fsync=True):
-        if before is None:  # rows of a fleet that this node has left
+        if before is None:  # clear leftovers from a fleet that this node left
             member_list.clear(host.database)
             host.database.execute("DELETE FROM fleet_sites")
     configs = _write_configs(host, plan, servers, registrar.accounts, registrar.member_list)
@@ -80,14 +80,14 @@ def found_fleet(host: FleetHost, plan: FleetPlan) -> NewFleet:
     row = registrar.member_list.get(host.me) or member_list.MemberRow(
         host.me, name_of_machine(), "member", joined_ms=host.now_ms()
     )
-    kept = {REGISTRAR_TAG}.intersection(row.tags.split())  # members have given rights to it
+    kept = {REGISTRAR_TAG}.intersection(row.tags.split())  # members granted permissions to it
     tags = " ".join(sorted({*plan.tags, *kept})) if plan.tags else row.tags
     row = replace(row, name=plan.node_name or row.name, tags=tags)
     addresses = enrolment.contact.useful(host.reached_at()) if host.running else ()
     membership = registrar.renew(row, addresses)
     host.keep(enrolment)
     host.members.join(membership.raw)
-    if plan.key_file:  # a list of this appointment ends all that an earlier registrar has signed
+    if plan.key_file:  # a list under the new certificate invalidates all earlier registrars
         registrar.publish_list(always=True)
     return NewFleet(str(Did(fleet)), appointment.name, key_file, tuple(map(str, urls)), configs)
 
@@ -103,9 +103,9 @@ def _check(host: FleetHost, plan: FleetPlan) -> None:
     if own is not None:
         is_other = plan.key_file or plan.name not in (None, own.appointment.name)
         if is_other or not (plan.brokers or plan.broker_kind == "none"):
-            why = f"this node is the registrar of the fleet {own.appointment.name} already"
+            why = f"this node is already the registrar of the fleet {own.appointment.name}"
             hint = (
-                "to change its broker, or write its files again: akshi-node fleet init --broker URL"
+                "to change the broker or regenerate its files: akshi-node fleet init --broker URL"
             )
             raise BadRequest(why, hint=hint)
         holder = member_list.MemberList(host.database).named(plan.node_name or "", host.now_ms())
@@ -113,18 +113,18 @@ def _check(host: FleetHost, plan: FleetPlan) -> None:
             raise BadRequest(f"another member is named {plan.node_name}")
     for_servers = plan.route_ports or plan.data or plan.certificates != Certificates()
     if plan.broker_kind != "own" and for_servers:
-        raise BadRequest("certificates, routes and --data are for the fleet's own broker")
+        raise BadRequest("certificates, routes and --data only apply to the fleet's own broker")
     if plan.broker_kind == "none" and plan.brokers:
-        raise BadRequest("give --broker or --no-broker, not both")
+        raise BadRequest("pass either --broker or --no-broker, not both")
 
 
 def _urls(host: FleetHost, plan: FleetPlan) -> tuple[BrokerUrl, ...]:
-    """Return the brokers that were named, else those of the node, else one on this machine."""
+    """Return the --broker URLs, falling back to the configured brokers, then to this machine."""
     if plan.broker_kind == "none":
         return ()
     urls = parse_brokers(plan.brokers) or nats_only(host.config().mesh.brokers)
     if len(urls) > BROKERS_MAX:
-        raise BadRequest(f"a node has at most {BROKERS_MAX} brokers")
+        raise BadRequest(f"a node can use at most {BROKERS_MAX} brokers")
     if not urls and plan.broker_kind == "stock":
         raise BadRequest("--stock needs the broker's URL", hint="--broker nats://HOST:4222")
     here = (*reached_at(_EVERYWHERE), replace(_EVERYWHERE, host="127.0.0.1"))
@@ -132,17 +132,17 @@ def _urls(host: FleetHost, plan: FleetPlan) -> tuple[BrokerUrl, ...]:
 
 
 def _appointment(host: FleetHost, plan: FleetPlan) -> tuple[Appointment, str | None]:
-    """Return this node's appointment, and the file of the fleet's key if that is in the home."""
+    """Return this node's registrar certificate, and the fleet key's path if it is in the home."""
     path = host.home.security / KEY_FILE
     if (own := host.members.own) is not None:
         return own.appointment, None
-    if plan.key_file or path.exists():  # an earlier `init` has made it, and it is never replaced
+    if plan.key_file or path.exists():  # never replace a key from an earlier `init`
         key = _read_key(Path(plan.key_file or path))
     else:
         key = SigningKey(secrets.token_bytes(SEED_BYTES))
         write_private(path, keys.plain_pem(key.seed), replace=False)
     if key.public_key == host.me:
-        raise BadRequest(f"{plan.key_file} is the key of this node, not that of a fleet")
+        raise BadRequest(f"{plan.key_file} is this node's key, not a fleet key")
     appointment = appoint(
         key,
         host.me,
@@ -177,7 +177,7 @@ def _write_configs(
     folder = host.home.path / FOLDER
     now_s = host.now_ms() // 1_000
     written = []
-    # Older than any account that the registrar sends, so a server keeps that one at its start.
+    # Backdate the JWT, so that a restarting server prefers any account that the registrar sent.
     account_jwt = accounts.account_jwt(members.revoked_logins(now_s), now_s - 1)
     for number, server in enumerate(servers, 1):
         name = config_name(number, len(servers))

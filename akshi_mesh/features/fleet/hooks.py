@@ -1,4 +1,4 @@
-"""The fleet's part in `join`, `doctor`, `restore`, and the commands that take a tag."""
+"""Fleet hooks for `join`, `doctor`, `restore`, and the commands that take a tag."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the fleet hooks."""
     hooks.on_restore.append(_end_open_lines)
 
 

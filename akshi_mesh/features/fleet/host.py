@@ -1,4 +1,4 @@
-"""What the fleet's code needs of a node, whether that runs or not, and the node's own record."""
+"""The fleet feature's interface to a running or stopped node, and the node's enrollment."""
 
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
@@ -36,11 +36,11 @@ NONCE_BYTES: Final = 16
 
 @dataclass(frozen=True, slots=True)
 class Enrolment(Record):
-    """What a member keeps besides its membership.
+    """The fleet settings that a member stores alongside its signed membership.
 
     Attributes:
-        jwt: its login at the fleet's own broker.
-        servers: only on the registrar: how many servers run the fleet's own configuration.
+        jwt: its user JWT for the fleet's own broker.
+        servers: on the registrar, the number of NATS servers that use the generated configuration.
     """
 
     contact: Annotated[RegistrarContact, 1]
@@ -49,18 +49,20 @@ class Enrolment(Record):
 
 
 async def _no_feature(*_arguments: object, **_options: object) -> None:
-    raise Denied("this node has no other feature")
+    raise Denied("other features are not available on this node")
 
 
 @dataclass(eq=False, repr=False, kw_only=True)
 class FleetHost:
-    """A node. The functions are called only when needed: a stopped node may ask for a passphrase.
+    """The parts of a running or stopped node that the fleet code uses.
+
+    Most are lazy callables, because a stopped node may have to prompt for a passphrase.
 
     Attributes:
         reached_at: returns the addresses at which other nodes may reach this one.
-        access: returns the way to a broker, with the login from the vault. Raises BrokerLost.
-        call: calls an operation of another feature.
-        running: the node, if it runs.
+        access: returns a broker's connection settings and stored credentials. Raises BrokerLost.
+        call: calls another feature's operation.
+        running: the running node, or None.
     """
 
     home: Home
@@ -82,7 +84,7 @@ class FleetHost:
 
     @property
     def enrolment(self) -> Enrolment | None:
-        """The record of this node's fleet; None if a join or `init` has not been completed."""
+        """This node's fleet enrollment, or None unless a join or `init` has completed."""
         own = self.members.own
         found = self._enrolment
         return found if own and found and own.fleet == found.contact.fleet else None
@@ -92,7 +94,7 @@ class FleetHost:
         return self.enrolment is not None and self.enrolment.contact.registrar == self.me
 
     def keep(self, enrolment: Enrolment | None) -> None:
-        """Store the record; call it before the membership is stored."""
+        """Store or clear the enrollment. Call this before storing the membership."""
         with self.database.transaction(fsync=True):
             self.database.execute("DELETE FROM fleet_enrolment")
             if enrolment is not None:
@@ -101,7 +103,7 @@ class FleetHost:
         self._enrolment = enrolment
 
     def login_at(self, url: BrokerUrl) -> str:
-        """Return this node's login at a broker of its fleet; empty for any other."""
+        """Return this node's credentials for a fleet broker, or "" for any other broker."""
         enrolment = self.enrolment
         if enrolment is None or url not in enrolment.contact.brokers:
             return ""
@@ -111,7 +113,7 @@ class FleetHost:
         return credentials(enrolment.jwt, key) if enrolment.jwt else ""
 
     def note(self, code: str, subject: bytes, **facts: str) -> None:
-        """Write a record of the audit log; empty facts are left out."""
+        """Write an audit record, omitting empty fields."""
         given = [(name, value) for name, value in facts.items() if value]
         self.audit().note(AuditEvent.TRUST, subject=str(Did(subject)), code=code, facts=given)
 
@@ -134,13 +136,13 @@ class FleetHost:
             write_brokers(config_file(config, self.home), add=add, drop=drop)
         except UsageError as failure:
             listed = ", ".join(f'"{url}"' for url in wanted)
-            hint = f"write brokers = [{listed}] under [mesh], reload, and give this command again"
-            raise Denied(f"the brokers cannot be stored: {failure}", hint=hint) from failure
+            hint = f"set brokers = [{listed}] under [mesh], reload, and run this command again"
+            raise Denied(f"could not save the brokers: {failure}", hint=hint) from failure
         if self.running is not None:
             self.running.use_config(replace(config, mesh=replace(config.mesh, brokers=wanted)))
 
     def log_in_again(self, urls: Sequence[BrokerUrl]) -> None:
-        """Connect anew to these brokers, since the login has changed."""
+        """Reconnect to these brokers after the credentials have changed."""
         if self.running is not None:
             used = self.config().mesh.brokers
             self.running.links.use_brokers([url for url in used if url not in urls])

@@ -1,4 +1,4 @@
-"""The line with which nodes join a fleet: ``akshi-fleet:`` and a `FleetInvitation` in Base58Check.
+"""Fleet invitations: ``akshi-fleet:`` followed by a `FleetInvitation` in Base58Check.
 
 Spec: docs/spec/registrar.md.
 """
@@ -23,12 +23,12 @@ BYTES_MAX: Final = 2_048
 
 Key = Annotated[bytes, Length(PUBLIC_KEY_BYTES)]
 Addresses = Annotated[tuple[Address, ...], Length(0, ADDRESSES_MAX)]
-Words = frozenset[str]  # as many as fit the line
+Words = frozenset[str]  # bounded only by the invitation's size
 
 
 @dataclass(frozen=True, slots=True)
 class RegistrarContact(Record):
-    """A fleet, its registrar, and the ways to that node."""
+    """Identifies a fleet and its registrar, with the addresses and brokers that reach it."""
 
     fleet: Annotated[Key, 1]
     registrar: Annotated[Key, 2]
@@ -37,28 +37,34 @@ class RegistrarContact(Record):
     brokers: Annotated[tuple[BrokerUrl, ...], 5, Length(0, BROKERS_MAX)]
 
     def __post_init__(self) -> None:
-        # A member adds these brokers unasked, and iroh needs the consent of its owner.
+        # Members add these brokers automatically, whereas iroh requires the owner's consent.
         if any(url.is_iroh for url in self.brokers):
             raise Malformed("fleet", "its brokers must be NATS servers, not iroh relays")
 
     @property
     def is_local(self) -> bool:
-        """Return True if only programs of one machine can use any of the ways."""
-        return all(one.is_local for one in (*self.addresses, *(u.address for u in self.brokers)))
+        """Whether every address and broker is on loopback."""
+        return all(
+            address.is_local for address in (*self.addresses, *(u.address for u in self.brokers))
+        )
 
     def useful(self, addresses: tuple[Address, ...]) -> tuple[Address, ...]:
-        """Return those of a node's `addresses` at which other members may reach it."""
-        kept = [one for one in addresses if one.port and (self.is_local or not one.is_local)]
+        """Filter a node's `addresses` to those that other members could connect to."""
+        kept = [
+            address
+            for address in addresses
+            if address.port and (self.is_local or not address.is_local)
+        ]
         return tuple(dict.fromkeys(kept))[:ADDRESSES_MAX]
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal(Record):
-    """The rights that a line proposes to the owner of a joining node.
+    """The permissions that an invitation asks a joining node's owner to grant.
 
     Attributes:
-        askers, deployers: the tags of the members that would get `rights`, or may deploy `agents`.
-        caps, daily: the most that their tasks, and the agents that they deploy, may use.
+        askers, deployers: the member tags that would get `rights`, or may deploy `agents`.
+        caps, daily: the capabilities and daily budget for their tasks and deployed agents.
     """
 
     askers: Annotated[Words, 1, OPTIONAL] = frozenset()
@@ -73,14 +79,16 @@ class Proposal(Record):
 
     def check(self) -> None:
         if (bool(self.askers), bool(self.deployers)) != (bool(self.rights), bool(self.agents)):
-            raise ValueError("it proposes a right for nobody, or nothing for somebody")
+            raise ValueError(
+                "the proposal has permissions without tags, or tags without permissions"
+            )
         if not (self.rights or self.agents):
-            raise ValueError("it proposes nothing")
+            raise ValueError("the proposal is empty")
 
 
 @dataclass(frozen=True, slots=True)
 class FleetInvitation(Record):
-    """The content of a line. `account` and `signature` make its login at a fleet's own broker."""
+    """An invitation to join a fleet. `account` and `signature` form its broker credentials."""
 
     BYTES_MAX: ClassVar = BYTES_MAX
 
@@ -96,18 +104,18 @@ class FleetInvitation(Record):
 
     def check(self) -> None:
         if bool(self.account) != bool(self.signature):
-            raise ValueError("half of its login is missing")
+            raise ValueError("the broker credentials are incomplete")
         if not (self.contact.addresses or self.contact.brokers):
-            raise ValueError("it names no way to the registrar")
+            raise ValueError("it has no address or broker for the registrar")
 
     @property
     def id(self) -> bytes:
-        """The public key of its login, by which the registrar knows it."""
+        """The invitation's ID at the registrar, which is its public login key."""
         return accounts.login_key(self.secret, self.contact.fleet).public_key
 
     @property
     def login(self) -> str:
-        """Its login at the broker; empty if the broker has no accounts of the fleet."""
+        """The invitation's broker credentials, or "" if the broker has no fleet accounts."""
         if not self.account:
             return ""
         key = accounts.login_key(self.secret, self.contact.fleet)
@@ -122,10 +130,10 @@ class FleetInvitation(Record):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read the line; white space within it is ignored.
+        """Parse a fleet invitation, ignoring any whitespace in it.
 
         Raises:
-            BadRequest: it is damaged, or it is something else.
+            BadRequest: the text is corrupt, or is not a fleet invitation.
         """
         try:
             return read_line(LINE_PREFIX, cls, text)
@@ -134,14 +142,14 @@ class FleetInvitation(Record):
 
 
 def _not_whole(why: str) -> BadRequest:
-    hint = f"copy the whole line again, from {LINE_PREFIX} to its end"
+    hint = f"copy the entire invitation again, starting at {LINE_PREFIX}"
     if why == "a field that does not exist":
-        hint = "a later release has made the line: upgrade this node"
-    return BadRequest(f"not a whole line of a fleet: {why}", hint=hint)
+        hint = "the invitation was created by a newer release: upgrade this node"
+    return BadRequest(f"invalid fleet invitation: {why}", hint=hint)
 
 
 def parse_brokers(texts: Iterable[str]) -> tuple[BrokerUrl, ...]:
-    """Return the brokers that an owner names for a fleet, each once. Raises BadRequest."""
+    """Parse and deduplicate a fleet's broker URLs. Raises BadRequest."""
     urls = tuple(dict.fromkeys(map(BrokerUrl.parse, texts)))
     if any(url.is_iroh for url in urls):
         why = "a fleet needs a NATS server: an iroh relay has no accounts, mail or pools"

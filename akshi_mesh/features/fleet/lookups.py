@@ -1,4 +1,4 @@
-"""Find members for the other features of a running node, and remember the answers for a while."""
+"""Look up fleet members for other features, and cache the results."""
 
 from collections import OrderedDict
 from collections.abc import Sequence
@@ -21,12 +21,12 @@ from identity.keys import Did
 from identity.membership import is_tag
 from identity.trust import is_petname
 
-FRESH_S: Final = 2.0  # an older answer is used only while the registrar is away
+FRESH_S: Final = 2.0  # an older result is only used while the registrar is unreachable
 ASKING_S: Final = 5.0
-AWAY_S: Final = 15.0  # after a failure, a question that has an old answer is not asked again
+AWAY_S: Final = 15.0  # after a failure, serve the cached result this long without retrying
 POLL_S: Final = 3.0
-AGAIN_S: Final = 60.0  # before the addresses of one member are asked for again
-QUESTIONS_MAX: Final = 1_024  # beyond this, the least recent one is forgotten
+AGAIN_S: Final = 60.0  # minimum interval between address lookups for one member
+QUESTIONS_MAX: Final = 1_024  # LRU cache size
 
 
 @dataclass(slots=True)
@@ -38,7 +38,7 @@ class _Question:
 
 
 class MemberLookups:
-    """The `MemberFinder` of a node. Only `require_registrar` raises."""
+    """Finds fleet members by name or tag, with a cache. Only `require_registrar` raises."""
 
     def __init__(self, node: NodeContext, host: FleetHost, member: FleetMember) -> None:
         self._node = node
@@ -50,12 +50,12 @@ class MemberLookups:
         return self._host.login_at(url)
 
     async def members_with(self, tag: str) -> Sequence[Member]:
-        """Return the fleet's members with `tag`, and the nodes that have it here."""
+        """Return the fleet members with `tag`, plus the peers that were given that tag locally."""
         trust = self._node.trust
         own = self._host.members.own
         if tag == "*":
             return await self._ask("", "")
-        found = {one.key: one for one in await self._ask(tag, "")} if is_tag(tag) else {}
+        found = {member.key: member for member in await self._ask(tag, "")} if is_tag(tag) else {}
         for key in trust.tagged(tag):
             if key not in found:
                 found[key] = Member(key, self._node.name_of(key), trust.tags_of(key))
@@ -74,17 +74,17 @@ class MemberLookups:
             return None
         known = self._host.members.get(key) if key and key in self._node.router.is_linked else None
         if known is not None and name in (known.name, str(Did(known.key))):
-            return Member(known.key, known.name, known.tags)  # it has just shown its membership
+            return Member(known.key, known.name, known.tags)  # it presented this on its link
         if (
             key
             and not is_petname(name)
             and (key == self._node.me or self._node.trust.has_entry(key))
         ):
-            return None  # a peer of this node's own, which must not wait for a registrar
+            return None  # directly trusted peers must not depend on the registrar
         return next(iter(await self._ask("", name)), None)
 
     def member_named(self, who: str) -> bytes | None:
-        """Return the key that `find_member` has found for `who`, or that has shown this name."""
+        """Resolve `who` from cached lookups and presented memberships, without any I/O."""
         trust = self._node.trust
         own = self._host.members.own
         name = self._bare(who)
@@ -98,16 +98,16 @@ class MemberLookups:
         return None
 
     def require_registrar(self, who: str) -> None:
-        """Raise PeerSilent or Denied if `find_member` got no answer about the name `who`."""
+        """Raise PeerSilent or Denied if the last registrar lookup for `who` failed."""
         question = self._questions.get(("", self._bare(who)))
         if self._host.enrolment is not None and question and (failure := question.failure):
-            why = f"the name {who[:80]!r} is not known here, and {failure}"
+            why = f"could not look up the name {who[:80]!r}: {failure}"
             raise (Denied if isinstance(failure, Denied) else PeerSilent)(
                 why, hint=failure.hint or ""
             )
 
     def is_no_member(self, key: bytes) -> bool:
-        """Return True if the registrar does not know `key`, and no other fleet counts here."""
+        """Return True if the registrar does not know `key`, and no other fleet is trusted."""
         enrolment = self._host.enrolment
         question = self._questions.get(("", str(Did(key))))
         if enrolment is None or question is None or question.failure or question.members:
@@ -117,7 +117,7 @@ class MemberLookups:
     async def find_addresses(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """In a fleet without a broker, ask where the members are that this node dials in vain."""
+        """In a brokerless fleet, keep looking up the addresses of members that are unreachable."""
         task_status.started()
         asked: dict[bytes, float] = {}
         while True:
@@ -134,7 +134,7 @@ class MemberLookups:
             await trio.sleep(POLL_S)
 
     def _bare(self, who: str) -> str:
-        """Return `who` without the name of this node's fleet, as in ``gpu-7@acme``."""
+        """Strip this fleet's suffix from a name such as ``gpu-7@acme``."""
         name, has_fleet, fleet_name = who.partition("@")
         fleet = self._node.trust.store.find_fleet(fleet_name) if has_fleet else None
         own = self._host.members.own
@@ -156,8 +156,8 @@ class MemberLookups:
     async def _refresh(self, question: _Question, tag: str, who: str) -> None:
         if question.members:
             question.fresh_until = trio.current_time() + AWAY_S
-        # This also holds if the question is cancelled, as after ASKING_S.
-        question.failure = PeerSilent("the registrar does not answer", hint=LOOK_AT_REGISTRAR)
+        # Set this first, so that it remains if the lookup is cancelled or times out.
+        question.failure = PeerSilent("the registrar did not respond", hint=LOOK_AT_REGISTRAR)
         try:
             entries = await self._member.look_up(tag=tag, who=who)
         except Denied as refusal:
@@ -172,8 +172,10 @@ class MemberLookups:
                     self._node.addresses.suggest(
                         entry.key, *entry.addresses, source=SOURCE, until=now + ADDRESS_S
                     )
-            question.members = [Member(one.key, one.name, frozenset(one.tags)) for one in entries]
+            question.members = [
+                Member(entry.key, entry.name, frozenset(entry.tags)) for entry in entries
+            ]
             question.fresh_until = now + FRESH_S if entries else now
 
     def _valid(self, members: Sequence[Member]) -> list[Member]:
-        return [one for one in members if not self._host.members.is_revoked(one.key)]
+        return [member for member in members if not self._host.members.is_revoked(member.key)]

@@ -1,8 +1,8 @@
-"""Keep one member from filling the mail of all.
+"""Stop one member from filling the fleet's shared mail stream.
 
-JetStream limits a subject, which is one pair of nodes, but not a sender. So the registrar looks:
-while the stream is more than half full, the member with the most letters loses them, and may post
-none for a while. No task is lost, since a letter is never the only copy.
+JetStream can limit a subject, which is one pair of nodes, but not a sender. So the registrar polls
+the stream. While it is more than half full, the member with the most messages has them purged and
+is muted for a while. No task is lost, because mail is never the only copy.
 """
 
 from collections import Counter
@@ -19,21 +19,21 @@ MUTED_MS: Final = 3_600_000
 MUTED_MAX: Final = (
     256  # each is a line of the fleet's account; a further one only loses its letters
 )
-SHARE: Final = 4  # a sender counts if its letters could fill this part of the stream
+SHARE: Final = 4  # a sender is over quota if its mail could fill 1/SHARE of the stream
 LISTING_BYTES_MAX: Final = 8 << 20  # 60,000 pairs
 _INFO: Final = f"{FLEET_API}.STREAM.INFO.{STREAM}"
 
 
 async def is_half_full(session: BrokerSession) -> bool:
-    """Return True if the letters take more than half of their room. Raises MailRefused."""
+    """Return whether the mail stream is more than half full. Raises MailRefused."""
     info = await jetstream.ask(session, _INFO)
     return 2 * _number(info.get("state"), "bytes") > _room_bytes(info)
 
 
 async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
-    """Return the sender with the most letters, if they exceed its share. Raises MailRefused.
+    """Return the sender with the most mail if it is over quota. Raises MailRefused.
 
-    The session must take large messages.
+    The session must accept large messages.
     """
     asking = {"subjects_filter": f"{LETTERS}.*.*"}
     info = await jetstream.ask(session, _INFO, asking, bytes_max=LISTING_BYTES_MAX)
@@ -49,7 +49,7 @@ async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
 
 
 async def delete_letters(session: BrokerSession, sender: bytes) -> None:
-    """Delete all letters of `sender`. Raises MailRefused."""
+    """Purge all mail from `sender`. Raises MailRefused."""
     letters = {"filter": f"{LETTERS}.*.{subject_name(sender)}"}
     await jetstream.ask(session, f"{FLEET_API}.STREAM.PURGE.{STREAM}", letters)
 

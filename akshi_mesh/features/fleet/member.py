@@ -1,4 +1,4 @@
-"""This node as a member: it joins, renews its membership, looks others up, and leaves."""
+"""The member side of a fleet: join, renew the membership, look up members, and leave."""
 
 import re
 import socket
@@ -30,37 +30,42 @@ PAGES_MAX: Final = 1_024
 
 
 def name_of_machine() -> str:
-    """Return the name of this machine, as far as it can be the name of a member."""
+    """Derive a valid member name from this machine's hostname."""
     name = re.sub(r"[^a-z0-9_-]+", "-", socket.gethostname().lower().partition(".")[0])
     return name if is_petname(name := name.strip("-")[:48]) else "node"
 
 
 def check_name(name: str | None) -> None:
     if name is not None and not is_petname(name):
-        why = f"{name[:80]!r} is no name: expected at most 64 letters, digits and ._-, not 'self'"
+        why = (
+            f"{name[:80]!r} is not a valid name: expected at most 64 letters, digits and ._-, "
+            "not 'self'"
+        )
         raise BadRequest(why)
 
 
 class FleetMember:
-    """The requests of this node. On the registrar, `registrar` answers them without a network."""
+    """Makes this node's requests to the registrar. The registrar itself handles them locally."""
 
     def __init__(self, host: FleetHost, registrar: Callable[[], Registrar | None]) -> None:
         self._host = host
         self._registrar = registrar
 
     def enrolment(self) -> Enrolment:
-        """Return this node's record, or raise NotFound."""
+        """Return this node's fleet enrollment, or raise NotFound."""
         if (enrolment := self._host.enrolment) is None:
-            hint = "akshi-node fleet init; or, with a line of a fleet: akshi-node join"
-            raise NotFound("this node is in no fleet", hint=hint)
+            hint = "akshi-node fleet init; or, with a fleet invitation: akshi-node join"
+            raise NotFound("this node is not in a fleet", hint=hint)
         return enrolment
 
     async def join(self, text: str, name: str | None) -> None:
-        """Become a member. Nothing is stored unless the registrar agrees.
+        """Join a fleet with the invitation `text`.
+
+        Nothing is stored unless the registrar agrees.
 
         Raises:
-            BadRequest: the line is damaged, or for another network.
-            Denied: the registrar or the broker refuses, or this node is in another fleet.
+            BadRequest: the invitation is corrupt, or for another network.
+            Denied: the registrar or broker refused, or this node is in another fleet.
             PeerSilent: the registrar cannot be reached.
         """
         host = self._host
@@ -86,7 +91,7 @@ class FleetMember:
         now = host.members.own
         if not (is_known and own and now and own.tags == now.tags):
             host.log_in_again(contact.brokers)
-        if host.running is not None:  # a script goes on at once, and sends this node a task
+        if host.running is not None:  # a script may send this node a task right after joining
             await host.running.links.brokers.wait_tried()
 
     def _check_line(self, line: FleetInvitation) -> None:
@@ -94,18 +99,24 @@ class FleetMember:
         contact = line.contact
         own = self._host.members.own
         if contact.network != (network := host.config().mesh.network):
-            why = f"it is for the network {contact.network!r}, and this node is in {network!r}"
+            why = (
+                f"the invitation is for the network {contact.network!r}, but this node is in "
+                f"{network!r}"
+            )
             raise BadRequest(why, hint="change `network` in [mesh] of runtime.toml")
         if contact.registrar == host.me:
-            raise BadRequest("this node made the line itself; use it on another one")
+            raise BadRequest("this node created the invitation itself; use it on another node")
         if own is not None and own.fleet != contact.fleet:
             why = f"this node is in another fleet, {own.appointment.name}"
             raise Denied(why, hint="akshi-node fleet leave")
         if own is None and line.until_s * 1_000 <= host.now_ms():
-            raise Denied("the line has expired", hint=NEW_LINE)
+            raise Denied("the invitation has expired", hint=NEW_LINE)
 
     async def renew(self) -> None:
-        """Get a new membership and login, and the newest revocations. Raises Denied, PeerSilent."""
+        """Renew the membership and credentials, and fetch revocations.
+
+        Raises Denied, PeerSilent.
+        """
         host = self._host
         contact = self.enrolment().contact
         if registrar := self._registrar():
@@ -117,7 +128,7 @@ class FleetMember:
         request = self._request(RequestKind.RENEW, contact)
         answer = await client.ask(request)
         if host.enrolment is None or host.enrolment.contact != contact:
-            return  # it has left meanwhile, or joined with another line
+            return  # the node left or rejoined during the request
         self._take(contact, answer)
         if answer.revocations > request.revocations:
             answer = await client.ask(RegistrarRequest(RequestKind.REVOCATIONS, host.me))
@@ -129,31 +140,31 @@ class FleetMember:
             answer.chain, network=contact.network, now_ms=host.now_ms(), holder=host.me
         )
         if (new.fleet, new.registrar) != (contact.fleet, contact.registrar):
-            raise Denied("the registrar answers for another fleet")
+            raise Denied("the registrar returned a membership for another fleet")
         # The first address is the owner's choice; the registrar may not know its public one.
         addresses = contact.useful((*contact.addresses[:1], *answer.addresses, *contact.addresses))
         host.keep(Enrolment(replace(contact, addresses=addresses), answer.jwt))
         host.members.join(new.raw)
 
     async def leave(self, *, force: bool) -> None:
-        """Tell the registrar, and forget the membership. Raises Denied, PeerSilent."""
+        """Notify the registrar and delete the membership. Raises Denied, PeerSilent."""
         host = self._host
         enrolment = self.enrolment()
         contact = enrolment.contact
         if (registrar := self._registrar()) is not None:
             if not force and registrar.member_list.count() > 1:
-                why = "this node is the registrar: without it, all memberships end within a week"
+                why = "this node is the registrar: without it, all memberships expire within a week"
                 raise Denied(why, hint="akshi-node fleet leave --force")
         else:
             try:
                 request = self._request(RequestKind.LEAVE, contact)
                 await self._client(contact).ask(request, timeout_s=0 if force else LEAVE_TIMEOUT_S)
             except Denied:
-                pass  # it is out already
+                pass  # already not a member
             except PeerSilent as silent:
                 if not force:
                     raise PeerSilent(str(silent), hint="akshi-node fleet leave --force") from silent
-        if enrolment.jwt or enrolment.servers:  # it has no login there any more
+        if enrolment.jwt or enrolment.servers:  # the broker credentials are about to be deleted
             host.change_brokers(add=(), drop=contact.brokers)
         host.members.leave()
         host.keep(None)
@@ -171,7 +182,7 @@ class FleetMember:
             if client is not None:
                 answer = await client.ask(request)
             else:
-                assert registrar is not None, "or it has a client"
+                assert registrar is not None, "only the registrar has no client"
                 await trio.lowlevel.checkpoint()
                 answer = registrar.page(request)
             found += answer.members
@@ -200,5 +211,7 @@ class FleetMember:
             known = host.enrolment.contact.brokers
             client.logins = [BrokerLogin(host.me, host.login_at(url)) for url in known[:1]]
             if (node := host.running) is not None:
-                client.sessions = lambda: [(one, host.me) for one in node.links.brokers.sessions]
+                client.sessions = lambda: [
+                    (session, host.me) for session in node.links.brokers.sessions
+                ]
         return client

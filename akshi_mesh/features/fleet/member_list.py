@@ -1,6 +1,6 @@
-"""The registrar's tables: the members, the lines, and who has used which.
+"""The registrar's tables: members, invitations ("lines"), and who used which invitation.
 
-Callers make the transactions. A row of a revoked node stays for good, so its key never joins again.
+Callers open the transactions. A revoked node's row is permanent, so its key can never rejoin.
 """
 
 from collections.abc import Iterable
@@ -55,16 +55,16 @@ CREATE TABLE IF NOT EXISTS fleet_revoked_logins (
 ) STRICT, WITHOUT ROWID
 """,
 )
-LISTED_MS: Final = LIFE_MS + 3_600_000  # after a revocation; then all its memberships have ended
+LISTED_MS: Final = LIFE_MS + 3_600_000  # this long after a revocation, its memberships have expired
 
 
 @dataclass(frozen=True, slots=True)
 class MemberRow:
-    """A node that is a member, or was one. `tags` and `addresses` are separated by spaces.
+    """A current or former fleet member. `tags` and `addresses` are space-separated.
 
     Attributes:
-        line: the id of the line that it used last; empty for the registrar.
-        asked_ms: the node's own time in its last request that changed this row.
+        line: the ID of the last invitation that it used; empty for the registrar.
+        asked_ms: the timestamp in its last request that changed this row, to detect replays.
     """
 
     key: bytes
@@ -82,7 +82,7 @@ class MemberRow:
 
 @dataclass(frozen=True, slots=True)
 class LineRow:
-    """A line, without its secret."""
+    """A stored fleet invitation, without its secret."""
 
     id: bytes
     state: Literal["open", "ended", "revoked"]
@@ -95,7 +95,7 @@ class LineRow:
 
 
 class MemberList:
-    """Reads and writes the tables."""
+    """Reads and writes the registrar's member and invitation tables."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -104,7 +104,7 @@ class MemberList:
         return next(iter(self._members("key = ?", key)), None)
 
     def named(self, name: str, now_ms: int) -> MemberRow | None:
-        """Return the holder of a name. A node that has left holds it until its membership ends."""
+        """Return the member with `name`. A node that left keeps it until its membership expires."""
         where = "name = ? AND (+state = 'member' OR (+state = 'left' AND renewed_ms > ?))"
         return next(iter(self._members(where, name, now_ms - LISTED_MS)), None)
 
@@ -117,7 +117,7 @@ class MemberList:
     def page(
         self, tag: str, *, after: bytes, limit: int, renewed_after_ms: int = -1
     ) -> list[MemberRow]:
-        """Return the rows behind the key `after`, with `tag` unless that is empty."""
+        """Return up to `limit` members with keys above `after`, filtered by `tag` if given."""
         where = "key > ?1 AND (?2 = '' OR instr(' ' || tags || ' ', ' ' || ?2 || ' '))"
         if renewed_after_ms >= 0:
             where += " AND +state = 'member'"
@@ -131,7 +131,7 @@ class MemberList:
         return self._members("state = ? AND ended_ms > ?", state, since_ms)
 
     def listed_keys(self, since_ms: int) -> list[bytes]:
-        """Return the revoked keys, except those that have used revoked lines and no other."""
+        """Return recently revoked keys, except those fully covered by revoked invitations."""
         sql = """
             SELECT key FROM fleet_roll WHERE state = 'revoked' AND ended_ms > ? AND (
                 line NOT IN (SELECT id FROM fleet_lines WHERE state = 'revoked')
@@ -165,7 +165,7 @@ class MemberList:
         self._put("fleet_uses", (line, member))
 
     def revoked_logins(self, now_s: int) -> dict[bytes, int]:
-        """Return the revoked logins whose JWTs have not ended, each with that end."""
+        """Return {login key: JWT expiry} for the revoked logins that have not expired."""
         sql = "SELECT login, until_s FROM fleet_revoked_logins WHERE until_s > ? ORDER BY login"
         return {login: until_s for login, until_s in self._database.rows(sql, (now_s,))}  # noqa: C416 - typed rows
 
@@ -187,7 +187,7 @@ class MemberList:
 
 
 def end_open_lines(database: Database, now_ms: int) -> None:
-    """End the lines of a backup: they may have been used up or ended since."""
+    """Close all invitations after a restore, because they may have been used since the backup."""
     database.create(TABLES)
     with database.transaction():
         database.execute(
@@ -200,6 +200,6 @@ def end_open_lines(database: Database, now_ms: int) -> None:
 
 
 def clear(database: Database) -> None:
-    """Forget all members and lines, for a new fleet. Revocations stay."""
+    """Delete all members and invitations for a new fleet, but keep the revoked ones."""
     database.execute("DELETE FROM fleet_roll WHERE state != 'revoked'")
     database.execute("DELETE FROM fleet_lines WHERE state != 'revoked'")

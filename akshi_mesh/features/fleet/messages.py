@@ -1,7 +1,7 @@
-"""A request to the registrar and its answer: the two messages of one Noise IK handshake. No I/O.
+"""Registrar requests and responses, sent as the two messages of a Noise IK handshake. No I/O.
 
-So a node needs no link and no valid membership to ask, and the registrar keeps nothing between two
-requests. Spec: docs/spec/registrar.md.
+A node therefore needs neither a link nor a valid membership to make a request, and the registrar
+keeps no session state. Spec: docs/spec/registrar.md.
 """
 
 from collections.abc import Callable
@@ -19,7 +19,7 @@ from identity.membership import TAGS_MAX
 
 REQUEST_BYTES_MAX: Final = 3_072
 ANSWER_BYTES_MAX: Final = 65_000
-PAGE_MAX: Final = 256  # members in one answer
+PAGE_MAX: Final = 256  # members per response
 NEW_LINE: Final = "on the registrar: akshi-node fleet invite"
 NEW_KEY: Final = "only a new key can join: akshi-node init --home NEW"
 SET_CLOCK: Final = "timedatectl set-ntp true"
@@ -30,7 +30,7 @@ _Word = Annotated[str, Length(0, 64)]
 
 
 class RequestKind(IntEnum):
-    """What a node wants of the registrar."""
+    """The type of a request to the registrar."""
 
     JOIN = 1
     RENEW = 2
@@ -41,14 +41,14 @@ class RequestKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class RegistrarRequest(Record):
-    """The payload of message 1.
+    """A request to the registrar, carried in the first Noise handshake message.
 
     Attributes:
-        login: the public key with which the node logs in at the broker.
-        name: at a join, the name that the node wants; else the name or DID to look up.
-        is_name_loose: the registrar may add a number to a name that is taken.
-        after: the last key of the page before.
-        revocations: the number of the list that the node has.
+        login: the node's public login key for the broker.
+        name: the requested name when joining; otherwise the name or DID to look up.
+        is_name_loose: the registrar may add a suffix if the name is taken.
+        after: the last key of the previous page.
+        revocations: the sequence number of the node's revocation list.
     """
 
     BYTES_MAX: ClassVar = REQUEST_BYTES_MAX
@@ -70,7 +70,7 @@ class RegistrarRequest(Record):
 
 @dataclass(frozen=True, slots=True)
 class MemberEntry(Record):
-    """A member, as other members learn of it."""
+    """The details of a fleet member that other members can look up."""
 
     key: Key
     name: _Word
@@ -80,12 +80,12 @@ class MemberEntry(Record):
 
 @dataclass(frozen=True, slots=True)
 class RegistrarAnswer(Record):
-    """The payload of message 2: a refusal, or what was asked for.
+    """The registrar's response or refusal, carried in the second Noise handshake message.
 
     Attributes:
-        remedy: an index of REMEDIES; a command that people copy is never another node's text.
-        addresses: where the registrar listens now.
-        revocations: the number of the newest list.
+        remedy: an index into REMEDIES, so that users never copy a command written by another node.
+        addresses: where the registrar currently listens.
+        revocations: the sequence number of the latest revocation list.
     """
 
     BYTES_MAX: ClassVar = ANSWER_BYTES_MAX
@@ -110,7 +110,10 @@ class RegistrarAnswer(Record):
 def seal_request(
     request: RegistrarRequest, key: SigningKey, contact: RegistrarContact, *, ephemeral: bytes
 ) -> tuple[bytes, Callable[[bytes], RegistrarAnswer]]:
-    """Return message 1, and a function that opens one answer or raises HandshakeFailed."""
+    """Return the encrypted request, and a function that decrypts its response.
+
+    That function raises HandshakeFailed if the response is not authentic.
+    """
     noise = Handshake(
         IK,
         initiator=True,
@@ -126,10 +129,10 @@ def seal_request(
 def open_request(
     message: bytes, key: SigningKey, *, network: str, ephemeral: bytes
 ) -> tuple[RegistrarRequest, Callable[[RegistrarAnswer], bytes]]:
-    """Return the request in message 1, whose `key` is proven, and a function that seals its answer.
+    """Decrypt and authenticate a request. Return it with a function that encrypts the response.
 
     Raises:
-        HandshakeFailed: it is malformed, for another node, or claims the key of another.
+        HandshakeFailed: it is malformed, is for another node, or claims another node's key.
     """
     if not message.startswith(REGISTRAR_PREFIX) or len(message) > 2 * REQUEST_BYTES_MAX:
         raise HandshakeFailed("not a request to a registrar")
@@ -142,5 +145,5 @@ def open_request(
     )
     request = RegistrarRequest.decode(noise.read(message.removeprefix(REGISTRAR_PREFIX)))
     if known_static(request.key) != noise.remote_static:
-        raise HandshakeFailed("the request claims a key that is not that of its static key")
+        raise HandshakeFailed("the request claims a key that does not match its Noise static key")
     return request, lambda answer: noise.write(answer.encode())

@@ -1,4 +1,4 @@
-"""Make a fleet, let nodes join and leave it, list them, and revoke them."""
+"""Operations that create a fleet, and add, list and revoke its members."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -12,25 +12,25 @@ if TYPE_CHECKING:
     from akshi_mesh.features.fleet.service import FleetService
 
 LINE_PREFIX = "akshi-fleet:"
-ASKING_S = 90.0  # a broker and several addresses of the registrar may not answer
+ASKING_S = 90.0  # allows for timeouts on a broker and several registrar addresses
 USES_MAX = 1_000_000
-REGISTRAR_TAG = "registrar"  # the registrar takes it when a line proposes rights for it
+REGISTRAR_TAG = "registrar"  # added to the registrar when an invitation first refers to it
 
 Tags = Annotated[
     Sequence[str], Option("--tag", metavar="TAG", help="A tag, such as gpu; repeatable.")
 ]
 Texts = Sequence[str]
-_ADDRESS = "Address of this node for those who join, if it differs from --listen."
-_WHO = "Members that would get the right, or '*'; by default this node."
+_ADDRESS = "Address where joining nodes reach this one, if it differs from --listen."
+_WHO = "Tag that gets the proposed permission, or '*'; by default this node."
 
 
 @dataclass(frozen=True, slots=True)
 class NewFleet:
-    """A fleet whose registrar is this node.
+    """A fleet with this node as its registrar.
 
     Attributes:
-        key_file: the fleet's key, which no command needs while the registrar exists.
-        configs: the file of each nats-server; none for a stock broker, or without a broker.
+        key_file: the fleet's private key, which is only needed to replace the registrar.
+        configs: each nats-server's configuration file; empty with --stock or --no-broker.
     """
 
     did: str
@@ -42,12 +42,12 @@ class NewFleet:
 
 @dataclass(frozen=True, slots=True)
 class SiteInfo:
-    """A site whose files were just written.
+    """The generated configuration for a site's NATS leaf node.
 
     Attributes:
-        folder: its files on this machine.
-        config: the file of its nats-server, on the site's machine.
-        hub_configs: the files of the fleet's broker that have changed.
+        folder: the directory with the site's files on this machine.
+        config: the path of the nats-server configuration on the site's machine.
+        hub_configs: the fleet broker's configuration files that changed.
     """
 
     name: str
@@ -59,20 +59,20 @@ class SiteInfo:
 
 @dataclass(frozen=True, slots=True)
 class NewLine:
-    """A line that was just made. `line` contains the secret, and is not stored."""
+    """A new fleet invitation. `line` is its text, which contains the secret and is not stored."""
 
     id: str
     line: str
     tags: tuple[str, ...]
     uses: int
     until_ms: int
-    is_local: bool  # True if only programs of this machine can use it
-    proposed: tuple[str, ...] = ()  # its rights, as sentences
+    is_local: bool  # True if it only works on this machine
+    proposed: tuple[str, ...] = ()  # human-readable proposed permissions
 
 
 @dataclass(frozen=True, slots=True)
 class LineInfo:
-    """A line of the registrar."""
+    """A fleet invitation's state and use count."""
 
     id: str
     state: Literal["open", "spent", "expired", "ended", "revoked"]
@@ -84,10 +84,10 @@ class LineInfo:
 
 @dataclass(frozen=True, slots=True)
 class MemberInfo:
-    """A node on the member list. Only the registrar knows `line` and the times.
+    """A fleet member. Only the registrar knows `line` (the invitation ID) and the timestamps.
 
     Attributes:
-        state: ``lapsed`` means that it has not renewed in time; it may still do so.
+        state: ``lapsed`` means that the member did not renew in time, but still can.
     """
 
     did: str
@@ -102,11 +102,11 @@ class MemberInfo:
 
 @dataclass(frozen=True, slots=True)
 class FleetStatus:
-    """This node's place in its fleet. `members` is known only on the registrar.
+    """This node's fleet membership. The `members` count is only known on the registrar.
 
     Attributes:
-        proposed: only from `join`: the rights that the line proposes, as sentences.
-        accepted: whether this call has given them, or one before it.
+        proposed: the permissions that the invitation proposes, as text. Only set by `join`.
+        accepted: whether this call or an earlier one granted those permissions.
     """
 
     fleet: str
@@ -125,11 +125,11 @@ class FleetStatus:
 
 @dataclass(frozen=True, slots=True)
 class RevokedMembers:
-    """The result of a revocation.
+    """The result of revoking fleet members.
 
     Attributes:
-        open_lines: lines that these nodes know, and that still let a new key in.
-        broker_trouble: why the broker does not know of it yet; the registrar goes on trying.
+        open_lines: open invitations that these nodes could use to rejoin with a new key.
+        broker_trouble: why the broker has not been updated yet; the registrar keeps retrying.
     """
 
     revoked: tuple[MemberInfo, ...]
@@ -157,9 +157,9 @@ async def init(
     data: str = "",
     key_file: str = "",
 ) -> NewFleet:
-    """Make a fleet with this node as its registrar.
+    """Create a fleet with this node as its registrar.
 
-    It also writes the configuration of the fleet's broker.
+    Also writes the configuration for the fleet's broker.
     """
     from akshi_mesh.features.fleet.founding import FleetPlan
     from akshi_mesh.features.fleet.server_config import Certificates
@@ -184,7 +184,7 @@ async def add_site(
     authority: str = "",
     data: str = "",
 ) -> SiteInfo:
-    """Write the files of a NATS leaf node, and open the fleet's broker for it."""
+    """Write a NATS leaf node's configuration, and let the fleet's broker accept it."""
     from akshi_mesh.features.fleet.server_config import Certificates
     from akshi_mesh.features.fleet.sites import SitePlan
 
@@ -194,7 +194,7 @@ async def add_site(
 
 @operations.changes(offline=True, timeout_s=ASKING_S, urgent=True)
 async def remove_site(fleet: "FleetService", name: str) -> Done:
-    """Shut the leaf node of a site out of the fleet's broker. Its members stay in the fleet."""
+    """Revoke a site's access to the fleet's broker. Its members stay in the fleet."""
     return {"note": await fleet.remove_site(name)}
 
 
@@ -211,29 +211,36 @@ async def invite(
             metavar="TIME",
             form="time",
             default="7d",
-            help="End of the line; at most a year from now.",
+            help="When the invitation expires, at most one year from now.",
         ),
     ],
     addresses: Annotated[Texts, Option("--address", metavar="HOST:PORT", help=_ADDRESS)] = (),
-    site: Annotated[str, Option(metavar="NAME", help="They use the leaf node of this site.")] = "",
-    allow: Annotated[Texts, Option(metavar="RIGHT", help="Propose it, such as a2a:clerk.")] = (),
+    site: Annotated[str, Option(metavar="NAME", help="Site whose leaf node new members use.")] = "",
+    allow: Annotated[
+        Texts, Option(metavar="RIGHT", help="Permission to propose, such as a2a:clerk.")
+    ] = (),
     askers: Annotated[Texts, Option("--asker", metavar="TAG", help=_WHO)] = (),
-    deploy: Annotated[Texts, Option(metavar="AGENT", help="Propose the right to deploy it.")] = (),
+    deploy: Annotated[
+        Texts, Option(metavar="AGENT", help="Propose permission to deploy this agent.")
+    ] = (),
     deployers: Annotated[Texts, Option("--deployer", metavar="TAG", help=_WHO)] = (),
     caps: Annotated[
-        Texts, Option("--cap", metavar="CAP", help="Tasks and deployed agents may use this.")
+        Texts, Option("--cap", metavar="CAP", help="Capability for tasks and deployed agents.")
     ] = (),
-    budget: Annotated[str, Option(metavar="AMOUNT", help="What they may spend a day.")] = "",
+    budget: Annotated[
+        str, Option(metavar="AMOUNT", help="Daily budget for tasks and deployed agents.")
+    ] = "",
     limits: Annotated[
-        Texts, Option("--limit", metavar="KEY=N", help="As for `deploy allow`.")
+        Texts, Option("--limit", metavar="KEY=N", help="Resource limit, as for `deploy allow`.")
     ] = (),
     schedule: Annotated[bool, "Deployed agents may run on a schedule."] = False,
-    errors: Annotated[bool, "Who deploys an agent may read its errors."] = False,
+    errors: Annotated[bool, "Deployers may read their agents' errors."] = False,
 ) -> NewLine:
-    """Print a line with which nodes join the fleet, and get these tags.
+    """Print an invitation to join the fleet with these tags.
 
-    With --allow and --deploy, the line proposes rights on each joining node, which its owner takes
-    with `join --accept`. Options for rights, tags, agents, capabilities and limits are repeatable.
+    With --allow or --deploy, the invitation proposes permissions on each joining node, which its
+    owner grants with `join --accept`. Options for permissions, tags, agents, capabilities and
+    limits are repeatable.
 
     Example: akshi-node fleet invite --tag gpu --uses 500
     """
@@ -259,16 +266,16 @@ async def invite(
 async def join(
     fleet: "FleetService", line: str, *, name: str | None = None, accept: bool = False
 ) -> FleetStatus:
-    """Join the fleet that made a line. A second call with the same line changes nothing.
+    """Join a fleet with the invitation `line`. Repeating the call changes nothing.
 
-    With `accept`, give the rights that the line proposes, unless that was done before.
+    With `accept`, grant the permissions that the invitation proposes, unless that was already done.
     """
     return await fleet.join(line, name=name, accept=accept)
 
 
 @operations.reads(offline=True)
 async def status(fleet: "FleetService") -> FleetStatus:
-    """Show the fleet of this node, and its own name and tags there.
+    """Show this node's fleet, member name and tags.
 
     Example: akshi-node fleet status
     """
@@ -279,9 +286,11 @@ async def status(fleet: "FleetService") -> FleetStatus:
 async def members(
     fleet: "FleetService",
     *,
-    tag: Annotated[str | None, Option(metavar="TAG", help="Only those with this tag.")] = None,
+    tag: Annotated[
+        str | None, Option(metavar="TAG", help="Only list members with this tag.")
+    ] = None,
     with_former: Annotated[
-        bool, Option("--all", help="Also those that have left or are revoked; on the registrar.")
+        bool, Option("--all", help="Include former and revoked members (registrar only).")
     ] = False,
 ) -> list[MemberInfo]:
     """List the members of the fleet.
@@ -293,7 +302,7 @@ async def members(
 
 @operations.reads(offline=True)
 async def lines(fleet: "FleetService") -> list[LineInfo]:
-    """List the lines of `fleet invite`, and how often each was used.
+    """List fleet invitations and how often each was used.
 
     Example: akshi-node fleet lines
     """
@@ -302,9 +311,9 @@ async def lines(fleet: "FleetService") -> list[LineInfo]:
 
 @operations.changes(offline=True, urgent=True)
 async def end(
-    fleet: "FleetService", line: Annotated[str, "The line, its id, or the first digits of that."]
+    fleet: "FleetService", line: Annotated[str, "The invitation, its ID, or an ID prefix."]
 ) -> Done:
-    """End a line: nobody else joins with it, and its members stay.
+    """Close a fleet invitation. Nodes that already used it stay members.
 
     Example: akshi-node fleet end d229
     """
@@ -317,10 +326,11 @@ async def revoke(
     node: Annotated[str | None, Argument("NODE", help="Name or DID of a member.")] = None,
     *,
     joined_by: Annotated[
-        str | None, Option(metavar="LINE", help="All nodes that used this line, and the line.")
+        str | None,
+        Option(metavar="LINE", help="Revoke this invitation and all nodes that used it."),
     ] = None,
 ) -> RevokedMembers:
-    """Remove a node for good, at all members and at the broker.
+    """Permanently revoke a node's access to the fleet.
 
     Example: akshi-node fleet revoke gpu-7
     """
@@ -331,9 +341,9 @@ async def revoke(
 async def leave(
     fleet: "FleetService",
     *,
-    force: Annotated[bool, Option(help="Leave even if the registrar does not answer.")] = False,
+    force: Annotated[bool, Option(help="Leave even if the registrar is unreachable.")] = False,
 ) -> Done:
-    """Take this node out of its fleet. It may join again with a line.
+    """Leave the fleet. This node can rejoin with an invitation.
 
     Example: akshi-node fleet leave
     """
@@ -342,15 +352,15 @@ async def leave(
 
 @operations.reads(offline=True)
 async def other_tags(fleet: "FleetService", tag: str, *, did: str = "") -> list[str] | None:
-    """Return the tags that members have, if none has `tag`.
+    """If no member has `tag`, return the tags that are in use.
 
-    Return nothing if one has it, if the registrar does not answer soon, or if `did` is given and
-    is not this node's fleet.
+    Returns null if a member has the tag, the registrar times out, or `did` is given and is not this
+    node's fleet.
     """
     return await fleet.other_tags(tag, did=did)
 
 
 @operations.reads(offline=True)
 async def findings(fleet: "FleetService") -> list[Finding]:
-    """Return the lines of `doctor` about this node's fleet; none without a fleet."""
+    """Return the `doctor` findings for this node's fleet, if it is in one."""
     return fleet.findings()

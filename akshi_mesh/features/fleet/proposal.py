@@ -1,7 +1,8 @@
-"""The rights that a line proposes: check them on the registrar, and give them on a member.
+"""Validate the permissions that a fleet invitation proposes, and grant them on a member.
 
-A proposal gives nothing by itself. `join --accept` does what `trust add` and `deploy allow` would,
-once for each line, so a start script does not bring back what the owner has taken away since.
+A proposal grants nothing automatically. `join --accept` runs the equivalent of `trust add` and
+`deploy allow`, but only once per invitation, so that a startup script cannot restore permissions
+that the owner has since removed.
 """
 
 from dataclasses import replace
@@ -22,17 +23,22 @@ if has("deploy", "operations"):
     from akshi_mesh.features.deploy import operations as deploy
 
 ACCEPTED: Final = "CREATE TABLE IF NOT EXISTS fleet_accepted (line BLOB PRIMARY KEY) STRICT"
-_OF_THE_HOST: Final = ("filesystem", "mcp")  # a ceiling names these without a target
+_OF_THE_HOST: Final = ("filesystem", "mcp")  # `deploy allow` takes these without a target
 
 
 async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
-    """Return a proposal as a line has it; None if it is empty. Raises BadRequest, Malformed."""
+    """Validate a proposal and fill in its defaults. Return None if it is empty.
+
+    Raises BadRequest or Malformed.
+    """
     if typed == Proposal():
         return None
     if not (typed.rights or typed.agents):
-        raise BadRequest("say what the line proposes: --allow a2a:AGENT, or --deploy AGENT")
+        raise BadRequest(
+            "specify what the invitation proposes: --allow a2a:AGENT, or --deploy AGENT"
+        )
     if typed.askers and not typed.rights:
-        raise BadRequest("--asker needs a right, such as --allow a2a:AGENT")
+        raise BadRequest("--asker needs a permission, such as --allow a2a:AGENT")
     if not typed.agents and (
         typed.deployers or typed.limits or typed.may_schedule or typed.may_read_errors
     ):
@@ -49,7 +55,7 @@ async def checked(host: FleetHost, typed: Proposal) -> Proposal | None:
 
 
 async def require_valid(host: FleetHost, proposal: Proposal) -> None:
-    """Raise BadRequest or Malformed unless all of a proposal can be given."""
+    """Raise BadRequest or Malformed unless every proposed permission can be granted."""
     check_tags((proposal.askers | proposal.deployers) - {"*"})
     for right in proposal.rights:
         Right.parse(right)
@@ -62,10 +68,10 @@ async def require_valid(host: FleetHost, proposal: Proposal) -> None:
 
 
 async def accept(host: FleetHost, line: FleetInvitation) -> bool:
-    """Give the rights of a line; return False if that was done before."""
+    """Grant the permissions that an invitation proposes. Return False if already done."""
     proposal = line.proposal
     fleet = str(Did(line.contact.fleet))
-    assert proposal is not None, "callers look first"
+    assert proposal is not None, "callers check for a proposal"
     if host.database.value("SELECT 1 FROM fleet_accepted WHERE line = ?", (line.id,)):
         return False
     if proposal.rights:
@@ -90,7 +96,7 @@ def forget_accepted(host: FleetHost) -> None:
 
 
 def in_words(proposal: Proposal | None) -> tuple[str, ...]:
-    """Return each right of a proposal as a sentence."""
+    """Describe each proposed permission in a sentence."""
     if proposal is None:
         return ()
     daily = [f"{proposal.daily} a day in all"] * bool(proposal.daily)

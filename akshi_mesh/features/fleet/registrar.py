@@ -1,7 +1,7 @@
-"""Decide who is a member: make lines, answer requests, and revoke.
+"""Decide who is a fleet member: issue invitations, serve requests, and revoke nodes.
 
-Each change is in the member list and in the audit log before it is signed or answered. So a node
-that did not hear its answer asks again, and gets the same place.
+Each change is committed to the member list and audit log before it is signed or confirmed. Requests
+are idempotent, so a node that missed its response can retry.
 """
 
 import secrets
@@ -46,17 +46,17 @@ from identity.trust import is_petname
 from sync.clock import DAY_MS
 
 LINE_LIFE_MS_MAX: Final = 366 * DAY_MS
-CLOCKS_APART_MS_MAX: Final = 120_000  # a recorded request is of no use after this time
+CLOCKS_APART_MS_MAX: Final = 120_000  # also limits how long a request can be replayed
 PAGE_BYTES_MAX: Final = 48_000
 PREFIX_DIGITS_MIN: Final = 4
-NUMBERED_MAX: Final = 9  # names such as host-2; beyond, the name ends with a part of the key
+NUMBERED_MAX: Final = 9  # try host-2 to host-9, then a suffix taken from the key
 
 
 class Registrar:
-    """The registrar of a fleet.
+    """Admits, renews and revokes the members of a fleet.
 
     Args:
-        on_removal: called after a node or a line has lost its place.
+        on_removal: called after a member leaves or is revoked, or an invitation is closed.
     """
 
     def __init__(
@@ -81,7 +81,7 @@ class Registrar:
         self._accounts = self._accounts or BrokerAccounts(self._host.key(), self._fleet)
         return self._accounts
 
-    # --- lines ------------------------------------------------------------------------------------
+    # --- invitations ------------------------------------------------------------------------------
 
     def make_line(
         self,
@@ -93,16 +93,19 @@ class Registrar:
         proposal: Proposal | None = None,
         brokers: tuple[BrokerUrl, ...] = (),
     ) -> FleetInvitation:
-        """Make a line; only its public key is stored. `brokers` stand in place of the fleet's.
+        """Create an invitation, storing only its public key. `brokers` overrides the fleet's.
 
         Raises:
-            BadRequest, Malformed: a tag, the number or the end is not valid.
+            BadRequest, Malformed: a tag, the number of uses or the expiry is invalid.
             Denied: no other node can reach this one.
         """
         now_ms = self._host.now_ms()
         given = " ".join(sorted(check_tags(tags)))
         if not now_ms < until_ms <= now_ms + LINE_LIFE_MS_MAX:
-            raise BadRequest("a line is valid for at most a year", hint="--expires 365d")
+            raise BadRequest(
+                "the invitation must expire in the future, at most a year from now",
+                hint="--expires 365d",
+            )
         if not 1 <= uses <= USES_MAX or len(addresses) > ADDRESSES_MAX:
             raise BadRequest(
                 f"expected 1 to {USES_MAX} uses, and at most {ADDRESSES_MAX} addresses"
@@ -111,7 +114,10 @@ class Registrar:
         contact = self.enrolment.contact
         contact = replace(contact, addresses=at, brokers=brokers or contact.brokers)
         if not (contact.addresses or contact.brokers):
-            why = "no other node can reach this one; start it with an address, or give --address"
+            why = (
+                "no other node can reach this one; start it with a listen address, or pass "
+                "--address"
+            )
             raise Denied(why, hint="akshi-node run --listen :4820 --keep")
         line = FleetInvitation(contact, secrets.token_bytes(SECRET_BYTES), until_ms // 1_000 + 1)
         if self.enrolment.servers:
@@ -119,7 +125,9 @@ class Registrar:
             line = replace(line, account=self.accounts.account, signature=signature)
         line = replace(line, proposal=proposal)
         if len(line.encode()) > line.BYTES_MAX:
-            raise BadRequest("the rights do not fit a line; name fewer, or use * in their names")
+            raise BadRequest(
+                "the permissions do not fit in an invitation; specify fewer, or use * wildcards"
+            )
         if proposal and REGISTRAR_TAG in proposal.askers | proposal.deployers:
             self._take_own_tag(given)
         with self._host.database.transaction(fsync=True):
@@ -129,16 +137,19 @@ class Registrar:
         return line
 
     def _take_own_tag(self, given: str) -> None:
-        """Give this node the tag that stands for it; `given` are the tags of the new line."""
+        """Tag this node as `registrar`, unless others have that tag or would get it via `given`."""
         me = self._host.me
-        lines = (one.tags for one in self.member_list.lines() if one.state == "open")
+        lines = (line.tags for line in self.member_list.lines() if line.state == "open")
         others = self.member_list.page(REGISTRAR_TAG, after=b"", limit=2, renewed_after_ms=0)
         if (
-            any(one.key != me for one in others)
+            any(member.key != me for member in others)
             or REGISTRAR_TAG in " ".join((given, *lines)).split()
         ):
-            why = f"other nodes have or get the tag {REGISTRAR_TAG}, so they would get the rights"
-            raise BadRequest(why, hint="name another tag with --asker and --deployer")
+            why = (
+                f"other nodes have or can get the tag {REGISTRAR_TAG}, so they would get the "
+                "permissions too"
+            )
+            raise BadRequest(why, hint="choose another tag with --asker and --deployer")
         row = self.member_list.get(me)
         own = self._host.members.own
         assert row is not None, "`init` enters the registrar"
@@ -149,21 +160,25 @@ class Registrar:
             self._host.members.join(self.renew(row, map(Address.parse, row.addresses.split())).raw)
 
     def find_line(self, text: str) -> LineRow:
-        """Return the line that `text` is, or whose id begins so. Raises NotFound, BadRequest."""
+        """Find an invitation by its full text or ID prefix. Raises NotFound, BadRequest."""
         wanted = text.strip()
         wanted = (
             FleetInvitation.parse(wanted).id.hex() if wanted.startswith(LINE_PREFIX) else wanted
         )
         hint = "akshi-node fleet lines"
         if len(wanted) < PREFIX_DIGITS_MIN:
-            raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits", hint=hint)
+            raise BadRequest(
+                f"an invitation ID needs at least {PREFIX_DIGITS_MIN} hex digits", hint=hint
+            )
         found = [
             line for line in self.member_list.lines() if line.id.hex().startswith(wanted.lower())
         ]
         if not found:
-            raise NotFound(f"no line {wanted[:12]} is known here", hint=hint)
+            raise NotFound(f"fleet invitation {wanted[:12]} not found", hint=hint)
         if len(found) > 1:
-            raise BadRequest(f"several lines begin with {wanted}: give more digits", hint=hint)
+            raise BadRequest(
+                f"several invitation IDs start with {wanted}: give more digits", hint=hint
+            )
         return found[0]
 
     def end_line(self, line: LineRow) -> None:
@@ -180,7 +195,7 @@ class Registrar:
     # --- requests ---------------------------------------------------------------------------------
 
     def answer(self, request: RegistrarRequest) -> RegistrarAnswer:
-        """Return the answer to a request whose key is proven."""
+        """Handle an authenticated request, and return the response or refusal."""
         self.follow_list()
         try:
             return self._answer(request, self._check(request))
@@ -196,10 +211,13 @@ class Registrar:
         if apart_ms > CLOCKS_APART_MS_MAX:
             why = f"the clocks of this node and the registrar are {apart_ms // 1_000} s apart"
             raise Denied(why, hint=SET_CLOCK)
+        # Replaying an old join, renewal or leave must not undo a later one.
         if row and request.kind <= RequestKind.LEAVE and request.at_ms < row.asked_ms:
-            raise Denied("the request is older than the last one; try again in some minutes")
+            raise Denied(
+                "the request is older than this node's previous one; try again in a few minutes"
+            )
         if request.key == self._host.me:
-            raise Denied("this node has the key of the registrar")
+            raise Denied("this node has the same key as the registrar")
         return row
 
     def _answer(self, request: RegistrarRequest, row: MemberRow | None) -> RegistrarAnswer:
@@ -210,7 +228,9 @@ class Registrar:
             self._leave(row, request)
             return RegistrarAnswer()
         if row is None or row.state != "member":
-            raise Denied("this node is not on the member list; it needs a line", hint=NEW_LINE)
+            raise Denied(
+                "this node is not on the member list; it needs an invitation", hint=NEW_LINE
+            )
         match request.kind:
             case RequestKind.RENEW | RequestKind.LEAVE:
                 return self._issue(row, request)
@@ -226,15 +246,17 @@ class Registrar:
         now_ms = self._host.now_ms()
         line = self.member_list.line(login_key(request.secret, self._fleet).public_key)
         if line is None:
-            raise Denied("the registrar does not know this line", hint=NEW_LINE)
+            raise Denied("the registrar does not know this invitation", hint=NEW_LINE)
         if row and row.state == "member" and row.line == line.id:
             return row
         is_first_use = not self.member_list.has_used(line.id, request.key)
         if line.state != "open" or line.until_ms <= now_ms:
             words = {"open": "has expired", "ended": "was ended", "revoked": "was revoked"}
-            raise Denied(f"the line {words[line.state]}", hint=NEW_LINE)
+            raise Denied(f"the invitation {words[line.state]}", hint=NEW_LINE)
         if is_first_use and line.used >= line.uses:
-            raise Denied(f"the line is spent: {line.used} of {line.uses} uses", hint=NEW_LINE)
+            raise Denied(
+                f"the invitation is used up: {line.used} of {line.uses} uses", hint=NEW_LINE
+            )
         self._check_login(request, row)
         keeps_name = row is not None and row.state == "member" and request.is_name_loose
         name = row.name if row and keeps_name else self._free_name(request)
@@ -247,7 +269,7 @@ class Registrar:
         return row
 
     def _check_login(self, request: RegistrarRequest, row: MemberRow | None) -> None:
-        """Refuse a login that is another's: revoking this node would lock that one out."""
+        """Reject a login key that belongs to another party, which a revocation would lock out."""
         login = request.login
         holder = row or self.member_list.with_login(login)
         is_own = holder is None or (holder.key, holder.login) == (request.key, login)
@@ -257,22 +279,22 @@ class Registrar:
             or login == self.accounts.own_login
             or self.member_list.line(login)
         ):
-            raise Denied("the login at the broker is not that of this node")
+            raise Denied("the broker login key does not belong to this node")
 
     def _free_name(self, request: RegistrarRequest) -> str:
         name = request.name
         if not is_petname(name):
-            raise Denied("a name has at most 64 letters, digits and ._-")
+            raise Denied("a name must have at most 64 letters, digits and ._-")
         endings = [*map(str, range(2, NUMBERED_MAX + 1)), request.key[:4].hex()]
         others = [f"{name[:55]}-{ending}" for ending in endings] if request.is_name_loose else []
-        for one in (name, *others):
-            holder = self.member_list.named(one, self._host.now_ms())
+        for candidate in (name, *others):
+            holder = self.member_list.named(candidate, self._host.now_ms())
             if holder is None or holder.key == request.key:
-                return one
+                return candidate
         raise Denied(f"another member is named {name}", hint=NEW_NAME)
 
     def _forgotten(self, request: RegistrarRequest) -> MemberRow | None:
-        """Enter a member again that joined after the backup from which this node was restored."""
+        """Readmit a member that is missing because the registrar was restored from a backup."""
         if not request.chain:
             return None
         now_ms = self._host.now_ms()
@@ -318,7 +340,7 @@ class Registrar:
         )
 
     def renew(self, row: MemberRow, addresses: Iterable[Address]) -> Membership:
-        """Return a new membership for a row, and store when it was made."""
+        """Sign a new membership for `row`, and store its renewal time and addresses."""
         now_ms = self._host.now_ms()
         with self._host.database.transaction():
             self.member_list.put(
@@ -337,7 +359,7 @@ class Registrar:
         )
 
     def page(self, request: RegistrarRequest) -> RegistrarAnswer:
-        """Return the member that `request` names, or a page of those whose memberships hold."""
+        """Return the member named in `request`, or a page of members that have not expired."""
         if request.name:
             found = self._row_of(request.name)
             rows = [found] if found and found.state == "member" else []
@@ -367,7 +389,7 @@ class Registrar:
     # --- revocations ------------------------------------------------------------------------------
 
     def find_member(self, who: str) -> MemberRow:
-        """Return the row to revoke; a DID need not be that of a member. Raises NotFound, Denied."""
+        """Find the member to revoke. Any DID is accepted. Raises NotFound, Denied."""
         row = self._row_of(who)
         if row is None and who.startswith("did:"):
             row = MemberRow(Did.parse(who).public_key, "", "left")
@@ -378,10 +400,10 @@ class Registrar:
         return row
 
     def revoke(self, rows: Iterable[MemberRow], lines: Sequence[LineRow] = ()) -> list[MemberRow]:
-        """Revoke these nodes, and these lines with all that used them; return the new rows.
+        """Revoke these nodes, these invitations, and their users. Return the updated rows.
 
         Raises:
-            Denied: the list of revocations would be too long; nothing has changed.
+            Denied: the revocation list would be too long; nothing was changed.
         """
         now_ms = self._host.now_ms()
         named = [*rows, *(row for line in lines for row in self.member_list.joined_by(line.id))]
@@ -398,8 +420,11 @@ class Registrar:
                         self.member_list.revoke_login(row.login, now_ms // 1_000 + LOGIN_LIFE_S)
             keys, line_ids = self._listed()
             if len(keys) > REVOKED_KEYS_MAX or len(line_ids) > REVOKED_INVITATIONS_MAX:
-                most = f"{REVOKED_KEYS_MAX} nodes and {REVOKED_INVITATIONS_MAX} lines"
-                hint = "a whole line counts as one: akshi-node fleet revoke --joined-by LINE"
+                most = f"{REVOKED_KEYS_MAX} nodes and {REVOKED_INVITATIONS_MAX} invitations"
+                hint = (
+                    "to revoke all users of an invitation as one entry: akshi-node fleet revoke "
+                    "--joined-by LINE"
+                )
                 raise Denied(f"at most {most} can be revoked in a week", hint=hint)
         self.publish_list()
         self._on_removal()
@@ -412,7 +437,7 @@ class Registrar:
         return set(self.member_list.listed_keys(since_ms)), recent
 
     def publish_list(self, *, always: bool = False) -> None:
-        """Sign a new list and pass it on, if the newest one lacks something."""
+        """Sign and distribute a new revocation list if the latest is incomplete, or if `always`."""
         newest = self._host.members.revocations(self._fleet)
         now_ms = self._host.now_ms()
         keys, line_ids = self._listed()
@@ -422,7 +447,8 @@ class Registrar:
         made = make_revocations(
             self._host.key(),
             self._appointment,
-            number=max(now_ms, newest.number + 1 if newest else 0),  # rises after a restore, too
+            # Increases even after a restore.
+            number=max(now_ms, newest.number + 1 if newest else 0),
             keys=keys,
             invitations=line_ids,
             network=self.enrolment.contact.network,
@@ -432,23 +458,23 @@ class Registrar:
         self._host.members.apply(made.raw)
 
     def follow_list(self) -> None:
-        """Revoke what a list from before a restore names, and the member list does not know."""
+        """Reapply revocations that are in the signed list but were lost in a restore."""
         newest = self._host.members.revocations(self._fleet)
         if newest is None or newest.number == self._number_seen:
             return
         rows = [self.member_list.get(key) or MemberRow(key, "", "left") for key in newest.keys]
         lines = [
-            self.member_list.line(one) or LineRow(one, "ended", "", 0, 0, 0, 0)
-            for one in newest.invitations
+            self.member_list.line(invitation) or LineRow(invitation, "ended", "", 0, 0, 0, 0)
+            for invitation in newest.invitations
         ]
         self._number_seen = newest.number
         if {row.state for row in rows}.union(line.state for line in lines) - {"revoked"}:
             self.revoke(rows, lines)
 
     def follow_broker(self, revoked: dict[bytes, int]) -> None:
-        """Revoke the logins that the broker's account has from before a restore."""
+        """Reapply login revocations that the broker has but that were lost in a restore."""
         news = {
-            one: end for one, end in revoked.items() if not self.member_list.is_login_revoked(one)
+            key: end for key, end in revoked.items() if not self.member_list.is_login_revoked(key)
         }
         with self._host.database.transaction(fsync=bool(news)):
             for login, until_s in news.items():

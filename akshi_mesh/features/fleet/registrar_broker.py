@@ -1,8 +1,7 @@
-"""Keep the fleet's own broker in step with the member list: mailboxes and revocations.
+"""Keep the broker's mailboxes and revocations in sync with the fleet's member list.
 
-The member list is the truth. After each change and each new connection, the broker is brought up to
-it, and a failure is tried again. So the broker may start later than the registrar, or lose its
-files.
+The member list is the source of truth. The broker is reconciled with it after every change and
+reconnect, with retries. The broker can therefore start after the registrar, or lose its data.
 """
 
 import json
@@ -37,18 +36,18 @@ log = structlog.get_logger()
 
 PAUSE_FIRST_S: Final = 0.5
 PAUSE_MAX_S: Final = 15.0
-MAILBOX_S: Final = 3.0  # for which a join waits for its mailbox
-ACCOUNT_S: Final = 3.0  # for a server to answer about the account
+MAILBOX_S: Final = 3.0  # how long a join waits for its mailbox
+ACCOUNT_S: Final = 3.0  # timeout for an account request
 _OK: Final = 200
-_STATUS_MAX: Final = 599  # the codes of JetStream lie above
+_STATUS_MAX: Final = 599  # JetStream error codes are higher
 
 
 class BrokerChore:
-    """Work that is done whenever it is due, and again until it succeeds.
+    """A background job that runs on request, and retries with backoff until it succeeds.
 
     Attributes:
-        error: why the last attempt has failed; empty if it has not.
-        hint: the remedy, if JetStream has named a cause.
+        error: why the last attempt failed, or empty.
+        hint: a suggested fix, if JetStream reported a cause.
     """
 
     def __init__(self, event: str, work: Callable[[], Awaitable[None]]) -> None:
@@ -79,7 +78,7 @@ class BrokerChore:
             tried = self._next_tried
             self._next_tried = trio.Event()
             before = self.error
-            error = "see the log of this node"
+            error = "see this node's log"
             with contained(self._event):
                 try:
                     await self._work()
@@ -97,10 +96,10 @@ class BrokerChore:
 
 
 class RegistrarBroker:
-    """The registrar's work at the broker. At a stock broker, it only stores the revocations.
+    """Maintains the fleet's state on its broker. With `--stock`, only stores the revocations.
 
     Attributes:
-        muted: until when each member that has filled the mail may post nothing.
+        muted: maps each member that exceeded its mail quota to when it may send again.
     """
 
     def __init__(
@@ -127,23 +126,26 @@ class RegistrarBroker:
         self._connected.notify()
 
     def problems(self) -> Iterator[tuple[str, str]]:
-        """Yield what is wrong at the broker, each with its remedy."""
-        start = f"run nats-server with its file from {self._host.home.path / FOLDER}"
+        """Yield (problem, suggested fix) for each current problem with the broker."""
+        start = f"run nats-server with its configuration file from {self._host.home.path / FOLDER}"
         if error := self.account.error:
-            yield f"revocations do not reach the broker: {error}", start
+            yield f"could not send revocations to the broker: {error}", start
         elif error := self.lists.error:
-            hint = self.lists.hint or (start if self._registrar() else "see the log of nats-server")
-            yield f"the broker does not keep the revocations for starting nodes: {error}", hint
+            hint = self.lists.hint or (start if self._registrar() else "see the nats-server log")
+            yield f"could not store the revocation list on the broker: {error}", hint
         if error := self.mailboxes.error:
-            yield f"mailboxes are not made: {error}", self.mailboxes.hint or start
+            yield f"could not create mailboxes: {error}", self.mailboxes.hint or start
         if (registrar := self._registrar()) is not None:
             for row in filter(None, map(registrar.member_list.get, self.muted)):
                 if row.state == "member":
-                    why = f"{row.name} has filled the broker's mail, and may post none for an hour"
-                    yield why, "if it is hostile: akshi-node fleet revoke NODE"
+                    why = (
+                        f"{row.name} filled the broker's mail storage, and cannot send mail for "
+                        "an hour"
+                    )
+                    yield why, "if that node is malicious: akshi-node fleet revoke NODE"
 
     async def make_mailbox(self, member: bytes) -> None:
-        """Make the mailbox of a new member now, or else later."""
+        """Create a new member's mailbox, scheduling a retry if that fails."""
         if (registrar := self._registrar()) is None:
             return
         with trio.move_on_after(MAILBOX_S), suppress(BrokerLost, MailRefused):
@@ -174,7 +176,7 @@ class RegistrarBroker:
         await jetstream.make_stream(session, replicas=replicas, api=FLEET_API)
         for state in ("left", "revoked"):
             for row in member_list.ended_since(state, self._removed_until_ms):
-                if member_list.get(row.key) == row:  # else it has joined again
+                if member_list.get(row.key) == row:  # otherwise it has just rejoined
                     await jetstream.remove_mailbox(session, row.key, api=FLEET_API)
         self._removed_until_ms = began_ms - 1
         info = await jetstream.ask(session, f"{FLEET_API}.STREAM.INFO.{jetstream.STREAM}")
@@ -198,11 +200,13 @@ class RegistrarBroker:
             await store(self._session(registrar), replicas=servers, api=FLEET_API)
         elif newest is not None:
             refusals = []
-            for session in [one for one in self._sessions() if one.url in contact.brokers]:
+            for session in [
+                candidate for candidate in self._sessions() if candidate.url in contact.brokers
+            ]:
                 try:
                     await store(session, replicas=1, api=API)
                 except MailRefused as refusal:
-                    if refusal.code != ABSENT:  # the mail reports a broker without JetStream
+                    if refusal.code != ABSENT:  # the mail feature reports missing JetStream
                         refusals.append(refusal)
             if refusals:
                 raise refusals[0]
@@ -210,7 +214,7 @@ class RegistrarBroker:
     async def keep_shares(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Look at the stream while this node is a registrar, until cancelled."""
+        """Enforce mail quotas whenever this node is a registrar, until cancelled."""
         task_status.started()
         while True:
             await self._connected.wait()
@@ -222,7 +226,7 @@ class RegistrarBroker:
     async def _keep_shares(self, registrar: Registrar) -> None:
         now_ms = self._host.now_ms()
         session = self._session(registrar)
-        for member in [one for one, until_ms in self.muted.items() if until_ms <= now_ms]:
+        for member in [key for key, until_ms in self.muted.items() if until_ms <= now_ms]:
             del self.muted[member]
             self.account.make_due()
         if not await mail_shares.is_half_full(session):
@@ -239,7 +243,7 @@ class RegistrarBroker:
             await mail_shares.delete_letters(session, filler)
 
     async def _send_account(self) -> None:
-        """Send the account to the first server that takes it; that one tells the others."""
+        """Send the account JWT to all servers until one accepts it and propagates it."""
         if (registrar := self._registrar()) is None:
             return
         urls = registrar.enrolment.contact.brokers
@@ -286,9 +290,11 @@ async def _look_up(session: BrokerSession, account: str) -> bytes:
 
 async def _update(session: BrokerSession, jwt: str) -> None:
     if len(jwt) > session.payload_bytes_max:
-        raise BrokerLost("the revocations exceed its max_payload")
+        raise BrokerLost("the revocations exceed the broker's max_payload")
     answer = await session.request("$SYS.REQ.CLAIMS.UPDATE", jwt.encode(), within_s=ACCOUNT_S)
     with suppress(ValueError, LookupError, TypeError, RecursionError):
         if json.loads(answer.data)["data"]["code"] == _OK:
             return
-    raise BrokerLost("it does not take the fleet's account; is it run with the fleet's file?")
+    raise BrokerLost(
+        "the fleet account was rejected; is nats-server using the fleet's configuration file?"
+    )

@@ -1,4 +1,4 @@
-"""Ask the registrar: through one of the fleet's brokers, or at one of its addresses."""
+"""Send requests to the registrar, through a fleet broker or directly."""
 
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
@@ -23,29 +23,29 @@ from akshi_mesh.transport.wire import LENGTH_BYTES
 from identity.keys import SigningKey
 from sandbox.pacing.backoff import Backoff
 
-ANSWER_S: Final = 6.0  # for one way; the registrar waits for a new mailbox before it answers
+ANSWER_S: Final = 6.0  # per path; the registrar waits for a new mailbox before it responds
 STARTING_S: Final = 4.0  # for a broker or a registrar that was just started to open its port
 PAUSE_FIRST_S: Final = 0.2
 PAUSE_MAX_S: Final = 2.0
 LOOK_AT_REGISTRAR: Final = (
-    "see that the registrar runs, and its broker; on the registrar, run: akshi-node doctor"
+    "check that the registrar and its broker are running; on the registrar, run: akshi-node doctor"
 )
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 
 
 class NoAnswer(Exception):
-    """One way to the registrar has failed."""
+    """The registrar did not respond on one network path."""
 
 
 def subject_of(registrar: bytes, sender: str) -> str:
-    """Return the subject of the requests of `sender`, which is a name in subjects or ``*``."""
+    """Return the NATS subject for registrar requests from `sender`, a subject token or ``*``."""
     return f"akshi.registrar.{subject_name(registrar)}.{sender}"
 
 
 @asynccontextmanager
 async def own_session(access: BrokerAccess, holder: bytes) -> AsyncIterator[BrokerSession]:
-    """Connect to a broker for some requests, under the name of `holder`. Raises BrokerLost."""
+    """Open a short-lived broker session as `holder`. Raises BrokerLost."""
     name = subject_name(holder)
     connect = await load_client()
     async with connect(access, f"akshi.inbox.{name}.none") as connection:
@@ -73,17 +73,17 @@ async def own_session(access: BrokerAccess, holder: bytes) -> AsyncIterator[Brok
 async def exchange_in(
     session: BrokerSession, registrar: bytes, holder: bytes, message: bytes
 ) -> bytes:
-    """Send `message` to the registrar in the name of `holder`, and return the answer."""
+    """Send `message` to the registrar through a broker as `holder`, and return the response."""
     subject = subject_of(registrar, subject_name(holder))
     answer = await session.request(subject, message, within_s=ANSWER_S)
     if answer.status:
-        there = "is not at" if answer.status == ABSENT else "does not answer at"
+        there = "is not connected to" if answer.status == ABSENT else "did not respond through"
         raise NoAnswer(f"it {there} the broker {session.url}")
     return answer.data
 
 
 async def exchange_at(address: Address, message: bytes) -> bytes:
-    """Send `message` to the port of the registrar, and return the answer."""
+    """Send `message` to the registrar over TCP, and return the response."""
     data = bytearray()
     try:
         with trio.fail_after(ANSWER_S):
@@ -91,10 +91,10 @@ async def exchange_at(address: Address, message: bytes) -> bytes:
                 await stream.send_all(len(message).to_bytes(LENGTH_BYTES) + message)
                 while len(data) < LENGTH_BYTES + int.from_bytes(data[:LENGTH_BYTES]):
                     if not (more := await stream.receive_some()):
-                        raise NoAnswer(f"{address} closes the connection")
+                        raise NoAnswer(f"{address} closed the connection")
                     data += more
     except (OSError, UnicodeError, trio.TooSlowError, trio.BrokenResourceError) as failure:
-        raise NoAnswer(f"{address} does not answer") from failure
+        raise NoAnswer(f"{address} did not respond") from failure
     return bytes(data[LENGTH_BYTES:])
 
 
@@ -105,7 +105,7 @@ def _takes_no_connection(failure: BaseException) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class BrokerLogin:
-    """A login at the fleet's brokers, and the key whose name it has there."""
+    """Credentials for the fleet's brokers, and the key that they identify."""
 
     holder: bytes
     text: str
@@ -113,11 +113,11 @@ class BrokerLogin:
 
 @dataclass(eq=False, repr=False)
 class RegistrarClient:
-    """Asks the registrar in the name of one node.
+    """Sends requests to the registrar on behalf of one node.
 
     Attributes:
-        logins: tried in this order, unless `access` has a login.
-        sessions: connections that are open already, each with the key whose name it has.
+        logins: credentials to try in order, unless `access` provides some.
+        sessions: returns the open broker sessions, each with the key that it is logged in as.
     """
 
     key: SigningKey
@@ -128,13 +128,13 @@ class RegistrarClient:
     sessions: Callable[[], Sequence[tuple[BrokerSession, bytes]]] = tuple
 
     async def ask(self, request: RegistrarRequest, *, timeout_s: float = 0.0) -> RegistrarAnswer:
-        """Try each way, and again until `timeout_s` have passed; return the first answer.
+        """Try every path to the registrar, retrying for `timeout_s`. Return the first response.
 
-        While no way takes a connection, the timeout is STARTING_S.
+        If no path even accepts a connection, give up after at most STARTING_S.
 
         Raises:
-            Denied: the registrar refuses, or each broker refuses the login.
-            PeerSilent: no way leads to the registrar.
+            Denied: the registrar refused, or every broker rejected the credentials.
+            PeerSilent: the registrar is unreachable.
         """
         began = trio.current_time()
         backoff = Backoff(PAUSE_FIRST_S, PAUSE_MAX_S)
@@ -146,19 +146,22 @@ class RegistrarClient:
                     return await self.ask_by(exchange, request)
                 except (NoAnswer, BrokerLost) as failure:
                     failures.append(failure)
-            refusals = [one for one in failures if isinstance(one, LoginRefused)]
+            refusals = [error for error in failures if isinstance(error, LoginRefused)]
             if refusals and len(refusals) == len(self.contact.brokers):
                 raise self._refused(refusals[0])
             is_closed = all(map(_takes_no_connection, failures))
             until = began + (min(timeout_s, STARTING_S) if is_closed else timeout_s)
             if (left_s := until - trio.current_time()) <= 0:
-                why = "; ".join(dict.fromkeys(map(str, failures))) or "no way to it is known"
+                why = (
+                    "; ".join(dict.fromkeys(map(str, failures)))
+                    or "no address or broker is known for it"
+                )
                 raise PeerSilent(f"the registrar cannot be reached: {why}", hint=LOOK_AT_REGISTRAR)
             tries += 1
             await trio.sleep(min(left_s, backoff.pause_s(tries)))
 
     async def ask_by(self, exchange: Exchange, request: RegistrarRequest) -> RegistrarAnswer:
-        """Ask in one way. Raises Denied, NoAnswer, or what `exchange` raises."""
+        """Send a request over one path. Raises Denied, NoAnswer, or whatever `exchange` raises."""
         message, open_answer = seal_request(
             replace(request, at_ms=self.now_ms()),
             self.key,
@@ -168,9 +171,9 @@ class RegistrarClient:
         try:
             answer = open_answer(await exchange(message))
         except HandshakeFailed as failure:
-            raise NoAnswer("somebody else answers") from failure
+            raise NoAnswer("the response did not come from the registrar") from failure
         if answer.refusal:
-            raise Denied(f"the registrar refuses: {answer.refusal}", hint=answer.hint)
+            raise Denied(f"the registrar refused: {answer.refusal}", hint=answer.hint)
         return answer
 
     def _ways(self) -> list[Exchange]:
@@ -186,7 +189,7 @@ class RegistrarClient:
     async def _at_broker(self, url: BrokerUrl, message: bytes) -> bytes:
         try:
             access = self.access(url)
-            logins = [] if access.login else [one for one in self.logins if one.text]
+            logins = [] if access.login else [login for login in self.logins if login.text]
             *first, last = logins or [BrokerLogin(self.key.public_key, access.login)]
             for login in first:
                 with suppress(LoginRefused):
@@ -200,11 +203,11 @@ class RegistrarClient:
             return await exchange_in(session, self.contact.registrar, login.holder, message)
 
     def _refused(self, refusal: LoginRefused) -> Denied:
-        holders = [one.holder for one in self.logins if one.text]
+        holders = [login.holder for login in self.logins if login.text]
         if not holders:
             return Denied(str(refusal), hint=refusal.hint or "")
         if holders == [self.key.public_key]:
-            why = f"{refusal}: this node was revoked, or has been away for too long"
+            why = f"{refusal}: this node was revoked, or has been offline for too long"
             return Denied(why, hint="on the registrar: akshi-node fleet members --all")
-        why = f"{refusal}: the line has expired, or was ended or revoked"
+        why = f"{refusal}: the invitation has expired, or was ended or revoked"
         return Denied(why, hint="on the registrar: akshi-node fleet lines")

@@ -1,4 +1,4 @@
-"""Serve the requests to a running registrar, and bring its revocations to members by address."""
+"""Serve registrar requests, and push revocations to members when there is no broker."""
 
 import secrets
 from collections.abc import Callable
@@ -21,20 +21,20 @@ from akshi_mesh.transport.limits import SourceBudgets
 from sandbox.pacing.rate import LoopShare
 from sandbox.pacing.signal import Signal
 
-WAITING_MAX: Final = 1_024  # requests of one connection; a further one is dropped, and comes again
-AT_ONCE: Final = 16  # of these; a join waits for its mailbox
+WAITING_MAX: Final = 1_024  # queued requests per connection; more are dropped and retried
+AT_ONCE: Final = 16  # concurrent requests, since a join waits for its mailbox
 MESSAGE_BYTES_MAX: Final = 4_096
-# From one name at a broker. All who join with one line share a name.
+# Rate limit per broker identity. All nodes that join with one invitation share an identity.
 REQUESTS_BURST: Final = 512
 REQUESTS_PER_S: Final = 500
 DIALS_AT_ONCE: Final = 64
 DIAL_S: Final = 3.0
-SOURCE: Final = "fleet"  # of addresses in the address book
-ADDRESS_S: Final = 86_400.0  # for which an address from the member list is dialled
+SOURCE: Final = "fleet"  # the source label in the address book
+ADDRESS_S: Final = 86_400.0  # how long an address from the member list stays valid
 
 
 class RegistrarServer:
-    """Takes requests at the node's port and at its brokers. `registrar` gives None on a member."""
+    """Serves registrar requests over TCP and brokers. Inactive while `registrar` returns None."""
 
     def __init__(
         self, node: NodeContext, registrar: Callable[[], Registrar | None], broker: RegistrarBroker
@@ -47,7 +47,7 @@ class RegistrarServer:
         self._revoked = Signal()
 
     async def answer(self, message: bytes) -> bytes | None:
-        """Return the sealed answer, or None if there is none for this message."""
+        """Handle an encrypted request. Return the encrypted response, or None to ignore it."""
         node = self._node
         self._share = share = self._share or LoopShare(takes_idle_time=lambda: True)
         await share.settle()
@@ -65,13 +65,13 @@ class RegistrarServer:
                 tell()
             if answer.chain and request.revocations > answer.revocations:
                 self._suggest(request.key, request.addresses)
-                node.links.need(request.key)  # it has a list that this node lost in a restore
+                node.links.need(request.key)  # it has revocations that we lost in a restore
             with share:
                 return seal(answer)
         return None
 
     async def serve(self, session: BrokerSession) -> None:
-        """Answer the requests that come over one connection to a broker."""
+        """Serve the registrar requests that arrive on one broker connection."""
         if self._registrar() is None:
             return
         put, waiting = trio.open_memory_channel[BrokerMessage](WAITING_MAX)
@@ -95,13 +95,13 @@ class RegistrarServer:
                 nursery.start_soon(work)
 
     def spread_revocations(self) -> None:
-        """See that all members get the newest list, also where no broker carries it."""
+        """Schedule direct delivery of the latest revocation list, in case there is no broker."""
         self._revoked.notify()
 
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Without a broker, link to each member after a revocation: a link carries the list."""
+        """Without a broker, connect to each member after a revocation to deliver the list."""
         task_status.started()
         while True:
             await self._revoked.wait()

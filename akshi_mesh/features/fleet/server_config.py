@@ -1,7 +1,4 @@
-"""Write the configuration of nats-server for a fleet: one server, a cluster, or a leaf node.
-
-No I/O.
-"""
+"""Generate a fleet's nats-server configuration: one server, a cluster, or a leaf node. No I/O."""
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
@@ -14,21 +11,21 @@ from akshi_mesh.features.fleet.accounts import BrokerAccounts
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BrokerUrl
 
-FOLDER: Final = "fleet"  # in the home, for the files of the broker
-CLUSTER_SERVERS: Final = 3  # JetStream needs a majority, and two have none to spare
-LOGIN_S: Final = 10  # as long as a node waits; the usual 2 s drop a busy one as if it were refused
-ROUTE_OFFSET: Final = 2_000  # from the port of nodes, as from 4222 to the usual 6222
+FOLDER: Final = "fleet"  # the broker's directory within the home
+CLUSTER_SERVERS: Final = 3  # JetStream needs a majority, so two cannot survive a failure
+LOGIN_S: Final = 10  # matches the node's timeout; the default of 2 s rejects busy nodes
+ROUTE_OFFSET: Final = 2_000  # added to the client port: 4222 gives the conventional 6222
 ROUTE_PORT: Final = 6_222
-LEAF_OFFSET: Final = 3_200  # likewise, to the usual 7422
+LEAF_OFFSET: Final = 3_200  # 4222 gives the conventional 7422
 LEAF_PORT: Final = 7_422
 PORT_MAX: Final = 0xFFFF
 _OWN_TLS: Final = re.compile(r"tls \{ cert_file: [^\n]{1,9000}")
-_LEAF_PORT: Final = "leafnodes { listen: "  # begins the one line that opens a hub for its sites
+_LEAF_PORT: Final = "leafnodes { listen: "  # starts the line that lets a hub accept sites
 
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """Paths on the servers' machines. With `authority`, the servers check each other, too."""
+    """TLS file paths on the servers. The CA file `authority` enables TLS between servers."""
 
     certificate: str = ""
     key: str = ""
@@ -37,7 +34,7 @@ class Certificates:
 
 @dataclass(frozen=True, slots=True)
 class BrokerServer:
-    """One nats-server: its plain or TLS port, its WebSocket port, and its port for the others."""
+    """One nats-server's client (plain or TLS), WebSocket and cluster route addresses."""
 
     port: BrokerUrl | None
     websocket: BrokerUrl | None
@@ -47,18 +44,18 @@ class BrokerServer:
 def plan_servers(
     urls: Sequence[BrokerUrl], route_ports: Sequence[int], certificates: Certificates
 ) -> list[BrokerServer]:
-    """Return a server for each URL; a WebSocket URL belongs to a server with the same host.
+    """Plan one server per URL. A WebSocket URL shares the server that has the same host.
 
     Raises:
-        BadRequest: they are not one server or three, or certificates are missing or needless.
+        BadRequest: there are not one or three servers, or certificates are missing or unused.
     """
     _check_certificates(urls, certificates)
     pairs = pair_urls(urls)
     if len(pairs) not in (1, CLUSTER_SERVERS):
-        why = f"these URLs are {len(pairs)} servers; a fleet has one, or a cluster of three"
-        raise BadRequest(why, hint="give --broker once, or three times")
+        why = f"these URLs describe {len(pairs)} servers; a fleet needs one, or a cluster of three"
+        raise BadRequest(why, hint="pass --broker once, or three times")
     if route_ports and len(route_ports) not in (1, len(pairs)):
-        raise BadRequest("give --route-port once for all servers, or once for each")
+        raise BadRequest("pass --route-port once for all servers, or once for each")
     servers = []
     for number, (port, websocket) in enumerate(pairs):
         named = port or websocket
@@ -66,10 +63,12 @@ def plan_servers(
         route = port.address.port + ROUTE_OFFSET if port else ROUTE_PORT
         route = route_ports[number % len(route_ports)] if route_ports else route
         if len(pairs) > 1 and not 0 < route <= PORT_MAX:
-            raise BadRequest(f"{route} is no port for a route", hint="--route-port 6222")
+            raise BadRequest(f"route port {route} is out of range", hint="--route-port 6222")
         servers.append(BrokerServer(port, websocket, Address(named.address.host, route & PORT_MAX)))
-    places = [url.address for url in urls] + [one.route for one in servers if len(servers) > 1]
-    if twice := next((one for one in places if places.count(one) > 1), None):
+    places = [url.address for url in urls] + [
+        server.route for server in servers if len(servers) > 1
+    ]
+    if twice := next((place for place in places if places.count(place) > 1), None):
         raise BadRequest(f"{twice} would be used twice", hint="choose another --route-port")
     return servers
 
@@ -80,39 +79,42 @@ def pair_urls(urls: Sequence[BrokerUrl]) -> list[tuple[BrokerUrl | None, BrokerU
     pairs: list[tuple[BrokerUrl | None, BrokerUrl | None]] = []
     for url in urls:
         if not url.is_websocket:
-            beside = next((one for one in websockets if one.address.host == url.address.host), None)
-            websockets = [one for one in websockets if one != beside]
+            beside = next((ws for ws in websockets if ws.address.host == url.address.host), None)
+            websockets = [ws for ws in websockets if ws != beside]
             pairs.append((url, beside))
     return pairs + [(None, url) for url in websockets]
 
 
 def plan_leaf(urls: Sequence[BrokerUrl], certificates: Certificates) -> BrokerServer:
-    """Return the server of a site. Raises BadRequest."""
+    """Validate a site's URLs and return its server. Raises BadRequest."""
     if len(pair_urls(urls)) != 1:
-        hint = "name it as its members reach it: --broker nats://HOST:4222"
-        raise BadRequest("a site has one server", hint=hint)
+        hint = "pass the URL that the site's members connect to: --broker nats://HOST:4222"
+        raise BadRequest("a site must have exactly one server", hint=hint)
     return plan_servers(urls, (), Certificates(certificates.certificate, certificates.key))[0]
 
 
 def leaf_ports(urls: Sequence[BrokerUrl], ports: Sequence[int]) -> list[BrokerUrl]:
-    """Return where leaf nodes reach each server of the broker at `urls`. Raises BadRequest."""
+    """Return the leaf node URL of each hub server in `urls`. Raises BadRequest."""
     pairs = pair_urls(urls)
     found = list[BrokerUrl]()
     if ports and len(ports) not in (1, len(pairs)):
-        raise BadRequest("give --hub-port once for all servers, or once for each")
+        raise BadRequest("pass --hub-port once for all servers, or once for each")
     for number, pair in enumerate(pairs):
         own = [url for url in pair if url]
         port = pair[0].address.port + LEAF_OFFSET if pair[0] else LEAF_PORT
         port = ports[number % len(ports)] if ports else port
         address = Address(own[0].address.host, port & PORT_MAX)
-        if not 0 < port <= PORT_MAX or address in [one.address for one in (*urls, *found)]:
-            raise BadRequest(f"the broker cannot have its sites at {port}", hint="--hub-port 7422")
+        if not 0 < port <= PORT_MAX or address in [url.address for url in (*urls, *found)]:
+            raise BadRequest(
+                f"hub port {port} is out of range or already assigned to the broker",
+                hint="choose another port, such as --hub-port 7422",
+            )
         found.append(BrokerUrl("tls" if any(url.has_tls for url in own) else "nats", address))
     return found
 
 
 def config_name(number: int, servers: int) -> str:
-    """Return the name of the files of a server; `number` begins at 1."""
+    """Return the base name for a server's files. `number` starts at 1."""
     return "nats" if servers == 1 else f"nats-{number}"
 
 
@@ -168,19 +170,19 @@ def leaf_config(
             signer = certificates.authority and f"ca_file: {_quoted(certificates.authority)}, "
             lines.append(f"      tls {{ {signer}timeout: {LOGIN_S} }}")
         lines.append("    }")
-    # As old as can be, so that the accounts of the hub replace them.
+    # Use the earliest issue time, so that the hub's accounts supersede these.
     lines += ["  ]", "}", *_accounts(accounts, accounts.account_jwt(revoked, 1), folder, 1)]
     return "\n".join(lines) + "\n"
 
 
 def with_leaf_port(config: str, hub: BrokerUrl) -> str:
-    """Return the configuration of a server with the port `hub`, and with its own certificate."""
+    """Add or replace the leaf node listener in `config`, reusing the server's certificate."""
     lines = [line for line in config.splitlines() if not line.startswith(_LEAF_PORT)]
     settings = [_listen(hub.address), f"authorization {{ timeout: {LOGIN_S} }}"]
     if hub.has_tls:
         if (found := _OWN_TLS.search("\n".join(lines))) is None:
-            hint = "to write it again: akshi-node fleet init --broker URL"
-            raise BadRequest("the broker's file names no certificate", hint=hint)
+            hint = "to regenerate it: akshi-node fleet init --broker URL"
+            raise BadRequest("the broker's configuration file has no certificate", hint=hint)
         settings.append(found[0])
     return "\n".join([*lines, f"{_LEAF_PORT}{', '.join(settings)} }}", ""])
 
@@ -198,7 +200,8 @@ def _ports(server: BrokerServer, certificates: Certificates) -> Iterator[str]:
 def _accounts(accounts: BrokerAccounts, account_jwt: str, data: PurePath, now_s: int) -> list[str]:
     return [
         "",
-        "# Each node is confined to its own subjects. The registrar sends revocations by itself.",
+        "# Each node is confined to its own subjects. The registrar sends revocations to "
+        "this server.",
         f"operator: {_quoted(accounts.operator_jwt(now_s))}",
         f"system_account: {accounts.system_name}",
         f'resolver {{ type: full, dir: {_quoted(data / "accounts")}, interval: "5s" }}',
@@ -230,7 +233,7 @@ def _check_certificates(urls: Sequence[BrokerUrl], certificates: Certificates) -
         hint = "add --cert cert.pem --cert-key key.pem"
         raise BadRequest(f"{secured[0]} needs a certificate and its key", hint=hint)
     if not secured and certificates != Certificates():
-        hint = "name the server as its certificate does: --broker tls://HOST:4222"
+        hint = "use a TLS URL with the certificate's hostname: --broker tls://HOST:4222"
         raise BadRequest("no broker uses the certificate", hint=hint)
 
 
@@ -241,7 +244,7 @@ def _tls(certificates: Certificates, *, authority: str = "") -> str:
 
 
 def _listen(address: Address) -> str:
-    """Listen on all interfaces: a public name is often not an address of the machine."""
+    """Return the bind address: all interfaces unless on loopback, as the host may be behind NAT."""
     return _quoted(address if address.is_local else f"0.0.0.0:{address.port}")
 
 

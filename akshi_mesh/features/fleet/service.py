@@ -1,4 +1,4 @@
-"""The operations of a fleet, and the renewal of this node's membership."""
+"""Implement the fleet operations, and keep this node's membership renewed."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -50,17 +50,17 @@ log = structlog.get_logger()
 
 TABLES: Final = (TABLE, proposal.ACCEPTED, sites.TABLE, *member_list.TABLES)
 RENEW_AFTER_MS: Final = DAY_MS
-POLL_S: Final = 60.0  # between two polls of the wall clock, which goes on while a laptop sleeps
+POLL_S: Final = 60.0  # poll the wall clock, which keeps running while a laptop sleeps
 PAUSE_FIRST_S: Final = 1.0
 REFUSED_PAUSE_S: Final = 600.0
-WARN_BEFORE_MS: Final = 5 * DAY_MS  # of a membership's end: it has missed a day of renewals
-BROKER_S: Final = 10.0  # for which a command waits until the broker has a revocation
-TAGS_S: Final = 3.0  # for which a command waits to learn whether a tag is misspelt
-TAG_PAGES_MAX: Final = 8  # of the member list, in which the tags in use are looked for
+WARN_BEFORE_MS: Final = 5 * DAY_MS  # with this much time left, renewal is a day overdue
+BROKER_S: Final = 10.0  # how long a command waits for the broker to get a revocation
+TAGS_S: Final = 3.0  # how long a command waits to check for a misspelled tag
+TAG_PAGES_MAX: Final = 8  # member list pages searched for tags in use
 
 
 class FleetService:
-    """This node's part in a fleet, as a member or as the registrar."""
+    """Implements the fleet operations for a member or the registrar."""
 
     def __init__(self, host: FleetHost) -> None:
         self.member = FleetMember(host, self.registrar)
@@ -89,7 +89,9 @@ class FleetService:
     def _only_registrar(self) -> Registrar:
         contact = self.member.enrolment().contact
         if (registrar := self.registrar()) is None:
-            raise Denied(f"only the fleet's registrar does this, which is {Did(contact.registrar)}")
+            raise Denied(
+                f"only the fleet's registrar can do this; the registrar is {Did(contact.registrar)}"
+            )
         return registrar
 
     # --- operations -------------------------------------------------------------------------------
@@ -104,9 +106,9 @@ class FleetService:
 
     async def remove_site(self, name: str) -> str:
         sites.remove_site(self._host, self._only_registrar(), name)
-        error = await self._wait_broker(within_s=BROKER_S) if self.broker else "it is stopped"
-        later = error and f"; the registrar tells the broker as soon as it can: {error}"
-        return f"removed: the site {name}; its members need a line for another broker{later}"
+        error = await self._wait_broker(within_s=BROKER_S) if self.broker else "the node is stopped"
+        later = error and f"; the registrar will update the broker as soon as it can: {error}"
+        return f"removed: the site {name}; its members need an invitation for another broker{later}"
 
     async def invite(
         self,
@@ -152,8 +154,8 @@ class FleetService:
         await self.member.leave(force=force)
         proposal.forget_accepted(self._host)
         return (
-            f"this node has left the fleet {status.fleet_name}; to take from its members their"
-            f" rights here: akshi-node trust remove {status.fleet}"
+            f"this node has left the fleet {status.fleet_name}; to also revoke its members' "
+            f"permissions here: akshi-node trust remove {status.fleet}"
         )
 
     def status(self) -> FleetStatus:
@@ -180,15 +182,17 @@ class FleetService:
         found = list[MemberInfo]()
         after = b""
         if registrar is None:
-            for one in await self.member.look_up(tag=tag):
-                addresses = tuple(map(str, one.addresses))
-                found.append(MemberInfo(str(Did(one.key)), one.name, one.tags, "member", addresses))
+            for entry in await self.member.look_up(tag=tag):
+                addresses = tuple(map(str, entry.addresses))
+                found.append(
+                    MemberInfo(str(Did(entry.key)), entry.name, entry.tags, "member", addresses)
+                )
         else:
             while rows := registrar.member_list.page(tag, after=after, limit=PAGE_MAX):
                 found += [self._info(row) for row in rows if with_former or row.state == "member"]
                 after = rows[-1].key
                 await trio.lowlevel.checkpoint()
-        return sorted(found, key=lambda one: (one.name.lower(), one.did))
+        return sorted(found, key=lambda member: (member.name.lower(), member.did))
 
     async def other_tags(self, tag: str, *, did: str) -> list[str] | None:
         enrolment = self._host.enrolment
@@ -200,7 +204,7 @@ class FleetService:
         with trio.move_on_after(TAGS_S), suppress(ControlError):
             if not await self.member.look_up(tag=tag, pages_max=1):
                 found = await self.member.look_up(pages_max=TAG_PAGES_MAX)
-                return sorted({one for member in found for one in member.tags})
+                return sorted({used for member in found for used in member.tags})
         return None
 
     def _info(self, row: member_list.MemberRow) -> MemberInfo:
@@ -232,12 +236,14 @@ class FleetService:
         registrar = self._only_registrar()
         registrar.end_line(registrar.find_line(text))
         await self._wait_broker(within_s=BROKER_S / 2)
-        return "ended: nobody joins with it any more, and its members stay"
+        return "ended: the invitation can no longer be used; nodes that used it stay members"
 
     async def revoke(self, node: str | None, *, joined_by: str | None) -> RevokedMembers:
         registrar = self._only_registrar()
         if (node is None) == (joined_by is None):
-            raise BadRequest("name a node, or give --joined-by", hint="akshi-node fleet members")
+            raise BadRequest(
+                "specify either a node or --joined-by", hint="akshi-node fleet members"
+            )
         lines = [] if joined_by is None else [registrar.find_line(joined_by)]
         rows = registrar.revoke([] if node is None else [registrar.find_member(node)], lines)
         if self.server is not None:
@@ -246,20 +252,20 @@ class FleetService:
         return RevokedMembers(
             tuple(map(self._info, rows)),
             lines[0].id.hex() if lines else None,
-            tuple(one.id for one in self.lines() if one.state == "open" and one.id in known),
+            tuple(line.id for line in self.lines() if line.state == "open" and line.id in known),
             await self._wait_broker(within_s=BROKER_S) or None,
         )
 
     async def _wait_broker(self, *, within_s: float) -> str:
-        """Wait until the broker has the revocations; return why it has not."""
+        """Wait for the broker to receive the revocations. Return an error message, or ""."""
         with trio.move_on_after(within_s):
             if (broker := self.broker) is None:
                 return ""
             return await broker.account.wait_tried() or await broker.lists.wait_tried()
-        return "the broker does not answer"
+        return "the broker did not respond"
 
     def findings(self) -> list[Finding]:
-        """Return the state of the membership, and on the registrar that of the broker."""
+        """Return `doctor` findings for the membership, and on the registrar also for the broker."""
         if self._host.enrolment is None:
             return []
         status = self.status()
@@ -277,14 +283,14 @@ class FleetService:
         if status.is_revoked:
             yield f"this node was revoked from {status.fleet_name}", "akshi-node fleet leave"
         elif isinstance(error, Denied):
-            yield f"the membership is not renewed: {error}", error.hint or ""
+            yield f"could not renew the membership: {error}", error.hint or ""
         elif left_ms < WARN_BEFORE_MS and (error or left_ms <= 0):
-            ends = f"ends in {left_ms // 3_600_000} h" if left_ms > 0 else "has ended"
+            ends = f"expires in {left_ms // 3_600_000} h" if left_ms > 0 else "has expired"
             why = f"the membership {ends}: {error or 'a running node renews it'}"
             yield why, (error and error.hint) or "akshi-node run"
         used = set(map(str, self._host.config().mesh.brokers))
         if status.brokers and not used.intersection(status.brokers):
-            why = "this node uses no broker of its fleet"
+            why = "this node is not using any of its fleet's brokers"
             yield why, f'add "{status.brokers[0]}" to [mesh] brokers, then: akshi-node reload'
         elif self.broker is not None and status.members:
             yield from self.broker.problems()
@@ -299,7 +305,7 @@ class FleetService:
     async def keep_renewed(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Renew at the start, when this node's addresses change, and then daily."""
+        """Renew the membership at startup, daily, and whenever this node's addresses change."""
         task_status.started()
         told: tuple[Address, ...] | None = None
         failures = 0
@@ -333,7 +339,7 @@ class FleetService:
             self._error = None
             if registrar := self.registrar():
                 registrar.follow_list()
-                # The node may have ended between the member list and the revocation list.
+                # The node may have crashed after updating the member list but before publishing.
                 registrar.publish_list()
             is_renewed = True
         return is_renewed
@@ -372,7 +378,7 @@ def build(node: "NodeContext") -> FleetService:
 
 
 def build_offline(node: "StoppedNode") -> FleetService:
-    """Construct the service of a stopped node. Only a request opens its key and its secrets."""
+    """Build the service for a stopped node. The key and secrets are only unlocked on demand."""
     from akshi_mesh.cli import passphrase
     from identity.files import load_key_asking
 

@@ -1,9 +1,9 @@
-"""`fleet site`: write the files of a leaf node, and open the fleet's broker for it.
+"""`fleet site`: configure a NATS leaf node, and let the fleet's broker accept it.
 
-    members of a site ──▶ leaf node ──▶ the fleet's broker (the hub), with the mail
+    a site's members ──▶ leaf node ──▶ the fleet's broker (the hub), which stores the mail
 
-A leaf node has the fleet's accounts, so it confines its members as the hub does. It logs in at the
-hub twice: to the fleet's account for their messages, and to the system account for revocations.
+A leaf node has the fleet's accounts, so it restricts its members just as the hub does. It connects
+to the hub twice: to the fleet account for messages, and to the system account for revocations.
 """
 
 import itertools
@@ -57,10 +57,12 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
         why = "a site needs the fleet's own broker, which has its accounts"
         raise BadRequest(why, hint="akshi-node fleet init --broker URL")
     if not is_tag(plan.name):
-        raise BadRequest(f"{plan.name[:80]!r} is no name for a site: write it like a tag")
+        raise BadRequest(
+            f"{plan.name[:80]!r} is not a valid site name: use lowercase letters, digits, _ and -"
+        )
     urls = parse_brokers(plan.brokers)
     if shared := {url.address for url in urls} & {url.address for url in hub_urls}:
-        raise BadRequest(f"{shared.pop()} is the fleet's broker; name the site's own server")
+        raise BadRequest(f"{shared.pop()} is the fleet's broker; specify the site's own server")
     server = server_config.plan_leaf(urls, plan.certificates)
     ports = _hub_ports(host, plan)
     hubs = server_config.leaf_ports(hub_urls, ports)
@@ -92,7 +94,7 @@ def add_site(host: FleetHost, registrar: Registrar, plan: SitePlan) -> SiteInfo:
 
 
 def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
-    """Forget a site, and revoke its login. Raises NotFound."""
+    """Delete a site and revoke its credentials. Raises NotFound."""
     site_urls(host, name)
     with host.database.transaction(fsync=True):
         host.note("fleet-site-removed", registrar.enrolment.contact.fleet, name=name)
@@ -102,7 +104,7 @@ def remove_site(host: FleetHost, registrar: Registrar, name: str) -> None:
 
 def site_urls(host: FleetHost, name: str) -> tuple[BrokerUrl, ...]:
     """Return the URLs at which members reach the leaf node of a site. Raises NotFound."""
-    found = {one: urls for one, urls, _ in host.database.rows("SELECT * FROM fleet_sites")}
+    found = {site: urls for site, urls, _ in host.database.rows("SELECT * FROM fleet_sites")}
     if name not in found:
         why = f"no site is named {name[:80]!r}; this fleet has: {', '.join(found) or 'none'}"
         raise NotFound(why, hint=_NEW_SITE)
@@ -110,7 +112,7 @@ def site_urls(host: FleetHost, name: str) -> tuple[BrokerUrl, ...]:
 
 
 def keep_hub_open(host: FleetHost, hub_urls: Sequence[BrokerUrl]) -> None:
-    """Give new files of the fleet's broker the port for the sites that exist."""
+    """Restore the leaf node port in a regenerated broker configuration, if any sites exist."""
     if (ports := _stored_ports(host)) is not None:
         fits = len(ports) == len(server_config.pair_urls(hub_urls))
         _open_hub(host, server_config.leaf_ports(hub_urls, ports if fits else ports[:1]))
@@ -119,7 +121,7 @@ def keep_hub_open(host: FleetHost, hub_urls: Sequence[BrokerUrl]) -> None:
 def _hub_ports(host: FleetHost, plan: SitePlan) -> tuple[int, ...]:
     stored = _stored_ports(host, but=plan.name)
     if stored is not None and plan.hub_ports and tuple(plan.hub_ports) != stored:
-        raise BadRequest("the other sites use another --hub-port; leave the option out")
+        raise BadRequest("the other sites use another --hub-port; omit the option")
     return tuple(plan.hub_ports) or _stored_ports(host) or ()
 
 
@@ -129,15 +131,17 @@ def _stored_ports(host: FleetHost, *, but: str = "") -> tuple[int, ...] | None:
 
 
 def _open_hub(host: FleetHost, hubs: Sequence[BrokerUrl]) -> tuple[str, ...]:
-    """Add the port for leaf nodes to each file of the hub, and return those that have changed."""
+    """Add the leaf node port to each hub configuration file, and return the changed paths."""
     changed = {}
     for number, hub in enumerate(hubs, 1):
         path = host.home.path / FOLDER / f"{config_name(number, len(hubs))}.conf"
         try:
             text = path.read_text(encoding="utf-8-sig")
         except (OSError, UnicodeError) as failure:
-            hint = "to write it again: akshi-node fleet init --broker URL"
-            raise BadRequest(f"the broker's file {path} cannot be read", hint=hint) from failure
+            hint = "to regenerate it: akshi-node fleet init --broker URL"
+            raise BadRequest(
+                f"could not read the broker's configuration file {path}", hint=hint
+            ) from failure
         if (opened := server_config.with_leaf_port(text, hub)) != text:
             changed[path] = opened
     for path, text in changed.items():
@@ -146,6 +150,6 @@ def _open_hub(host: FleetHost, hubs: Sequence[BrokerUrl]) -> tuple[str, ...]:
 
 
 def _login(registrar: Registrar, name: str) -> SigningKey:
-    """Return the key of a site; one that was removed and made again has the next."""
+    """Return a site's first unrevoked login key, so that a recreated site gets a new key."""
     keys = (registrar.accounts.site_key(name, number) for number in itertools.count())
     return next(key for key in keys if not registrar.member_list.is_login_revoked(key.public_key))
