@@ -201,9 +201,9 @@ class BrokerAccounts:
         revoked = self._settings_in(account_jwt).get("revocations", {})
         return {base64.b32decode(name)[1:-2]: until_s for name, until_s in revoked.items()}
 
-    def are_alike(self, one: bytes, other: bytes) -> bool:
-        """Return True if two JWTs of an account have the same settings."""
-        return self._settings_in(one) == self._settings_in(other)
+    def are_alike(self, first: bytes, second: bytes) -> bool:
+        """Return whether two account JWTs have the same settings."""
+        return self._settings_in(first) == self._settings_in(second)
 
     def _settings_in(self, jwt: bytes) -> dict[str, Any]:
         signed, _, signature = jwt.rpartition(b".")

@@ -249,7 +249,8 @@ def _start(session: Session, *, listen: str | None) -> None:
     import subprocess
 
     argv = ["run", "--detach", "--home", str(session.home.path)]
-    argv += ["--config", str(session.config_path)] * (session.config_path is not None)
+    if session.config_path is not None:
+        argv += ["--config", str(session.config_path)]
     argv += ["--listen", listen, "--keep"] if listen else []
     command = [sys.executable, "-I", "-m", "akshi_mesh", *argv]
     printed = subprocess.DEVNULL if session.as_json else None

@@ -94,7 +94,8 @@ class MemberLookups:
         if own is not None and "@" not in name and (fleet := trust.store.fleets.get(own.fleet)):
             who = fleet.name_of(name)
         with suppress(ControlError, IdentityError):
-            return key if trust.is_trusted(key := trust.find(who)) else None
+            key = trust.find(who)
+            return key if trust.is_trusted(key) else None
         return None
 
     def require_registrar(self, who: str) -> None:

@@ -16,9 +16,8 @@ from akshi_mesh.transport.jetstream import FLEET_API, LETTERS, STREAM, STREAM_BY
 
 POLL_S: Final = 5.0
 MUTED_MS: Final = 3_600_000
-MUTED_MAX: Final = (
-    256  # each is a line of the fleet's account; a further one only loses its letters
-)
+# Each muted member enlarges the account JWT. Above this limit, senders are only purged.
+MUTED_MAX: Final = 256
 SHARE: Final = 4  # a sender is over quota if its mail could fill 1/SHARE of the stream
 LISTING_BYTES_MAX: Final = 8 << 20  # 60,000 pairs
 _INFO: Final = f"{FLEET_API}.STREAM.INFO.{STREAM}"
@@ -37,7 +36,8 @@ async def find_filler(session: BrokerSession, *, but: bytes) -> bytes | None:
     """
     asking = {"subjects_filter": f"{LETTERS}.*.*"}
     info = await jetstream.ask(session, _INFO, asking, bytes_max=LISTING_BYTES_MAX)
-    pairs = state.get("subjects") if isinstance(state := info.get("state"), dict) else None
+    state = info.get("state")
+    pairs = state.get("subjects") if isinstance(state, dict) else None
     letters = Counter[str]()
     for subject in pairs if isinstance(pairs, dict) else ():
         letters[subject.rpartition(".")[2]] += _number(pairs, subject)

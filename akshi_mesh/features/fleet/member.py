@@ -32,7 +32,8 @@ PAGES_MAX: Final = 1_024
 def name_of_machine() -> str:
     """Derive a valid member name from this machine's hostname."""
     name = re.sub(r"[^a-z0-9_-]+", "-", socket.gethostname().lower().partition(".")[0])
-    return name if is_petname(name := name.strip("-")[:48]) else "node"
+    name = name.strip("-")[:48]
+    return name if is_petname(name) else "node"
 
 
 def check_name(name: str | None) -> None:

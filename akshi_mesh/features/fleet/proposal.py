@@ -99,7 +99,7 @@ def in_words(proposal: Proposal | None) -> tuple[str, ...]:
     """Describe each proposed permission in a sentence."""
     if proposal is None:
         return ()
-    daily = [f"{proposal.daily} a day in all"] * bool(proposal.daily)
+    daily = [f"{proposal.daily} a day in total"] if proposal.daily else []
     found = []
     if proposal.rights:
         uses = ", ".join([*sorted(proposal.caps), *daily]) or "no capability"
@@ -107,12 +107,12 @@ def in_words(proposal: Proposal | None) -> tuple[str, ...]:
         found.append(f"{_who(proposal.askers)} may use {rights}; their tasks may use {uses}")
     if proposal.agents:
         most = [*_ceiling(proposal)["caps"], *daily, *sorted(proposal.limits)]
-        most += ["a schedule"] * proposal.may_schedule
+        if proposal.may_schedule:
+            most.append("a schedule")
+        errors = "; and may read the errors of these agents" if proposal.may_read_errors else ""
         found.append(
             f"{_who(proposal.deployers)} may deploy {', '.join(sorted(proposal.agents))}, with at"
-            f" most: {', '.join(most) or 'no capability'}"
-            + "; and may read the errors of these agents"
-            * proposal.may_read_errors
+            f" most: {', '.join(most) or 'no capability'}{errors}"
         )
     return tuple(found)
 
