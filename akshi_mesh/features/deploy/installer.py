@@ -82,7 +82,7 @@ class OrderInstaller:
     fetcher: PackageFetcher
     approvals: ApprovalPort
     on_change: Callable[[Place], None]
-    _one_at_a_time: trio.Lock = field(default_factory=trio.Lock)  # budgets span agents
+    _install_lock: trio.Lock = field(default_factory=trio.Lock)  # budgets span agents
     _questions: dict[bytes, TokenBucket] = field(default_factory=dict)
 
     async def carry_out(self, row: HeldOrder, interruption: Interruption) -> None:
@@ -162,7 +162,7 @@ class OrderInstaller:
 
     async def _try(self, row: HeldOrder, interruption: Interruption) -> _Plan | None:
         """Apply the order if it needs no further approval. Otherwise return the plan to approve."""
-        async with self._one_at_a_time, self._upload(row) as upload:
+        async with self._install_lock, self._upload(row) as upload:
             if row.order.kind == OrderKind.INSTALL:
                 plan = await self._plan_install(row, upload)
             else:
@@ -228,7 +228,7 @@ class OrderInstaller:
             raise _Declined(str(refusal)) from refusal
         if seen.name != row.order.agent:
             raise _Declined("the package contains a different agent")
-        context = await self._surroundings(row)
+        context = await self._review_context(row)
         sender = self.node.name_of(row.peer)
         if seen.is_installed and seen.deployer == context.sender:
             return _Plan(Review(), "", "", partial(self._end, row, OrderState.RUNNING, seen.source))
@@ -252,7 +252,7 @@ class OrderInstaller:
             return _Plan(Review(), "", "", partial(self._end, row, OrderState.REMOVED, ""))
         if not self._is_theirs(row):
             raise _Declined(NOT_YOURS)
-        found = review_removal(agent, await self._surroundings(row))
+        found = review_removal(agent, await self._review_context(row))
         reasons = "".join(
             f"\nyou are asked since: {reason}" for reason in (*found.beyond, *found.private)
         )
@@ -260,7 +260,7 @@ class OrderInstaller:
         text = f"agent: {agent}\nis removed by: {sender}\n{data}{reasons}"
         return _Plan(found, f"its removal by {sender}", text, partial(self._remove, row))
 
-    async def _surroundings(self, row: HeldOrder) -> ReviewContext:
+    async def _review_context(self, row: HeldOrder) -> ReviewContext:
         node = self.node
         agent = row.order.agent
         known = await node.call(secrets.list_)

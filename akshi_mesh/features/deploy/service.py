@@ -15,7 +15,6 @@ from akshi_mesh.context.trusted_nodes import as_grantee, hint_for_name, hint_for
 from akshi_mesh.features.agents import operations as agents
 from akshi_mesh.features.deploy.errors import ErrorExchange, errors_of
 from akshi_mesh.features.deploy.installer import OrderInstaller
-from akshi_mesh.features.deploy.later import LaterMembers
 from akshi_mesh.features.deploy.messages import (
     DEPLOY,
     AgentErrors,
@@ -34,6 +33,7 @@ from akshi_mesh.features.deploy.review import purge_line
 from akshi_mesh.features.deploy.rights import DeployRights
 from akshi_mesh.features.deploy.sender import DIALS_MAX, DeploySender
 from akshi_mesh.features.deploy.store import SCHEMA
+from akshi_mesh.features.deploy.tag_watcher import TagWatcher
 from akshi_mesh.features.deploy.transfer import PackageFetcher
 from akshi_mesh.features.deploy.view import DeploymentViews
 from akshi_mesh.process.uploads import Uploads
@@ -265,7 +265,7 @@ def build(node: NodeContext) -> DeployService:
 
 
 def _follow_tags(node: NodeContext, sender: DeploySender) -> None:
-    watcher = LaterMembers(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
+    watcher = TagWatcher(sender, node.me, lambda tag: node.hooks.members().members_with(tag))
     node.trust.listen(lambda _before, _after: watcher.poll_soon())
     node.trust.members.listen(lambda _key: watcher.poll_soon())
     node.hooks.on_member_seen.append(watcher.poll_soon)

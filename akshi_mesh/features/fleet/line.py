@@ -138,10 +138,10 @@ class FleetInvitation(Record):
         try:
             return read_line(LINE_PREFIX, cls, text)
         except Malformed as malformed:
-            raise _not_whole(malformed.why) from malformed
+            raise _invalid_invitation(malformed.why) from malformed
 
 
-def _not_whole(why: str) -> BadRequest:
+def _invalid_invitation(why: str) -> BadRequest:
     hint = f"copy the entire invitation again, starting at {LINE_PREFIX}"
     if why == "a field that does not exist":
         hint = "the invitation was created by a newer release: upgrade this node"

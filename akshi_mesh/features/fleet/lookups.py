@@ -30,7 +30,7 @@ QUESTIONS_MAX: Final = 1_024  # LRU cache size
 
 
 @dataclass(slots=True)
-class _Question:
+class _Lookup:
     members: Sequence[Member] = ()
     fresh_until: float = float("-inf")
     failure: ControlError | None = None  # of the last attempt
@@ -44,7 +44,7 @@ class MemberLookups:
         self._node = node
         self._host = host
         self._member = member
-        self._questions: OrderedDict[tuple[str, str], _Question] = OrderedDict()
+        self._questions: OrderedDict[tuple[str, str], _Lookup] = OrderedDict()
 
     def broker_login(self, url: BrokerUrl) -> str:
         return self._host.login_at(url)
@@ -144,7 +144,7 @@ class MemberLookups:
     async def _ask(self, tag: str, who: str) -> Sequence[Member]:
         if self._host.enrolment is None:
             return ()
-        question = self._questions.setdefault((tag, who), _Question())
+        question = self._questions.setdefault((tag, who), _Lookup())
         self._questions.move_to_end((tag, who))
         if len(self._questions) > QUESTIONS_MAX:
             self._questions.popitem(last=False)
@@ -154,7 +154,7 @@ class MemberLookups:
                     await self._refresh(question, tag, who)
         return self._valid(question.members)
 
-    async def _refresh(self, question: _Question, tag: str, who: str) -> None:
+    async def _refresh(self, question: _Lookup, tag: str, who: str) -> None:
         if question.members:
             question.fresh_until = trio.current_time() + AWAY_S
         # Set this first, so that it remains if the lookup is cancelled or times out.

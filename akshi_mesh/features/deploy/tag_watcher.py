@@ -16,7 +16,7 @@ GATHER_S: Final = 2.5  # batches joins, and outlasts the member list's 2 s cache
 
 
 @dataclass(eq=False, repr=False)
-class LaterMembers:
+class TagWatcher:
     """Watches deployed tags for new members. `members_with` returns all nodes with a tag."""
 
     sender: DeploySender
