@@ -84,6 +84,8 @@ VALUES_MAX: Final = 2_048
 _WHY_CHARS_MAX: Final = 200  # cbor2 repeats a duplicate key in its message, however long the key is
 _UINT_MAX: Final = (1 << 64) - 1
 _INT_MIN: Final = -(1 << 64)
+# The `Malformed.why` for a record with an extra field, which usually comes from a newer release.
+UNKNOWN_FIELD: Final = "a field that does not exist"
 OPTIONAL: Final = object()
 AS_BYTES: Final = object()
 NULLABLE: Final = object()
@@ -337,7 +339,7 @@ class Record:
                 elif not field.is_optional:
                     raise Malformed("cbor", f"{field.name} is missing")
             if len(found) != len(value):
-                raise Malformed("cbor", "a field that does not exist")
+                raise Malformed("cbor", UNKNOWN_FIELD)
         record = cls(**found)
         record.check()
         return record

@@ -148,7 +148,7 @@ def test_a_right_never_replaces_or_removes_the_owners_agent(nodes, tmp_path):
     asked = question(bob, "own")
     assert "it replaces your own agent" in asked["request"]
     bob.must("approvals", "deny", asked["id"], "--note", "mine")
-    assert wait_state(ann, "own", "refused").why == "its owner has denied it: mine"
+    assert wait_state(ann, "own", "refused").why == "the node's owner denied the deployment: mine"
     assert deploy(ann, package(tmp_path, "own", "2"))["state"] == "waiting"
     ann.must("agents", "remove", "own", "--everywhere", "--yes")
     other_case = deploy(ann, package(tmp_path, "OWN", "1"))
@@ -183,7 +183,7 @@ def test_a_broken_version_changes_nothing_and_the_owners_acts_prevail(nodes, tmp
     bob.must("agents", "start", "desk")
     bob.must("agents", "update", package(tmp_path, "desk", "3"), "--no-trial")
     bob.must("approvals", "approve", question(bob, "desk")["id"])
-    assert "has changed or removed" in wait_state(ann, "desk", "refused").why
+    assert "owner changed or removed" in wait_state(ann, "desk", "refused").why
     assert section(bob, "desk")["version"] == "3"
 
 

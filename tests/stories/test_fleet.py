@@ -115,7 +115,7 @@ def test_a_new_name_is_not_called_unknown_while_the_registrar_is_away(directory,
         assert "no trusted node" in typed(ann.home, "task", "send", "eve/echo", "hello", code=2)
         fleet.registrar.stop()
         said = typed(ann.home, "task", "send", "bob/echo", "hello", code=4)
-        assert "the registrar does not answer" in said
+        assert "the registrar did not respond" in said
 
 
 def test_without_a_broker_a_stored_task_finds_a_member_that_has_moved(directory, typed):
@@ -198,7 +198,7 @@ def test_a_broker_without_its_files_and_a_restored_registrar_keep_the_revoked_ou
         hq, config = fleet.registrar, Path(fleet.configs[0])
         kill(fleet.brokers[0])
         assert hq.client.call(operations.revoke, "early").broker_trouble
-        assert "revocations do not reach the broker" in typed(hq.home, "doctor", code=5)
+        assert "could not send revocations to the broker" in typed(hq.home, "doctor", code=5)
         shutil.rmtree(next(config.parent.glob("nats-*/jetstream")).parent)
         stack.enter_context(configured_broker(config))
         eventually(lambda: is_well(hq) and is_refused_at_broker(fleet.nodes["early"]))

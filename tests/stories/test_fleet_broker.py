@@ -103,7 +103,7 @@ def test_a_leaf_node_confines_members_and_is_shut_out_when_it_is_removed():
 def test_a_member_that_fills_the_mail_loses_its_letters_and_others_keep_theirs():
     with world.directory() as path, running_fleet(path, {}, node_class=ForkedNode) as fleet:
         trio.run(fill_and_post, fleet)
-        assert "has filled the broker's mail" in Node(fleet.registrar).type("doctor").out
+        assert "filled the broker's mail" in Node(fleet.registrar).type("doctor").out
 
 
 async def fill_and_post(fleet):

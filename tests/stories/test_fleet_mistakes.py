@@ -81,7 +81,7 @@ def test_a_member_that_has_called_keeps_its_name_while_the_registrar_is_away(fle
 
 def test_a_revoked_node_says_so(fleet):
     ci = world.Node(fleet.nodes["ci"])
-    assert "renews itself" in ci.must("fleet", "status").out
+    assert "renews automatically" in ci.must("fleet", "status").out
     world.Node(fleet.registrar).must("fleet", "revoke", "ci")
     world.wait_until(lambda: "was revoked" in ci.must("fleet", "status").out, "the revocation")
     assert ci.must("fleet", "status", "--json").objects[0]["is_revoked"]

@@ -128,7 +128,7 @@ def test_a_few_keepers_keep_what_members_write_also_after_these_have_gone(monkey
         bob.must("journal", "unshare", *share[2:])
         assert "results" not in bob.must("trust", "list").out
         bob.must("fleet", "leave")
-        assert "in no fleet" in bob.type(*share).err
+        assert "not in a fleet" in bob.type(*share).err
         bob.process.stop()
         restart(one)
         restart(two)

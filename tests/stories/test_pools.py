@@ -243,7 +243,7 @@ def test_a_member_without_a_model_says_so_everywhere(acme):
     hq, members, *_ = acme
     shown = hq.must("deploy", "status").out
     assert re.findall(r"(g\d) +unable +1 +lacks its model", shown) == ["g5"]
-    assert "to see what it lacks, on g5, run: " in hq.must("deploy", "status").err
+    assert "to see what the agent is missing, on g5, run: " in hq.must("deploy", "status").err
     assert re.search(r"g5/clerk +no-model", hq.must("agents", "list", "@gpu").out)
     assert "this node has no model" in hq.must("agents", "logs", "g5/clerk").out
     for words in (["list"], ["show", "clerk"]):

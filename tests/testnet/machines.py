@@ -149,7 +149,9 @@ def move(ada: Machine, ben: Machine) -> None:
     ada.wait_log("this machine has lost the address fd77::1")
     ben.typed("task", "send", "ada/echo", "lost", "--no-wait")
     ben.wait_log("the other machine has acknowledged nothing")
-    ben.wait_log("akshi-node trust add ada --address HOST:PORT; to find it on the local network")
+    ben.wait_log(
+        "akshi-node trust add ada --address HOST:PORT; to find the peer on the local network"
+    )
     ada.typed("invite", "--lan")
     ben.ask("found")
     give_address("ada", 7)

@@ -12,7 +12,7 @@ from akshi_mesh.features.fleet import accounts
 from akshi_mesh.features.fleet.operations import LINE_PREFIX
 from akshi_mesh.transport.address import Address
 from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
-from identity.cbor import OPTIONAL, Between, Length, Record
+from identity.cbor import OPTIONAL, UNKNOWN_FIELD, Between, Length, Record
 from identity.errors import Malformed
 from identity.keys import PUBLIC_KEY_BYTES, SIGNATURE_BYTES
 from identity.lines import read_line, write_line
@@ -143,7 +143,7 @@ class FleetInvitation(Record):
 
 def _invalid_invitation(why: str) -> BadRequest:
     hint = f"copy the entire invitation again, starting at {LINE_PREFIX}"
-    if why == "a field that does not exist":
+    if why == UNKNOWN_FIELD:
         hint = "the invitation was created by a newer release: upgrade this node"
     return BadRequest(f"invalid fleet invitation: {why}", hint=hint)
 

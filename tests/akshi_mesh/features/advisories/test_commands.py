@@ -142,13 +142,13 @@ def test_rehearsal_of_a_release(run, saved, tmp_path, monkeypatch, home):
 @pytest.mark.parametrize(
     ("pages", "why"),
     [
-        ([(200, {})], "no advisory"),
-        ([(200, {"vulns": [record(package="wasmi")]})], "no advisory"),
+        ([(200, {})], "no advisories for"),
+        ([(200, {"vulns": [record(package="wasmi")]})], "no advisories for"),
         ([(200, b"<html>Sign in</html>")], "not JSON"),
         ([(200, {"vulns": [FIXED, {"id": "A"}]})], "A has no valid"),
         ([(302, {"vulns": [FIXED]})], "status 302"),
         ([(200, {"vulns": [FIXED], "next_page_token": "1"}), (503, {})], "status 503"),
-        ([(200, {"vulns": [FIXED], "next_page_token": "0"})], "does not end"),
+        ([(200, {"vulns": [FIXED], "next_page_token": "0"})], "did not finish"),
     ],
 )
 def test_a_refresh_without_complete_data_fails_and_stores_nothing(run, osv, home, pages, why):

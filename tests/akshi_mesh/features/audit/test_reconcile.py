@@ -158,10 +158,10 @@ def test_equal_receipts_agree() -> None:
 @pytest.mark.parametrize(
     ("change", "why"),
     [
-        ({"asked": True}, "both say that they sent it"),
-        ({"request": b"x" * 32}, "the request is another"),
-        ({"answer": b"x" * 32}, "the result is another"),
-        ({"state": "failed"}, "it ended in another way"),
+        ({"asked": True}, "both nodes claim to have sent the task"),
+        ({"request": b"x" * 32}, "the requests differ"),
+        ({"answer": b"x" * 32}, "the results differ"),
+        ({"state": "failed"}, "the final task states differ"),
     ],
 )
 def test_exclusive_receipts_are_contradictory(change: dict[str, object], why: str) -> None:
@@ -170,8 +170,8 @@ def test_exclusive_receipts_are_contradictory(change: dict[str, object], why: st
 
 
 def test_a_lacking_row_or_signature_is_one_sided() -> None:
-    assert compare(None, THEIRS).why == "only the other node has it"
-    assert compare(OURS, None).why == "only this node has it"
+    assert compare(None, THEIRS).why == "only the other node has the task"
+    assert compare(OURS, None).why == "only this node has the task"
     for status in (OPEN, LATE):
         assert compare(OURS._replace(status=status), THEIRS).verdict == ONE_SIDED
         assert compare(OURS, replace(THEIRS, status=status)).verdict == ONE_SIDED
@@ -406,7 +406,7 @@ async def test_a_receipt_that_was_never_signed_cannot_be_shown(
     report = await ann.reconciler.reconcile(bob.node.me)
     assert report["contradictory"] == 1
     assert report["first"] is not None
-    assert report["first"]["why"] == "it has a receipt that this node did not sign"
+    assert report["first"]["why"] == "the peer claims a receipt that this node did not sign"
     (held,) = of_task(ann.node.db, task_id)
     assert held.status == CONTRADICTED
 
@@ -463,7 +463,7 @@ async def test_answer_from_another_peer_is_ignored(
         ann.reconciler.take(b"c" * 32, answer)
 
     bob.hear = through_carol  # type: ignore[method-assign]
-    with pytest.raises(PeerSilent, match="no answer"):
+    with pytest.raises(PeerSilent, match="no response"):
         await ann.reconciler.reconcile(bob.node.me)
 
 
@@ -513,7 +513,7 @@ async def test_reconcile_ends_after_silence_invalid_or_endless_answers(
         await ann.reconciler.reconcile(bob.node.me)
     ann.is_linked = True
     monkeypatch.setattr(bob, "hear", lambda peer, opened: None)
-    with pytest.raises(PeerSilent, match="no answer"):
+    with pytest.raises(PeerSilent, match="no response"):
         await ann.reconciler.reconcile(bob.node.me)
     monkeypatch.undo()
     bob.lie = lambda _: ReceiptPage(busy=True)
@@ -521,7 +521,7 @@ async def test_reconcile_ends_after_silence_invalid_or_endless_answers(
         await ann.reconciler.reconcile(bob.node.me)
     row = ReceiptRow(b"t" * 32, False, "completed", b"", b"", b"", b"", 0, "open")
     bob.lie = lambda _: ReceiptPage((row, row))
-    with pytest.raises(PeerSilent, match="invalid answer"):
+    with pytest.raises(PeerSilent, match="invalid response"):
         await ann.reconciler.reconcile(bob.node.me)
     numbers = iter(range(1, 10_000))
 
@@ -534,6 +534,6 @@ async def test_reconcile_ends_after_silence_invalid_or_endless_answers(
 
     bob.lie = endless
     monkeypatch.setattr(module, "PAGES_MAX", 5)
-    with pytest.raises(PeerSilent, match="for ever"):
+    with pytest.raises(PeerSilent, match="too many pages"):
         await ann.reconciler.reconcile(bob.node.me)
     assert len(ann.reconciler._asked) == 0

@@ -75,11 +75,11 @@ async def test_the_last_check_is_remembered_with_what_it_found() -> None:
         log.database.execute("DELETE FROM audit WHERE seq = 3")
     await operations.verify.run(service, OWNER, {})
     changed = await operations.last_check.run(service, OWNER, {})
-    assert changed["problems"] == ["a checkpoint of 3 records was signed, and there are 2"]
+    assert changed["problems"] == ["a checkpoint of 3 records was signed, but the log has 2"]
 
 
 async def test_reconcile_refuses_the_node_itself() -> None:
-    with pytest.raises(BadRequest, match="this is the node itself"):
+    with pytest.raises(BadRequest, match="cannot reconcile the node with itself"):
         await service_with_history().reconcile("self")
 
 
@@ -147,7 +147,7 @@ def test_a_log_that_was_cut_back_is_not_signed_again() -> None:
     with pytest.raises(LogChanged, match="3 records were signed, 2 are left"):
         log.checkpoint_signer.checkpoint()
     assert log.book.check(KEY.public_key) == [
-        "a checkpoint of 3 records was signed, and there are 2"
+        "a checkpoint of 3 records was signed, but the log has 2"
     ]
 
 
@@ -162,7 +162,7 @@ def test_unrecorded_pruning_is_reported() -> None:
         log.database.execute("UPDATE audit SET salt = x'', record = x'' WHERE seq = 6")
         log.database.execute("UPDATE audit_pruned SET through = 6")
     assert log.book.check(KEY.public_key) == [
-        "records up to 6 were blotted out, and no record says so"
+        "records up to 6 were erased, but the log has no record of pruning them"
     ]
 
 

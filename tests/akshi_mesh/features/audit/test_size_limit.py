@@ -83,4 +83,4 @@ def test_more_than_the_log_admits_is_missed(log: LimitedLog) -> None:
     with log.database.transaction():
         log.database.execute("DELETE FROM audit WHERE seq <= 1280")
         log.database.execute("UPDATE audit_dropped SET through = 1280")
-    assert "no record says so" in log.book.check(KEY.public_key)[0]
+    assert "no record of pruning them" in log.book.check(KEY.public_key)[0]

@@ -361,11 +361,11 @@ def test_a_bundle_does_not_write_its_own_verdict(
 
 AUTHOR = str(Did(HAND.public_key))
 PROOFS = {
-    "leaves": (parted(5, 9, 12), "they part at entry 5"),
-    "the first entry": (parted(0, 1, 3), "they part at entry 0"),
+    "leaves": (parted(5, 9, 12), "they diverge at entry 5"),
+    "the first entry": (parted(0, 1, 3), "they diverge at entry 0"),
     "heads": (
         ForkProof.of_heads(signed(TREE[:5]), signed(OTHER[:5]), network=NETWORK),
-        "they part at entry 4 or before",
+        "they diverge at entry 4 or before",
     ),
 }
 

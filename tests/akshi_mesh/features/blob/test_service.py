@@ -206,7 +206,7 @@ async def test_knowing_a_cid_gives_no_right(
         node.blobs.get(GUEST, TASK, CID, offset=0)
     node.blobs.forget("editor")
     for holder in (uploader("guest"), uploader("editor"), bytes(32)):
-        with pytest.raises(PortRefused, match="no large part"):
+        with pytest.raises(PortRefused, match=r"large part .* not found"):
             node.blobs.check(holder, NAMED)
 
 

@@ -170,6 +170,6 @@ def test_a_repair_that_loses_guards_closes_what_they_have_guarded(bob):
     with closing(Database.open(str(bob.node.home / "node.db"), schemas=())) as database:
         database.execute("DROP TABLE agent_records")
         database.execute("DROP TABLE spend_switch")
-    assert "nobody may deploy unasked" in bob.node.must("fsck", "--repair").out
+    assert "deployments need approval" in bob.node.must("fsck", "--repair").out
     assert bob.node.must("deploy", "rights", "--json").objects == []
     assert bob.node.must("spend", "show").out.startswith("halted")

@@ -202,7 +202,7 @@ async def test_a_package_of_another_name_than_its_order_is_refused(tmp_path):
     (tmp_path / "packages").mkdir()
     bob.orders.path((ann, "clerk"), ORDER.digest).write_bytes(b"package")
     row = await carried_out(bob, ann, ORDER, installer_of(bob, SimpleNamespace(name="own")))
-    assert (row.state, row.why) == (OrderState.REFUSED, "the package is that of another agent")
+    assert (row.state, row.why) == (OrderState.REFUSED, "the package contains a different agent")
 
 
 async def test_the_owner_is_asked_only_so_often_and_only_what_can_be_shown(tmp_path, mock_clock):
@@ -213,8 +213,8 @@ async def test_the_owner_is_asked_only_so_often_and_only_what_can_be_shown(tmp_p
     for serial in range(20, 40):
         row = await carried_out(bob, ann, DeployOrder("clerk", serial, OrderKind.REMOVE), installer)
     assert installer.approvals.ask.await_count == QUESTIONS_BURST
-    assert "asked too often" in row.why
-    with pytest.raises(Refused, match="more than a person can be shown"):
+    assert "too many approval requests" in row.why
+    with pytest.raises(Refused, match="too many permissions to display"):
         question_about(ann, ORDER, agent_did="", summary="", text="x" * 20_000)
 
 

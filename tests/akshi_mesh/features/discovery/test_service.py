@@ -110,7 +110,7 @@ async def test_end_of_the_other_process_does_not_end_the_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(service, "LAN", "no.such.module")
-    with service.LanProcess() as lan, pytest.raises(OSError, match="does not answer"):
+    with service.LanProcess() as lan, pytest.raises(OSError, match="did not respond"):
         await lan.ask(None)
 
 

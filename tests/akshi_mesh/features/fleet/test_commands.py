@@ -65,7 +65,7 @@ def test_a_node_is_in_one_fleet_until_it_leaves(typed):
     assert "fleet leave" in typed("join", line, code=3)
     assert "has left the fleet acme" in typed("fleet", "leave", "--force")
     for words in (["status"], ["members", "--all"], ["invite"], ["leave"]):
-        assert "in no fleet" in typed("fleet", *words, code=2)
+        assert "not in a fleet" in typed("fleet", *words, code=2)
 
 
 @pytest.mark.parametrize(
@@ -82,11 +82,11 @@ def test_a_node_is_in_one_fleet_until_it_leaves(typed):
 def test_a_refused_init_makes_no_fleet(typed, tmp_path, words, why):
     assert why in typed("fleet", "init", *BROKER, *words, code=2)
     assert not (tmp_path / "hq/security/fleet_key.pem").exists()
-    assert "in no fleet" in typed("fleet", "status", code=2)
+    assert "not in a fleet" in typed("fleet", "status", code=2)
 
 
 def test_a_damaged_line_creates_no_node(typed, tmp_path):
-    assert "not a whole line" in typed("join", "akshi-fleet:abc", code=2)
+    assert "invalid fleet invitation" in typed("join", "akshi-fleet:abc", code=2)
     assert not (tmp_path / "hq").exists()
 
 
@@ -108,7 +108,7 @@ def test_a_site_opens_the_hub_once_also_when_its_files_are_written_again(typed, 
     assert json.loads(typed(*site, "south"))["hub_configs"] == []
     assert '"nats://c.example:7000"' in (tmp_path / "hq/fleet/site-south/nats.conf").read_text()
     assert "another --hub-port" in typed(*site, "east", "--hub-port", "7001", code=2)
-    assert "no name for a site" in typed(*site, "../east", code=2)
+    assert "not a valid site name" in typed(*site, "../east", code=2)
     assert "one server" in typed("fleet", "site", "east", code=2)
     assert "has: north, south" in typed("fleet", "invite", "--site", "nroth", code=2)
     typed("fleet", "init", *cluster)

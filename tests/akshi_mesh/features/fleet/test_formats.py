@@ -44,7 +44,7 @@ def test_a_line_survives_line_breaks_and_is_refused_if_cut():
     text = str(LINE)
     assert FleetInvitation.parse(f" {text[:80]}\r\n{text[80:]}\n") == LINE
     for damaged in (text[:-1], text + "1", "akshi:" + text, text * 20):
-        with pytest.raises(BadRequest, match="not a whole line"):
+        with pytest.raises(BadRequest, match="invalid fleet invitation"):
             FleetInvitation.parse(damaged)
 
 
@@ -97,7 +97,7 @@ def test_a_login_key_is_not_the_key_of_the_node_and_differs_between_fleets():
         ("tls://a", (), "needs a certificate"),
         ("nats://a nats://b nats://c", (1, 2), "once for each"),
         ("nats://a:1 nats://a:2 nats://a:3", (6222,), "a:6222 would be used twice"),
-        ("nats://a:65000 nats://b nats://c", (), "no port for a route"),
+        ("nats://a:65000 nats://b nats://c", (), "is out of range"),
     ],
 )
 def test_servers_that_could_not_run_are_refused(urls, ports, why):

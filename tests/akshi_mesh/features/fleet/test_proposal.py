@@ -53,7 +53,9 @@ def test_join_shows_the_rights_and_gives_them_only_with_accept_and_only_once(hq)
     assert json.loads(hq("fleet", "status", "--json"))["tags"] == ["registrar"]
     shown = hq("join", line, home="m")
     assert "proposed: members with the tag registrar may use a2a:clerk; their tasks" in shown
-    assert "at most: filesystem, inference, 2.00USD a day in all, workers=4; and may read" in shown
+    assert (
+        "at most: filesystem, inference, 2.00USD a day in total, workers=4; and may read" in shown
+    )
     assert given(hq) == ([], [])
 
     assert "accepted: " in hq("join", line, "--accept", home="m")
@@ -81,15 +83,15 @@ def test_rights_for_other_tags_leave_the_registrar_without_its_own(hq):
 
 def test_a_proposal_that_cannot_be_given_makes_no_line(hq):
     for words, why in {
-        "--cap inference": "say what the line proposes",
+        "--cap inference": "specify what the invitation proposes",
         "--allow clerk": "before the colon",
         "--allow a2a:x --errors": "need --deploy",
         "--allow a2a:x --cap flying": "flying",
         "--allow a2a:x --asker C.I": "tag",
         "--deploy x --limit speed=3": "expected KEY=NUMBER",
         "--deploy x --budget lots": "lots",
-        "--deploy x --tag registrar": "other nodes have or get the tag",
-        " ".join(f"--allow a2a:{n:060}" for n in range(40)): "do not fit a line",
+        "--deploy x --tag registrar": "other nodes have or can get the tag",
+        " ".join(f"--allow a2a:{n:060}" for n in range(40)): "do not fit in an invitation",
     }.items():
         assert why in hq("fleet", "invite", *words.split(), code=2)
     assert not hq("fleet", "lines", "--json")
@@ -100,7 +102,7 @@ def test_a_line_with_a_wrong_proposal_is_refused_before_the_node_joins(hq):
     assert 6 not in plain.to_value(), "release 0.2 reads a line without a proposal"
     wrong = Proposal(deployers=frozenset("*"), agents=frozenset({"a/b"}))
     assert "expected a name" in hq("join", str(replace(plain, proposal=wrong)), home="m", code=2)
-    assert "in no fleet" in hq("fleet", "status", home="m", code=2)
+    assert "not in a fleet" in hq("fleet", "status", home="m", code=2)
 
 
 @pytest.mark.job("long")

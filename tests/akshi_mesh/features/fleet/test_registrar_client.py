@@ -17,13 +17,15 @@ async def test_timeout_is_short_where_nothing_listens(
         raise ConnectionRefusedError
 
     async def find_no_registrar(*_):
-        raise NoAnswer("it is not at the broker")
+        raise NoAnswer("it is not connected to the broker")
 
     await registrar_client.load_client()
     monkeypatch.setattr(trio, "open_tcp_stream", refuse)
     if broker_runs:
         monkeypatch.setattr(RegistrarClient, "_logged_in", find_no_registrar)
     began = trio.current_time()
-    with pytest.raises(PeerSilent, match="is not at" if broker_runs else "takes no connection"):
+    with pytest.raises(
+        PeerSilent, match="is not connected to" if broker_runs else "takes no connection"
+    ):
         await RegistrarClient(NODE, CONTACT, lambda: 1).ask(REQUEST, timeout_s=20)
     assert least_s <= trio.current_time() - began <= most_s

@@ -147,7 +147,7 @@ def test_the_library_sends_long_texts_and_only_its_own_blobs(gateway: Gateway) -
     url, text = gateway.url.partition("/a2a/")[0], "long ä " * 20_000
     with connect(url, token=gateway.editor) as node, connect(url, token=gateway.other) as other:
         assert node.ask("ada/mirror", text) == text
-        with pytest.raises(ControlError, match="no large part"):
+        with pytest.raises(ControlError, match=r"large part .* not found"):
             other.call(operations.send, "ada/mirror", parts=[node.upload(text)])
 
 
