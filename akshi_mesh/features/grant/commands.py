@@ -26,7 +26,7 @@ SHORT_DIGITS = 12
 def register(app: click.Group) -> None:
     command(app, "make")(make)
     command(app, "use")(use)
-    empty = "no grants; give one: akshi-node grant make DID --allow a2a:AGENT"
+    empty = "no grants; create one: akshi-node grant make DID --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     operation_command(app, operations.show, _print_grant)
     operation_command(app, operations.drop, lambda done: output.print_lines(done["note"]))
@@ -34,29 +34,29 @@ def register(app: click.Group) -> None:
 
 def make(
     session: Session,
-    did: Annotated[str, Argument("DID", help="DID of the node that gets it.")],
+    did: Annotated[str, Argument("DID", help="DID of the node that gets the grant.")],
     *,
     allow: AllowOption = None,
     cap: CapOption = None,
     spend: Annotated[
         str | None,
-        Option(metavar="AMOUNT", help="Let agents spend this for its tasks, such as 2.00EUR/day."),
+        Option(metavar="AMOUNT", help="Budget for the holder's tasks, such as 2.00EUR/day."),
     ] = None,
     until: Annotated[
-        str, Option(metavar="TIME", help="End of the grant; at most a day from now.")
+        str, Option(metavar="TIME", help="When the grant expires, at most one day from now.")
     ] = "24h",
     source: Annotated[
         str | None,
-        Option("--from", metavar="DID", help="Pass on a part of the grant from this node."),
+        Option("--from", metavar="DID", help="Delegate part of a grant that was issued by DID."),
     ] = None,
     out: Annotated[
         Path | None, Option("--out", metavar="FILE", help="Write the grant to this file.")
     ] = None,
 ) -> None:
-    """Create a signed grant for a node, and print it as one word.
+    """Create a signed grant for a node, and print it as a token.
 
-    The node does not need to be trusted here. A grant is valid for at most a day. Its holder may
-    pass on a part of it, and so may the next holder: three times in all.
+    The node does not need to be trusted here. A grant is valid for at most a day. Its holder can
+    delegate part of it to another node, up to three levels deep.
 
     Example: akshi-node grant make bob --allow a2a:reader --until 2h
     """

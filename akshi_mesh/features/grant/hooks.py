@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the hook that withdraws a peer's grants."""
     hooks.withdraw_grants.fill(_withdraw)
 
 

@@ -1,4 +1,4 @@
-"""Create, use, list and withdraw signed grants. Each change is recorded first."""
+"""Create, use, list and withdraw signed grants. Each change is audited before it applies."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -13,13 +13,13 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class GrantInfo:
-    """One grant that this node has given, holds, or has seen from a peer.
+    """A grant that this node issued (`given`), holds (`held`), or saw a peer present (`shown`).
 
     Attributes:
-        issuer: the node that accepts the grant.
-        through: the nodes that passed the grant on, from the issuer to the holder.
-        state: ``in force``, or the reason why the grant is not valid.
-        text: the encoded grant, for the holder.
+        issuer: the node on which the grant is valid.
+        through: the nodes that delegated the grant, in order from issuer to holder.
+        state: ``in force``, or why the grant is not valid.
+        text: the encoded grant, to give to the holder.
     """
 
     id: str
@@ -35,7 +35,7 @@ class GrantInfo:
     text: str
 
 
-GrantId = Annotated[str, "Id of the grant, or its first digits."]
+GrantId = Annotated[str, "Grant ID or ID prefix."]
 
 operations = Operations("grant")
 
@@ -51,7 +51,7 @@ async def make(
     until_ms: int,
     source: str | None = None,
 ) -> GrantInfo:
-    """Give a node a signed grant, our own or a part of the one that `source` gave us."""
+    """Issue a signed grant to a node, or delegate part of the grant from `source`."""
     return grants.make(
         did, allow=allow, caps=caps or (), spend=spend, until_ms=until_ms, source=source
     )
@@ -67,7 +67,7 @@ async def use(grants: "GrantService", chain: bytes) -> GrantInfo:
 async def list_(grants: "StoredGrants") -> list[GrantInfo]:
     """List the grants that this node gave, holds, or was shown.
 
-    They are sorted by the time of their end.
+    They are sorted by expiry time.
 
     Example: akshi-node grant list
     """
@@ -76,7 +76,7 @@ async def list_(grants: "StoredGrants") -> list[GrantInfo]:
 
 @operations.reads(offline=True)
 async def show(grants: "StoredGrants", grant_id: GrantId) -> GrantInfo:
-    """Show one grant. Its id may be its first digits.
+    """Show the details of a grant.
 
     Example: akshi-node grant show 4c1e
     """

@@ -49,9 +49,9 @@ CREATE TABLE IF NOT EXISTS grants_withdrawn (
 ) STRICT, WITHOUT ROWID
 """
 TABLES = (_GRANTS, _WITHDRAWN)
-SIDE_MAX: Final = 1_024  # grants per side; further ones are refused until one expires
-SHARE_MAX: Final = 64  # shown grants that come from one holder, who can invent new keys for free
-# Each new one is a record that waits for the disk: 128 of one holder at once, then 64 a day.
+SIDE_MAX: Final = 1_024  # grants per side; more are refused until one expires
+SHARE_MAX: Final = 64  # presented grants per original holder, who can create keys for free
+# Each newly presented grant costs an fsync, so allow a burst of 128 per holder, then 64 a day.
 SHOWS_PER_S: Final = SHARE_MAX / (24 * 3_600)
 Side = Literal["given", "held", "shown"]
 PREFIX_DIGITS_MIN: Final = 4
@@ -63,20 +63,20 @@ class StoredGrant:
 
     side: Side
     grant: Grant
-    why_not: str | None  # the reason why the grant is not valid any more, or None
+    why_not: str | None  # why the grant is no longer valid, or None
 
 
 @dataclass(eq=False, repr=False)
 class GrantStore:
-    """The grants of a running node, in three groups ("sides").
+    """Stores a node's grants in three groups, called sides.
 
-        given   by this node to others              one row each, so that each can be withdrawn
+        given   issued by this node                 one row each, so that each can be withdrawn
         held    by this node, for use on others     the latest from each issuer
-        shown   by peers, for use on this node      the latest from each holder
+        shown   presented by peers to this node     the latest from each holder
 
-    A shown grant is checked again at every use. Withdrawn grants are remembered until they would
-    have expired, so that a copy of one is refused. All methods run on the event loop, and reading
-    needs only dictionary look-ups.
+    A presented grant is rechecked on every use. Withdrawn grants are remembered until they would
+    have expired, so that copies are refused. All methods run on the event loop, and reads never
+    touch the database.
     """
 
     database: Database
@@ -92,7 +92,7 @@ class GrantStore:
         self._withdrawn: dict[bytes, int] = {}
 
     def load(self) -> None:
-        """Read all grants, once; even expired ones, since the clock may be wrong now."""
+        """Load all grants at startup, including expired ones in case the clock is wrong."""
         for id_, until_ms in self.database.rows("SELECT id, until_ms FROM grants_withdrawn"):
             self._withdrawn[id_] = until_ms
         for side, name, chain, holder, until_ms in self.database.rows(
@@ -108,51 +108,53 @@ class GrantStore:
     # --- reading ----------------------------------------------------------------------------------
 
     def of(self, holder: bytes, store: TrustStore, now_ms: int) -> Grant | None:
-        """Return the grant that `holder` has shown, if it is valid now."""
+        """Return the grant that `holder` presented, if it is still valid."""
         grant = self.shown.get(holder)
         if grant is None or self.why_not(grant, store, now_ms) is not None:
             return None
         return grant
 
     def first_holder(self, holder: bytes) -> bytes:
-        """Return the first holder of the grant that `holder` has shown, else `holder` itself."""
+        """Return the original recipient of the grant that `holder` presented, or else `holder`."""
         grant = self.shown.get(holder)
         return holder if grant is None else grant.links[0].holder
 
     def shown_out(self, store: TrustStore, now_ms: int) -> list[Grant]:
-        """Return the shown grants that are not valid any more."""
+        """Return the presented grants that are no longer valid."""
         return [
             grant for grant in self.shown.values() if self.why_not(grant, store, now_ms) is not None
         ]
 
     def honoured(self, store: TrustStore, now_ms: int) -> Iterator[Grant]:
-        """Yield the valid grants for use on this node, also those that nobody has shown yet."""
+        """Yield the valid grants for use on this node, including those not yet presented."""
         for grant in self._all():
             if grant.issuer == self.me and self.why_not(grant, store, now_ms) is None:
                 yield grant
 
     def knows(self, key: bytes) -> bool:
-        """Return True if a valid grant went through this key or its twin."""
+        """Return whether `key` or its negation is in the chain of an issued or presented grant."""
         both = {key, twin(key)}
         return any(not both.isdisjoint(grant.keys) for grant in self._all())
 
     def was_given(self, key: bytes) -> bool:
-        """Return True if this node itself gave a valid grant to this key or its twin."""
+        """Return whether `key` or its negation is a stored grant's original recipient."""
         return any(grant.links[0].holder in {key, twin(key)} for grant in self._all())
 
     def held_of(self, issuer: bytes, now_ms: int) -> Grant | None:
-        """Return the grant to show to `issuer`, or None."""
+        """Return the unexpired grant to present to `issuer`, or None."""
         grant = self._sides["held"].get(issuer)
         return None if grant is None or grant.is_over(now_ms) else grant
 
     def why_not(self, grant: Grant, store: TrustStore, now_ms: int) -> str | None:
-        """Return None if a grant with correct signatures is valid now, else the reason."""
+        """Return why a correctly signed grant is no longer valid, or None if it is valid."""
         if grant.is_over(now_ms):
             return "it has ended"
         for link in grant.links:
             if link.id in self._withdrawn:
                 return f"what {Did(link.holder)} was given was withdrawn"
         for key in grant.keys[1:]:
+            # An Ed25519 key and its negation (its "twin") share one X25519 key, so the same party
+            # controls both.
             other = twin(key)
             if key in store.revoked or other in store.revoked:
                 return f"{Did(key)} was revoked"
@@ -169,14 +171,14 @@ class GrantStore:
             for side, grants in self._sides.items()
             for grant in grants.values()
         ]
-        return sorted(kept, key=lambda one: (one.grant.until_ms, one.grant.id))
+        return sorted(kept, key=lambda stored: (stored.grant.until_ms, stored.grant.id))
 
     def look(
         self, chain: bytes, holder: bytes, store: TrustStore, *, now_ms: int, high_ms: int
     ) -> Grant:
-        """Check a grant that `holder` shows, without storing it.
+        """Verify a grant that `holder` presents, without storing it.
 
-        Raises: the errors of `open_grant`; TrustRefused if the grant is not valid.
+        Raises TrustRefused if the grant is not valid, or any error from `open_grant`.
         """
         grant = open_grant(
             chain,
@@ -194,11 +196,11 @@ class GrantStore:
     # --- writing ----------------------------------------------------------------------------------
 
     def keep(self, side: Side, grant: Grant) -> None:
-        """Store a grant on the disk, then use it.
+        """Store a grant durably, then make it take effect.
 
         Raises:
             Refused: there are too many grants.
-            StorageUnavailable: the grant could not be stored and does not count.
+            StorageUnavailable: the grant could not be stored, and has no effect.
         """
         self.check_room(side, grant)
         name = _name(side, grant)
@@ -210,21 +212,22 @@ class GrantStore:
         self._sides[side][name] = grant
 
     def check_room(self, side: Side, grant: Grant) -> None:
-        """Refuse a grant if the node keeps the maximum number already.
-
-        Raises:
-            Refused: there are too many.
-        """
+        """Raise Refused if storing `grant` would exceed a limit on the number of grants."""
         grants = self._sides[side]
         if _name(side, grant) in grants:
-            return  # it takes the place of another
+            return  # it replaces an existing grant
         if len(grants) >= SIDE_MAX:
-            raise Refused(f"{SIDE_MAX} grants are {side} already", hint="akshi-node grant list")
+            raise Refused(
+                f"reached the limit of {SIDE_MAX} {side} grants", hint="akshi-node grant list"
+            )
         if side == "shown" and self._share(grant) >= SHARE_MAX:
-            raise Refused(f"{SHARE_MAX} grants are {side} already", hint="akshi-node grant list")
+            raise Refused(
+                f"reached the limit of {SHARE_MAX} {side} grants from one holder",
+                hint="akshi-node grant list",
+            )
 
     def withdraw(self, ids: Iterable[bytes], until_ms: int) -> None:
-        """Withdraw these links of grants, with all copies, and store that on the disk."""
+        """Durably revoke these delegation links, and with them every grant that contains one."""
         ids = list(ids)
         self._withdrawn.update(dict.fromkeys(ids, until_ms))  # takes effect even if the disk fails
         try:
@@ -250,7 +253,7 @@ class GrantStore:
         return bool(links)
 
     def withdraw_origin(self, key: bytes) -> bool:
-        """Withdraw each grant through `key` from its first link on; return False if none."""
+        """Revoke the root of every grant chain that includes `key`. Return False if none does."""
         both = {key, twin(key)}
         links = [grant.links[0] for grant in self._all() if not both.isdisjoint(grant.keys)]
         if links:
@@ -258,7 +261,7 @@ class GrantStore:
         return bool(links)
 
     def drop(self, side: Side, grant: Grant) -> None:
-        """Delete a grant here. Its issuer still accepts it."""
+        """Delete the local copy of a grant. This does not revoke it."""
         for name, kept in list(self._sides[side].items()):
             if kept.id == grant.id:
                 del self._sides[side][name]  # first, so that it takes effect even if the disk fails
@@ -288,12 +291,12 @@ class GrantStore:
                 del self._withdrawn[id_]
 
     def _share(self, grant: Grant) -> int:
-        """Return the number of shown grants that come from the same first holder."""
+        """Count the presented grants that have the same original holder as `grant`."""
         first = grant.links[0].holder
         return sum(shown.links[0].holder == first for shown in self.shown.values())
 
     def _all(self) -> Iterator[Grant]:
-        """Yield the given and the shown grants."""
+        """Yield the issued and presented grants."""
         yield from self._sides["given"].values()
         yield from self.shown.values()
 
@@ -353,12 +356,12 @@ class StoredGrants:
 
     def _one(self, grant_id: str) -> StoredGrant:
         if len(grant_id) < PREFIX_DIGITS_MIN:
-            raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
+            raise BadRequest(f"a grant ID needs at least {PREFIX_DIGITS_MIN} hex digits")
         found = [kept for kept in self._all() if kept.grant.id.hex().startswith(grant_id.lower())]
         if not found:
-            raise NotFound(f"no grant {grant_id[:64]} is known here", hint="akshi-node grant list")
+            raise NotFound(f"grant {grant_id[:64]} not found", hint="akshi-node grant list")
         if len({kept.grant.id for kept in found}) > 1:
-            raise BadRequest(f"several grants begin with {grant_id}: give more digits")
+            raise BadRequest(f"several grant IDs start with {grant_id}: give more digits")
         return found[0]
 
     def _note(self, code: str, grant: Grant) -> None:
@@ -399,7 +402,7 @@ class GrantService(StoredGrants):
         return grant.raw if grant else b""
 
     def expects(self, _peer: bytes) -> bool:
-        """Return True while a grant of this node is valid: its holder may pass it on to any key."""
+        """Return True while any grant for this node is valid, since any key may be a delegate."""
         return any(self.store.honoured(self.trust.store, self.trust.now_ms()))
 
     def why_not(self, peer: bytes, chain: bytes) -> str | None:
@@ -410,7 +413,7 @@ class GrantService(StoredGrants):
         return None
 
     def take(self, peer: bytes, chain: bytes) -> None:
-        """Store the grant that a connected peer has shown; ignore an invalid one."""
+        """Store the grant that a connected peer presented, or log and ignore an invalid one."""
         try:
             grant = self._look(peer, chain)
             known = self.store.of(peer, self.trust.store, self.trust.now_ms())
@@ -423,20 +426,20 @@ class GrantService(StoredGrants):
         except (IdentityError, Refused) as refusal:
             log.warning("grant.refused", did=str(Did(peer)), why=str(refusal))
         except (StorageUnavailable, AuditUnavailable) as error:
-            # A grant that cannot be stored does not count; its holder can show it again.
+            # A grant that cannot be stored has no effect. Its holder can present it again.
             log.error("store.trouble", why=str(error), hint="akshi-node doctor")
         else:
             self.effects().shown(peer, is_new=is_new)
 
     def _count_shown(self, grant: Grant) -> None:
-        """Limit the rate of new grants from one first holder, also through other nodes."""
+        """Rate-limit new grants per original holder, including delegated ones."""
         first = grant.links[0].holder
         now_s = self.clock_s()
         shows = self._shows.setdefault(
             first, TokenBucket(burst=2 * SHARE_MAX, per_s=SHOWS_PER_S, now_s=now_s)
         )
         if not shows.take(now_s):
-            raise grant_refused(f"too many new ones came from {Did(first)}")
+            raise grant_refused(f"too many new grants came from {Did(first)}")
 
     def _look(self, peer: bytes, chain: bytes) -> Grant:
         return self.store.look(
@@ -476,7 +479,7 @@ class GrantService(StoredGrants):
         if issuer is not None:
             parent = self.store.held_of(issuer, self.trust.now_ms())
             if parent is None:
-                raise grant_refused(f"this node holds no grant of {Did(issuer)}")
+                raise grant_refused(f"this node holds no grant from {Did(issuer)}")
         grant = make_grant(
             self.key,
             holder,
@@ -544,7 +547,7 @@ def _info(kept: StoredGrant) -> GrantInfo:
 
 
 def open_store(node: "NodeContext | StoppedNode", *, me: bytes = b"") -> GrantStore:
-    """Read the grants of a node; a stopped node, which only withdraws them, needs no `me`."""
+    """Load a node's grants. `me` can be omitted if the caller only withdraws grants."""
     store = GrantStore(node.database, me=me, network=node.config.mesh.network, reserve=node.reserve)
     store.load()
     return store

@@ -1,4 +1,4 @@
-"""`invite`, `invite list|undo` and `join`, as people type and read them."""
+"""The `invite` and `join` commands."""
 
 import codecs
 import shlex
@@ -24,12 +24,15 @@ from akshi_mesh.transport.errors import ELSEWHERE
 from akshi_mesh.transport.limits import THROUGH
 
 SHORT_DIGITS = 12
-LINE_CHARS_MAX = 4_096  # a longer one is not an invitation
+LINE_CHARS_MAX = 4_096  # longer than any valid invitation
 Lan = Annotated[
     bool, Option("--lan", help="Turn on [discovery] lan: find peers whose address has changed.")
 ]
 OwnDevice = Annotated[
-    bool, Option("--own-device", help="All agents with all that they may use; it approves for you.")
+    bool,
+    Option(
+        "--own-device", help="Allow all agents and their capabilities, and let it approve for you."
+    ),
 ]
 Addresses = Annotated[
     list[str] | None,
@@ -39,17 +42,17 @@ Addresses = Annotated[
     ),
 ]
 Anywhere = Annotated[
-    bool, Option("--anywhere", help="Be found from any network, at an iroh relay; asks first.")
+    bool, Option("--anywhere", help="Be reachable from any network via an iroh relay. Asks first.")
 ]
 OwnRelay = Annotated[
-    str | None, Option(metavar="URL", help="As --anywhere, with your own relay: iroh://HOST.")
+    str | None, Option(metavar="URL", help="Like --anywhere, with your own relay: iroh://HOST.")
 ]
-Yes = Annotated[bool, Option("--yes", help="Agree to the relay without a question.")]
+Yes = Annotated[bool, Option("--yes", help="Agree to the relay without a prompt.")]
 
 
 def register(app: click.Group) -> None:
     command(app, None)(invite)
-    empty = "no invitations; make one: akshi-node invite --allow a2a:AGENT"
+    empty = "no invitations; create one: akshi-node invite --allow a2a:AGENT"
     operation_command(app, operations.list_, output.table_of(_row, empty=empty))
     operation_command(app, operations.undo, lambda done: output.print_lines(done["note"]))
 
@@ -62,21 +65,22 @@ def invite(
     cap: CapOption = None,
     own_device: OwnDevice = False,
     spend: Annotated[
-        str | None, Option(metavar="AMOUNT", help="Money for its tasks, such as 2.00EUR/day.")
+        str | None,
+        Option(metavar="AMOUNT", help="Budget for the node's tasks, such as 2.00EUR/day."),
     ] = None,
     address: Addresses = None,
     expires: Annotated[
-        str, Option(metavar="TIME", help="End of the invitation; at most 7 days from now.")
+        str, Option(metavar="TIME", help="When the invitation expires, at most 7 days from now.")
     ] = "1h",
     anywhere: Anywhere = False,
     relay: OwnRelay = None,
     yes: Yes = False,
     direct: Annotated[
-        bool, Option(help="Leave out the brokers, as a node of an earlier release needs it.")
+        bool, Option(help="Omit brokers, so that older releases can read the invitation.")
     ] = False,
     lan: Lan = False,
 ) -> None:
-    """Invite another node with one line, which works once: both nodes trust each other.
+    """Print a single-use invitation. After a join, both nodes trust each other.
 
     Example: akshi-node invite --name bob --allow a2a:reader
     """
@@ -85,7 +89,7 @@ def invite(
     if own_device:
         allow, cap, spend = rights_of_own_device(session, allow or (), cap or (), spend)
     needs = Needs() if session.as_json else needs_of(session, allow or ())
-    if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # a script is asked nothing
+    if not cap and sys.stdin.isatty() and sys.stdout.isatty():  # never prompt a script
         cap, spend = needs.asked(spend)
     if anywhere:
         consent.use_relay(session, relay, yes=yes)
@@ -108,25 +112,29 @@ def invite(
     _print_ways(made)
     needs.note_missing(name, cap or (), spend)
     output.note(f"works once, until {output.when(made.until_ms)}")
-    output.hint("copy the line; on the other machine, run: akshi-node join")
+    output.hint("copy the invitation; on the other machine, run: akshi-node join")
 
 
 def _print_ways(made: operations.NewInvitation) -> None:
-    """Show the line as a QR code, and how the other node reaches this one."""
+    """Print the invitation as a QR code, and explain how the other node will connect."""
     if sys.stdout.isatty():
         output.print_qr_code(made.line)
     if made.is_local and made.through:
         output.note(
-            "only this machine reaches the broker; for others, write its address in [mesh] brokers"
+            "the broker is only reachable from this machine; to invite others, put its "
+            "network address in [mesh] brokers"
         )
     elif made.is_local:
         output.note(
-            "only this machine reaches this node; for others, start it with --listen :4820 --keep"
+            "this node is only reachable from this machine; to invite others, start it with "
+            "--listen :4820 --keep"
         )
     elif dialled := [text for text in made.addresses if not Address.parse(text).is_local]:
         output.note(f"the other node dials {', '.join(dialled)}")
     if made.is_private and not made.is_local:
-        output.note("the line has only private addresses: it works in this network or its VPN")
+        output.note(
+            "the invitation has only private addresses: it works in this network or its VPN"
+        )
         output.hint(ELSEWHERE)
     if made.through:
         output.note(f"the other node finds this one through {', '.join(made.through)}")
@@ -150,31 +158,38 @@ def register_root(app: click.Group) -> None:
 def join(
     session: Session,
     typed: Annotated[
-        list[str] | None, Argument("LINE", help="What `invite` or `fleet invite` printed.")
+        list[str] | None, Argument("LINE", help="The invitation from `invite` or `fleet invite`.")
     ] = None,
     *,
     name: Annotated[
         str | None, Option(help="Name for the other node; in a fleet, for this one.")
     ] = None,
-    direct: Annotated[bool, Option(help="Do not use the brokers that the line names.")] = False,
+    direct: Annotated[bool, Option(help="Ignore the brokers in the invitation.")] = False,
     anywhere: Annotated[
-        bool, Option("--anywhere", help="Agree to the iroh relay of the line without a question.")
+        bool, Option("--anywhere", help="Agree to the invitation's iroh relay without a prompt.")
     ] = False,
-    accept: Annotated[bool, Option(help="Give the rights that a fleet's line proposes.")] = False,
-    start: Annotated[bool, Option(help="In a fleet: then start the node, unless it runs.")] = False,
+    accept: Annotated[
+        bool, Option(help="Grant the permissions that a fleet invitation proposes.")
+    ] = False,
+    start: Annotated[
+        bool, Option(help="After joining a fleet, start the node if it is stopped.")
+    ] = False,
     lan: Lan = False,
 ) -> None:
-    """Join the node that printed an invitation.
+    """Join a node or a fleet with an invitation.
 
-    Afterwards, both nodes trust each other. Or join a fleet.
+    After joining a node, both nodes trust each other.
 
-    The command asks for the line of `invite` or `fleet invite`, or reads it from standard input.
+    Prompts for the invitation from `invite` or `fleet invite`, or reads it from standard input.
 
     Example: akshi-node join --name alice
     """
-    # All users of a machine can read the arguments of a program; who uses the line first gets in.
+    # Every local user can read command-line arguments, and whoever uses the invitation first wins.
     if typed:
-        output.note("other users of this machine could read the line; better: akshi-node join")
+        output.note(
+            "other users of this machine could read the invitation; next time, paste it at "
+            "the prompt: akshi-node join"
+        )
     line = (" ".join(typed) if typed else _pasted()).strip()
     if command_hooks().join_fleet(session, line, name, accept, start):
         if anywhere:
@@ -183,11 +198,11 @@ def join(
             command_hooks().offer_lan(session, lan)
         return
     if accept or start:
-        raise UsageError("--accept and --start are for the line of a fleet; leave them out")
+        raise UsageError("--accept and --start only apply to fleet invitations; omit them")
     consent.check_flags(anywhere=anywhere, direct=direct)
     if not direct and consent.agrees_to_line(session, line, yes=anywhere):
         joined = session.call(operations.join, line, name=name, anywhere=True)
-    else:  # a node that has not been restarted since an upgrade knows no `anywhere`
+    else:  # a node that still runs an older release rejects `anywhere`
         joined = session.call(operations.join, line, name=name, direct=direct)
     who = f"{joined.did} ({joined.name})" if joined.name else joined.did
     text = [
@@ -198,7 +213,7 @@ def join(
         *(f"this node does not use the relay {url}" for url in joined.relays_left_out),
     ]
     session.answer(joined, text=text)
-    is_own = "a2a:*" in joined.may  # the line of an own device has no other mark
+    is_own = "a2a:*" in joined.may  # the only sign of an own-device invitation
     if lan or (is_own and not session.as_json and _is_on_lan(joined.address)):
         command_hooks().offer_lan(session, lan)
     if not session.as_json:
@@ -206,10 +221,10 @@ def join(
 
 
 def _pasted() -> str:
-    """Return the line that a person pastes, or all of standard input."""
+    """Prompt for the invitation on a terminal, or else read it from standard input."""
     if sys.stdin.isatty():
-        return "\n".join(read_paste("line that the other machine shows: "))
-    if not hasattr(sys.stdin, "buffer"):  # a program that calls `main` has given text
+        return "\n".join(read_paste("invitation from the other machine: "))
+    if not hasattr(sys.stdin, "buffer"):  # a caller of `main` replaced stdin with a text stream
         return sys.stdin.read(LINE_CHARS_MAX)
     data = sys.stdin.buffer.read(2 * LINE_CHARS_MAX)
     is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
@@ -237,13 +252,13 @@ def _rights(rights: Sequence[str]) -> str:
     return ", ".join(rights) or "connect, nothing else"
 
 
-def _row(one: InvitationInfo) -> Sequence[str]:
-    at_ms = one.until_ms if one.used_ms is None else one.used_ms
+def _row(info: InvitationInfo) -> Sequence[str]:
+    at_ms = info.until_ms if info.used_ms is None else info.used_ms
     when = "" if at_ms is None else output.when(at_ms)
     return (
-        one.id[:SHORT_DIGITS],
-        f"{one.state} until {when}" if one.state == "open" else f"{one.state} {when}",
-        one.peer or "-",
-        one.name or "-",
-        ",".join(one.allow) or "-",
+        info.id[:SHORT_DIGITS],
+        f"{info.state} until {when}" if info.state == "open" else f"{info.state} {when}",
+        info.peer or "-",
+        info.name or "-",
+        ",".join(info.allow) or "-",
     )

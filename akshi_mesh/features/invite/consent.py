@@ -17,8 +17,8 @@ from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.errors import BrokerLost
 from akshi_mesh.transport.iroh_library import require_iroh
 
-# The relays of iroh's makers, each with the offset from UTC, in hours, up to which it is nearest.
-# To measure which is nearest would contact all of them.
+# n0's public iroh relays, each with the largest UTC offset, in hours, that it is chosen for. The
+# time zone is used because measuring latency would contact all of them.
 PUBLIC_RELAYS: Final = {
     "usw1-1.relay.n0.iroh.link": -7,
     "use1-1.relay.n0.iroh.link": -2,
@@ -38,38 +38,43 @@ def facts(url: BrokerUrl, *, accepts_no_jail: bool = False) -> list[str]:
     """Return what an owner must know before this node uses the relay at `url`."""
     if url.address.host in PUBLIC_RELAYS:
         operator = (
-            "n0, the makers of iroh, run it; they offer it for development and hobby use,"
-            " with rate limits and no promise"
+            "it is run by n0, the makers of iroh, for development and hobby use, with rate "
+            "limits and no guarantees"
         )
     else:
         operator = f"whoever controls {url.address.host} runs it"
     if accepts_no_jail:
-        jail = "[sandbox] minimum lets it run without a jail, with your rights, if there is none"
+        jail = (
+            "[sandbox] minimum lets it run without a jail, with your privileges, if none is "
+            "available"
+        )
     else:
-        jail = "it runs only in a jail, without your files"
+        jail = "it runs only in a jail, without access to your files"
     return [
         f"this node would stay connected to the relay {url}",
         operator,
-        "the relay learns the DIDs and public addresses of both nodes, when they talk,"
-        " and how much it carries; it cannot read a message",
-        "peers learn this machine's addresses; so can anybody who knows its DID, but only while"
-        " it has an open invitation, a grant that it gave, or a fleet",
+        "the relay learns the DIDs and public addresses of both nodes, and the timing and "
+        "volume of their traffic; it cannot read messages",
+        "peers learn this machine's addresses; so can anyone who knows its DID, but only "
+        "while it has an open invitation, an active grant that it issued, or a fleet",
         "your router is asked to open one UDP port (UPnP)",
-        f"the process for iroh holds this node's key; {jail}",
-        "to end this, remove the relay from [mesh] brokers, and run: akshi-node reload",
+        f"the iroh helper process holds this node's key; {jail}",
+        "to undo this, remove the relay from [mesh] brokers, and run: akshi-node reload",
     ]
 
 
 def check_flags(*, anywhere: bool, direct: bool, yes: bool = False) -> None:
     """Raise UsageError for flags that contradict each other, or would have no effect."""
     if anywhere and direct:
-        raise UsageError("--direct leaves out the relay of --anywhere; give only one of them")
+        raise UsageError(
+            "--direct disables the relay that --anywhere enables; pass only one of them"
+        )
     if yes and not anywhere:
-        raise UsageError("--yes agrees to the relay of --anywhere; give both, or neither")
+        raise UsageError("--yes only applies to --anywhere; pass both, or neither")
 
 
 def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
-    """Let the node use the relay `named`, else its own, else a public one, if the owner agrees."""
+    """With the owner's consent, use the relay `named`, the configured one, or a public one."""
     agreed = _agreed(session)
     if named is not None:
         url = BrokerUrl.parse(named) if named.startswith(("iroh://", "iroh+http://")) else None
@@ -86,20 +91,22 @@ def use_relay(session: Session, named: str | None, *, yes: bool) -> None:
     ):
         raise click.Abort
     session.call(operations.use_relay, str(url))
-    if url not in agreed:  # it stays, also if the invitation is refused
+    if url not in agreed:  # the relay stays configured even if the invitation fails
         output.note(f"this node uses the relay {url}; see [mesh] brokers")
 
 
 def agrees_to_line(session: Session, line: str, *, yes: bool) -> bool:
-    """Return True if `line` names iroh relays, and the owner agrees to them or has done so."""
+    """Return whether the invitation has iroh relays and the owner consents to all of them."""
     try:
         relays = [url for url in Invitation.parse(line).brokers if url.is_iroh]
     except BadRequest:  # `join` reports it
         return False
     if not relays:
         if yes:
-            output.note("--anywhere has no effect, since the line names no relay")
-            output.hint("for a line with one, on the other machine: akshi-node invite --anywhere")
+            output.note("--anywhere has no effect, since the invitation has no relay")
+            output.hint(
+                "for an invitation with a relay, on the other machine: akshi-node invite --anywhere"
+            )
         return False
     agreed = _agreed(session)
     new = [url for url in relays if url not in agreed]
@@ -115,7 +122,7 @@ def _agreed(session: Session) -> list[BrokerUrl]:
 def _ask(session: Session, urls: Sequence[BrokerUrl], *, yes: bool, without_terminal: str) -> bool:
     accepts_no_jail = session.last_config().sandbox.accepts_no_jail
     told = [facts(url, accepts_no_jail=accepts_no_jail) for url in urls]
-    # First what differs between relays, then once what all have in common.
+    # Print the relay-specific notes for each relay, then the common ones once.
     for fact in (*(fact for lines in told for fact in lines[:2]), *told[0][2:]):
         output.note(fact)
     if not (yes or sys.stdin.isatty()):

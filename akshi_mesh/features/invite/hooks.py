@@ -1,4 +1,4 @@
-"""End invitations when their peer is removed, and when a backup is restored."""
+"""Invalidate invitations when their peer is removed, or when a backup is restored."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 def fill(hooks: HomeHooks) -> None:
-    """Offer the functions below."""
+    """Register the invitation hooks."""
     hooks.on_untrust.append(_forget_peer)
     hooks.on_restore.append(_withdraw_open)
 

@@ -1,4 +1,4 @@
-"""The line that invites a node: ``akshi:`` and an `Invitation` in Base58Check.
+"""The invitation text format: ``akshi:`` followed by an `Invitation` in Base58Check.
 
 Spec: docs/spec/handshake.md.
 """
@@ -19,7 +19,7 @@ from identity.trust import Right
 
 PREFIX: Final = "akshi:"
 ADDRESSES_MAX: Final = 4  # each may take the joining node 10 s
-WAYS_MAX: Final = 3  # brokers, and neighbours
+WAYS_MAX: Final = 3  # applies separately to brokers and to relaying peers
 RIGHTS_MAX: Final = 16
 BYTES_MAX: Final = 1_024  # a QR code holds twice as much
 NETWORK_LENGTH_MAX: Final = 64
@@ -27,12 +27,12 @@ NETWORK_LENGTH_MAX: Final = 64
 
 @dataclass(frozen=True, slots=True)
 class Invitation(Record):
-    """The content of an invitation line: how to reach the node, and a secret that works once.
+    """An invitation to pair: how to reach the inviting node, and a single-use secret.
 
     Attributes:
         rights: what the joining node may do on the inviting one.
-        brokers: where the inviting node can be found, too.
-        neighbours: peers that may relay to it; only in a line without another way.
+        brokers: brokers that also reach the inviting node.
+        neighbours: peers that can relay to it; only set if it has no address or broker.
     """
 
     BYTES_MAX: ClassVar = BYTES_MAX
@@ -47,17 +47,17 @@ class Invitation(Record):
 
     def __post_init__(self) -> None:
         if not (self.addresses or self.brokers or self.neighbours):
-            raise _not_whole("it names no way to its node")
+            raise _not_whole("it has no address, broker or relay for the inviting node")
 
     def __str__(self) -> str:
         return write_line(PREFIX, self)
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Read the line; white space within it is ignored.
+        """Parse an invitation, ignoring any whitespace in it.
 
         Raises:
-            BadRequest: it is damaged, or it is something else.
+            BadRequest: the text is corrupt, or is not an invitation.
         """
         try:
             return read_line(PREFIX, cls, text)
@@ -66,5 +66,5 @@ class Invitation(Record):
 
 
 def _not_whole(why: str) -> BadRequest:
-    hint = "copy the whole line again, from akshi: to its end"
-    return BadRequest(f"not a whole invitation: {why}", hint=hint)
+    hint = "copy the entire invitation again, starting at akshi:"
+    return BadRequest(f"invalid invitation: {why}", hint=hint)

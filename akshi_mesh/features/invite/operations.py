@@ -1,4 +1,4 @@
-"""Invite nodes, join others, and see and undo what came of it."""
+"""Operations that create, use, list and undo invitations."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -10,8 +10,8 @@ from akshi_mesh.api.shapes import Done
 if TYPE_CHECKING:
     from akshi_mesh.features.invite.service import InviteService
 
-JOIN_S = 75.0  # some addresses of the other node, and its relay, may not answer
-RELAY_S = 90.0  # a busy machine starts the process for iroh slowly
+JOIN_S = 75.0  # allows for timeouts on several addresses and a relay
+RELAY_S = 90.0  # the iroh helper starts slowly on a busy machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,29 +35,29 @@ class InvitationInfo:
 
 @dataclass(frozen=True, slots=True)
 class NewInvitation:
-    """An invitation that was just made. Its `line` contains the secret, and is not stored."""
+    """A new invitation. `line` is its text, which contains the secret and is not stored."""
 
     id: str
     line: str
     addresses: tuple[str, ...]
     until_ms: int
-    is_local: bool  # True if only programs of this machine reach the addresses
-    through: tuple[str, ...] = ()  # the brokers or neighbours that the line names
-    is_private: bool = False  # True if no way of the line can be reached from the Internet
-    relay_errors: tuple[str, ...] = ()  # why this node is not at an iroh relay of the line
+    is_local: bool  # True if it only works on this machine
+    through: tuple[str, ...] = ()  # its brokers or relaying peers
+    is_private: bool = False  # True if it cannot be used from the Internet
+    relay_errors: tuple[str, ...] = ()  # why this node could not connect to an iroh relay
 
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """Another node and this one trust each other now.
+    """The result of joining another node. Both nodes now trust each other.
 
     Attributes:
-        may: the rights of this node there.
-        allow: the rights of the other node here.
-        unshared: journals that the invitation names and this node does not share.
-        brokers: those of the invitation, which this node uses from now on.
-        relays_left_out: the iroh relays of the invitation to which the owner has not agreed.
-        relay_errors: why this node is not at an iroh relay among `brokers`.
+        may: this node's permissions on the other node.
+        allow: the other node's permissions on this node.
+        unshared: journals in the invitation that this node does not share.
+        brokers: the invitation's brokers, which this node now uses.
+        relays_left_out: the invitation's iroh relays that the owner did not consent to.
+        relay_errors: why this node could not connect to an iroh relay in `brokers`.
     """
 
     did: str
@@ -87,9 +87,9 @@ async def make(
     direct: bool = False,
     approves: bool = False,
 ) -> NewInvitation:
-    """Make an invitation that lets one node in, with these rights.
+    """Create a single-use invitation that grants these permissions.
 
-    A node that `approves` answers the questions of agents for the owner.
+    With `approves`, the invited node can answer approval requests for the owner.
     """
     await invite.wait_at_brokers()
     return invite.make(
@@ -106,7 +106,7 @@ async def make(
 
 @operations.changes(timeout_s=RELAY_S)
 async def use_relay(invite: "InviteService", url: str) -> Done:
-    """Add an iroh relay to `[mesh] brokers`, once it answers. Ask the owner first."""
+    """Connect to an iroh relay and add it to `[mesh] brokers`. Get the owner's consent first."""
     await invite.use_relay(url)
     return {"note": f"this node uses the relay {url}"}
 
@@ -120,9 +120,9 @@ async def join(
     direct: bool = False,
     anywhere: bool = False,
 ) -> Joined:
-    """Join the node that made an invitation: both trust each other.
+    """Join the node that created the invitation `line`, so that both trust each other.
 
-    With `anywhere`, the owner agrees to the iroh relays that the line names.
+    `anywhere` means that the owner consents to the invitation's iroh relays.
     """
     return await invite.join(line, name=name, direct=direct, anywhere=anywhere)
 
@@ -138,9 +138,9 @@ async def list_(invite: "InviteService") -> list[InvitationInfo]:
 
 @operations.changes(urgent=True)
 async def undo(
-    invite: "InviteService", invitation_id: Annotated[str, "Id, or its first digits."]
+    invite: "InviteService", invitation_id: Annotated[str, "Invitation ID or ID prefix."]
 ) -> Done:
-    """Withdraw an invitation, and the trust that it has given.
+    """Withdraw an invitation, and the trust that it created.
 
     Example: akshi-node invite undo d229
     """

@@ -1,11 +1,11 @@
-"""Make invitations, let those in who know their secrets, and join other nodes.
+"""Create invitations, admit nodes that prove their secrets, and join other nodes.
 
     inviting node                              joining node
-      make: store the public key of a secret     join: connect once, and prove the secret
-      take: store who used it ── then trust it   first record of the other: trust it, too
+      make: store the secret's public key        join: connect once, and prove the secret
+      take: store who used it, then trust it     on the inviter's first record: trust it back
 
-If either node ends in between, the invitation belongs to the node that used it, and `join` with the
-same line completes what is missing.
+If either node crashes midway, the invitation stays bound to the node that used it, and repeating
+`join` with it completes the exchange.
 """
 
 import secrets
@@ -56,17 +56,17 @@ CREATE TABLE IF NOT EXISTS invitations (
 """
 TABLES = (_INVITATIONS,)
 LIFE_MS_MAX: Final = 7 * 24 * 3_600_000
-KEPT_MS: Final = 30 * 24 * 3_600_000  # after their end, invitations that nobody used
+KEPT_MS: Final = 30 * 24 * 3_600_000  # how long unused invitations are kept after expiry
 OPEN_MAX: Final = 64
 PREFIX_DIGITS_MIN: Final = 4
 FROM_AFAR: Final = "from another network, on the other machine: akshi-node invite --anywhere"
-TO_AGREE: Final = "to read what the relay learns, and to agree: akshi-node join"
-APPROVES: Final = "approves"  # a line among the capabilities of an invitation for an own device
+TO_AGREE: Final = "to review what the relay can see and agree to it: akshi-node join"
+APPROVES: Final = "approves"  # stored among the capabilities of an own-device invitation
 
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """One row. Without an end, it is an invitation of `peer` that this node used."""
+    """An invitation row. If `until_ms` is None, `peer` issued it and this node used it."""
 
     id: bytes
     peer: bytes | None
@@ -74,7 +74,7 @@ class _Stored:
     until_ms: int | None
     name: str | None
     rights: str
-    caps: str  # one a line, and the amount a day: only that begins with a digit; and APPROVES
+    caps: str  # one per line: capabilities, the budget (starts with a digit), and APPROVES
 
     @property
     def capabilities(self) -> list[str]:
@@ -91,9 +91,9 @@ class _Stored:
 
 
 def forget_peer(database: Database, peer: bytes, reserve: DiskReserve) -> None:
-    """Delete the invitations that `peer` used, before it is removed: none lets it in again."""
+    """Delete the invitations that `peer` used, so that it cannot rejoin after being removed."""
     if not database.has_table("invitations"):
-        return  # this release has never run here
+        return  # the database comes from a release without this table
     if not database.value("SELECT 1 FROM invitations WHERE peer = ?", (peer,)):
         return
     try:
@@ -104,7 +104,7 @@ def forget_peer(database: Database, peer: bytes, reserve: DiskReserve) -> None:
 
 
 def withdraw_open(database: Database) -> None:
-    """Delete the unused invitations of a backup: they may have been used or withdrawn since."""
+    """Delete unused invitations after a restore: they may have been used since the backup."""
     with database.transaction():
         database.execute(_INVITATIONS)
         database.execute("DELETE FROM invitations WHERE peer IS NULL")
@@ -116,19 +116,17 @@ def _delete(database: Database, column: str, value: bytes) -> None:
 
 
 class InviteService:
-    """The `InvitationExchange` of the transport, and the operations `invite` and `join`.
+    """Implements `invite` and `join`, and verifies invitations during handshakes.
 
     Args:
-        database: of the node.
-        trust: the trusted nodes.
         audit: gets a record before each change.
-        me: the public key of this node.
-        network: the name of its network.
-        may_share: returns whether the other node may share a journal at once.
+        me: this node's public key.
+        network: the network name.
+        may_share: returns whether joining may share a journal without asking the owner.
         reached_at: returns the addresses at which other nodes reach this one.
-        dial_once: connects once to a node that need not be trusted, as `Links.dial_once`.
+        dial_once: connects once to a possibly untrusted node; see `Links.dial_once`.
         draw: returns random bytes.
-        ways: the brokers and neighbours of this node.
+        ways: this node's brokers and direct peers.
     """
 
     def __init__(
@@ -178,42 +176,42 @@ class InviteService:
         found = self._rows("WHERE id = ? AND until_ms IS NOT NULL", invitation)
         if not found:
             return "its invitation is not known here, or was withdrawn"
-        (one,) = found
-        if one.peer not in (None, peer):
-            return f"its invitation was used before, by {Did(one.peer or b'')}"
-        if self._is_over(one):
+        (stored,) = found
+        if stored.peer not in (None, peer):
+            return f"its invitation was used before, by {Did(stored.peer or b'')}"
+        if self._is_over(stored):
             return "its invitation has expired"
-        if known is not None and one.peer is None and _would_combine(known, one):
+        if known is not None and stored.peer is None and _would_combine(known, stored):
             return (
                 "it is trusted already, and an agent would get capabilities that neither this trust"
                 f" nor the invitation allows for it; to decide: akshi-node trust show {Did(peer)}"
             )
         try:
             store.add(peer)
-        except IdentityError as refusal:  # its key was revoked, or is the twin of a trusted one
+        except IdentityError as refusal:  # its key is revoked, or is a trusted key's negation
             return str(refusal)
         return None
 
     def take(self, peer: bytes, invitation: bytes) -> None:
-        """Trust `peer`, unless the invitation is not valid for it any more.
+        """Trust `peer`, unless the invitation is no longer valid for it.
 
-        Who used the invitation is stored first. If the node ends then, nobody else can use it, and
-        `peer` can try again.
+        The invitation is bound to `peer` first. After a crash at that point, no other node can use
+        it, and `peer` can retry.
         """
         did = str(Did(peer))
         why = self.why_not(peer, invitation)
         if why is not None:
             log.warning("invitation.refused", did=did, why=why)
             return
-        (one,) = self._rows("WHERE id = ?", invitation)
+        (stored,) = self._rows("WHERE id = ?", invitation)
         known = self._trust.store.get(peer)
-        if known is not None and one.peer == peer:
-            return  # it joins again, since it did not hear that it was let in
-        name = None if known and known.petname else one.name
+        if known is not None and stored.peer == peer:
+            return  # a retry: the peer missed our confirmation
+        name = None if known and known.petname else stored.name
         if name is not None and self._trust.store.by_petname(name) is not None:
-            name = None  # another node has got it since
+            name = None  # another node has taken the name since
         try:
-            if one.peer is None:
+            if stored.peer is None:
                 self._note("invitation-used", peer, invitation)
                 with self._database.transaction(fsync=True):
                     self._database.execute(
@@ -223,10 +221,10 @@ class InviteService:
             self._trust.add(
                 did,
                 name=name,
-                allow=one.rights.split(),
-                caps=one.capabilities,
-                spend=one.spend,
-                approves=one.approves,
+                allow=stored.rights.split(),
+                caps=stored.capabilities,
+                spend=stored.spend,
+                approves=stored.approves,
             )
         except IdentityError as refusal:
             log.warning("invitation.refused", did=did, why=str(refusal))
@@ -234,12 +232,12 @@ class InviteService:
             log.error("store.trouble", why=str(error), hint="akshi-node doctor")
         else:
             undo = f"akshi-node invite undo {_short(invitation)}"
-            log.info("invitation.used", did=did, name=name or "", rights=one.rights, hint=undo)
+            log.info("invitation.used", did=did, name=name or "", rights=stored.rights, hint=undo)
 
     # --- for the operator -------------------------------------------------------------------------
 
     async def wait_at_brokers(self) -> None:
-        """Wait for a broker that was just added, so that a new invitation works at once."""
+        """Wait for newly added brokers to connect, so that an invitation works immediately."""
         if self._ways is not None:
             await self._ways.node.links.brokers.wait_tried()
 
@@ -247,7 +245,7 @@ class InviteService:
         """Use an iroh relay from now on. Raises BadRequest, or Denied if it does not answer."""
         url = BrokerUrl.parse(text)
         if not url.is_iroh or self._ways is None:
-            raise BadRequest(f"{url} is no iroh relay: expected iroh://HOST")
+            raise BadRequest(f"{url} is not an iroh relay: expected iroh://HOST")
         await self._ways.add_relay(url)
 
     def make(
@@ -262,12 +260,12 @@ class InviteService:
         direct: bool = False,
         approves: bool = False,
     ) -> NewInvitation:
-        """Make an invitation; only its public key is stored.
+        """Create an invitation, storing only its public key.
 
         Raises:
-            BadRequest: it would be valid for too long, or has too many rights or addresses.
-            Denied: this node listens nowhere, or too many invitations are open.
-            IdentityError: the name is taken, or a right or capability is malformed.
+            BadRequest: the expiry is invalid, or there are too many permissions or addresses.
+            Denied: this node is not reachable, or too many invitations are open.
+            IdentityError: the name is taken, or a permission or capability is malformed.
         """
         now_ms = self._trust.now_ms()
         if not now_ms < until_ms <= now_ms + LIFE_MS_MAX:
@@ -276,11 +274,14 @@ class InviteService:
         brokers, neighbours = self._other_ways(at, direct=direct)
         rights = tuple(sorted(set(map(Right.parse, allow))))
         if len(rights) > RIGHTS_MAX or len(at) > ADDRESSES_MAX:
-            raise BadRequest(f"at most {RIGHTS_MAX} rights and {ADDRESSES_MAX} addresses")
+            raise BadRequest(
+                f"an invitation can have at most {RIGHTS_MAX} permissions and "
+                f"{ADDRESSES_MAX} addresses"
+            )
         scope = read_scope(caps, spend, self._trust.store)
         secret = self._draw(INVITATION_SECRET_BYTES)
         key = invitation_key(secret).public_key
-        self._trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # would raise
+        self._trust.store.add(key, petname=name, rights=rights, caps=scope.caps)  # a dry run
         self._make_room(now_ms)
         self._note("invitation-made", None, key, rights=rights)
         given = filter(None, (*scope.caps, scope.spend, approves and APPROVES))
@@ -309,37 +310,37 @@ class InviteService:
     def _other_ways(
         self, addresses: Sequence[Address], *, direct: bool
     ) -> tuple[tuple[BrokerUrl, ...], tuple[Did, ...]]:
-        """Return the brokers and neighbours for a line. Without any, earlier releases read it."""
+        """Choose an invitation's brokers and relaying peers. Older releases cannot parse either."""
         ways = None if direct else self._ways
         brokers = ways.brokers() if ways else ()
-        if relays := [url for url in brokers if url.is_iroh]:  # the newest always has room
+        if relays := [url for url in brokers if url.is_iroh]:  # always include the newest relay
             brokers = (*nats_only(brokers)[: WAYS_MAX - 1], *reversed(relays))
         brokers = brokers[:WAYS_MAX]
-        if not all(one.is_local for one in (*addresses, *(url.address for url in brokers))):
-            # The line is for another machine, which would look for such a broker on itself.
+        if not all(address.is_local for address in (*addresses, *(url.address for url in brokers))):
+            # The invitation is for another machine, where a loopback broker is meaningless.
             brokers = tuple(url for url in brokers if not url.address.is_local)
         if addresses or brokers:
             return brokers, ()
         if neighbours := ways.neighbours()[:WAYS_MAX] if ways else ():
             return (), tuple(map(Did, neighbours))
         raise Denied(
-            "no other node can reach this one; stop it, and start it with an address",
+            "no other node can reach this one; restart it with a listen address",
             hint="akshi-node run --listen :4820 --keep",
         )
 
     async def join(
         self, line: str, *, name: str | None, direct: bool = False, anywhere: bool = False
     ) -> Joined:
-        """Prove the secret of an invitation to the node that made it; then trust that node.
+        """Prove an invitation's secret to the node that created it, then trust that node.
 
-        The other node gets a right only to journals that the invitation names without `*`, and that
-        are new here. A node that is trusted already keeps its name and its address.
+        The inviter only gets access to journals that the invitation lists without `*` and that are
+        new on this node. A node that is already trusted keeps its name and address.
 
         Raises:
-            BadRequest: the line is damaged, is for another network, or was made by this node.
-            PeerSilent: the other node cannot be reached.
-            Denied: the other node does not accept the invitation, refuses for now, or is trusted
-                already under another name.
+            BadRequest: the invitation is corrupt, is for another network, or is this node's own.
+            PeerSilent: the inviter cannot be reached.
+            Denied: the inviter rejected the invitation, refused for now, or is already trusted
+                under another name.
         """
         invitation = self._read(line)
         peer = invitation.inviter
@@ -353,16 +354,17 @@ class InviteService:
         # A dry run: refuse a bad name or right before the invitation is used up.
         store.add(peer, petname=name, rights=journals)
         if known and store.lookup(peer, self._trust.now_ms()) is None:
-            raise Denied(f"the trust in {did} has ended", hint=f"akshi-node trust remove {did}")
+            raise Denied(f"the trust in {did} has expired", hint=f"akshi-node trust remove {did}")
         if known and known.petname and name not in (None, known.petname):
-            why = f"the line names {did}, which is trusted here already as {known.petname}"
+            why = f"the invitation is from {did}, which is already trusted here as {known.petname}"
             raise Denied(why, hint=f"akshi-node trust show {did}")
         offered = () if direct else invitation.brokers
         left_out = () if anywhere else self._without_consent(offered)
         brokers = tuple(url for url in offered if url not in left_out)
         with self._ways.adding(brokers) if self._ways else nullcontext():
             answered_at = await self._show(invitation, brokers, left_out=left_out)
-        # Whoever has an invitation of a trusted node can change its address, and relay to it.
+        # Keep a known address: anyone who has the invitation could alter its address and relay the
+        # connection.
         address = (known and known.address) or _address_to_keep(invitation, answered_at)
         key = invitation_key(invitation.secret).public_key
         self._note("invitation-joined", peer, key)
@@ -372,7 +374,7 @@ class InviteService:
         self._trust.add(did, name=name, address=address, allow=allow)
         trusted = self._trust.store.get(peer)
         unshared = [right.glob for right in exact if right not in journals]
-        if self._ways:  # if an address has answered, a broken relay would show only away from home
+        if self._ways:  # otherwise a broken relay would go unnoticed until it is needed
             await self._ways.wait_tried(brokers)
         return Joined(
             did,
@@ -387,7 +389,7 @@ class InviteService:
         )
 
     def _without_consent(self, urls: Sequence[BrokerUrl]) -> tuple[BrokerUrl, ...]:
-        """Return the iroh relays among `urls` that the configuration does not name."""
+        """Return the iroh relays in `urls` that are not configured yet."""
         agreed = self._ways.brokers() if self._ways else ()
         return tuple(url for url in urls if url.is_iroh and url not in agreed)
 
@@ -395,8 +397,8 @@ class InviteService:
         invitation = Invitation.parse(line)
         if invitation.network != self._network:
             raise BadRequest(
-                f"it is for the network {invitation.network!r}, and this node is in"
-                f" {self._network!r}",
+                f"the invitation is for the network {invitation.network!r}, but this node is "
+                f"in {self._network!r}",
                 hint="change `network` in [mesh] of runtime.toml on one side, and start that node",
             )
         if invitation.inviter == self._me:
@@ -421,17 +423,17 @@ class InviteService:
             if not brokers and self._has_dialled_itself(invitation):
                 raise _only_loopback(invitation, left_out) from failure
             raise Denied(
-                f"{did} does not accept the invitation: it has expired, was withdrawn, or somebody"
-                " else has used it",
+                f"{did} did not accept the invitation: it has expired, was withdrawn, or was "
+                "already used",
                 hint="on the other machine: akshi-node invite list",
             ) from failure
         except DialFailed as failure:
-            raise Denied(f"{did} did not let this node in: {failure}") from failure
+            raise Denied(f"{did} refused the connection: {failure}") from failure
         finally:
             self._secrets.pop(invitation.inviter, None)
 
     def _has_dialled_itself(self, invitation: Invitation) -> bool:
-        """Return True if the line leads only to this node: each has 127.0.0.1:4820 by default."""
+        """Return whether the invitation only points at this node, as the default address can."""
         if not invitation.addresses or (self._ways and self._ways.brokers()):
             return False
         ports = {address.port for address in self._reached_at()}
@@ -439,68 +441,64 @@ class InviteService:
 
     async def _dial_inviter(self, invitation: Invitation, brokers: Sequence[BrokerUrl]) -> str:
         likely = [neighbour.public_key for neighbour in invitation.neighbours]
-        # Beside the error of a broker, this node's own refusal would read as that of the inviter.
+        # Skip our own loopback address, or our own refusal would be reported as the inviter's.
         own = [address for address in self._reached_at() if address.is_local] if brokers else []
         addresses = tuple(address for address in invitation.addresses if address not in own)
         dial = partial(self._dial_once, invitation.inviter, addresses, likely)
         if self._trust.is_trusted(invitation.inviter):
-            # This node may be dialling it anyway. That dial shows the secret, too, and the other
-            # node closes the older of two connections without a word.
+            # A regular dial may be running too. It also presents the secret, and the inviter
+            # silently closes the older of two connections, so retry once.
             with suppress(Unanswered):
                 return await dial()
         return await dial()
 
     def listed(self) -> list[InvitationInfo]:
-        """Return all invitations, those that are open first, then the last used one."""
-        rows = sorted(self._rows(), key=lambda one: (one.peer is not None, -(one.used_ms or 0)))
-        return [self._info(one) for one in rows]
+        """Return all invitations: unused ones first, then the most recently used."""
+        rows = sorted(self._rows(), key=lambda row: (row.peer is not None, -(row.used_ms or 0)))
+        return [self._info(row) for row in rows]
 
     def undo(self, invitation_id: str) -> str:
-        """Withdraw an invitation, and trust the node no more that has used it or made it.
-
-        Returns:
-            A sentence about the result.
-        """
-        one = self._one(invitation_id)
-        if one.peer is not None and self._trust.store.get(one.peer) is not None:
-            did = str(Did(one.peer))
+        """Withdraw an invitation and remove the resulting trust. Return a message for the user."""
+        stored = self._one(invitation_id)
+        if stored.peer is not None and self._trust.store.get(stored.peer) is not None:
+            did = str(Did(stored.peer))
             return f"no longer trusted: {did}: {self._trust.remove(did)}"
-        self._note("invitation-withdrawn", one.peer, one.id)
-        _delete(self._database, "id", one.id)
-        return "withdrawn: nobody can use it any more"
+        self._note("invitation-withdrawn", stored.peer, stored.id)
+        _delete(self._database, "id", stored.id)
+        return "withdrawn: the invitation can no longer be used"
 
     def _one(self, invitation_id: str) -> _Stored:
         if len(invitation_id) < PREFIX_DIGITS_MIN:
-            raise BadRequest(f"an id has at least {PREFIX_DIGITS_MIN} hex digits")
-        found = [one for one in self._rows() if one.id.hex().startswith(invitation_id.lower())]
+            raise BadRequest(f"an invitation ID needs at least {PREFIX_DIGITS_MIN} hex digits")
+        found = [row for row in self._rows() if row.id.hex().startswith(invitation_id.lower())]
         if not found:
             raise NotFound(
-                f"no invitation {invitation_id[:64]} is known here", hint="akshi-node invite list"
+                f"invitation {invitation_id[:64]} not found", hint="akshi-node invite list"
             )
         if len(found) > 1:
-            raise BadRequest(f"several invitations begin with {invitation_id}: give more digits")
+            raise BadRequest(f"several invitation IDs start with {invitation_id}: give more digits")
         return found[0]
 
     def _make_room(self, now_ms: int) -> None:
-        unused = [one for one in self._rows() if one.peer is None]
-        if sum(not self._is_over(one) for one in unused) >= OPEN_MAX:
+        unused = [row for row in self._rows() if row.peer is None]
+        if sum(not self._is_over(row) for row in unused) >= OPEN_MAX:
             raise Denied(f"{OPEN_MAX} invitations are open already", hint="akshi-node invite list")
-        for one in unused:
-            if one.until_ms is not None and one.until_ms + KEPT_MS < now_ms:
-                _delete(self._database, "id", one.id)
+        for row in unused:
+            if row.until_ms is not None and row.until_ms + KEPT_MS < now_ms:
+                _delete(self._database, "id", row.id)
 
-    def _is_over(self, one: _Stored) -> bool:
-        if one.until_ms is None:
+    def _is_over(self, row: _Stored) -> bool:
+        if row.until_ms is None:
             return False
         # An expiry beyond the maximum means that the clock was ahead when it was set.
-        is_ahead = one.until_ms > self._trust.now_ms() + LIFE_MS_MAX
-        return is_ahead or one.until_ms <= self._trust.now_ms()
+        is_ahead = row.until_ms > self._trust.now_ms() + LIFE_MS_MAX
+        return is_ahead or row.until_ms <= self._trust.now_ms()
 
-    def _keep(self, one: _Stored) -> None:
+    def _keep(self, row: _Stored) -> None:
         with self._database.transaction(fsync=True):
             self._database.execute(
                 "INSERT OR REPLACE INTO invitations VALUES (?, ?, ?, ?, ?, ?, ?)",
-                (one.id, one.peer, one.used_ms, one.until_ms, one.name, one.rights, one.caps),
+                (row.id, row.peer, row.used_ms, row.until_ms, row.name, row.rights, row.caps),
             )
 
     def _rows(self, where: str = "", *values: Any) -> list[_Stored]:
@@ -520,17 +518,17 @@ class InviteService:
         subject = str(Did(peer or self._me))
         self._audit.note(AuditEvent.TRUST, subject=subject, code=code, facts=facts)
 
-    def _info(self, one: _Stored) -> InvitationInfo:
-        state: Any = "used" if one.peer else "expired" if self._is_over(one) else "open"
+    def _info(self, row: _Stored) -> InvitationInfo:
+        state: Any = "used" if row.peer else "expired" if self._is_over(row) else "open"
         return InvitationInfo(
-            id=one.id.hex(),
-            state="joined" if one.until_ms is None else state,
-            peer=str(Did(one.peer)) if one.peer else None,
-            name=one.name,
-            allow=tuple(one.rights.split()),
-            caps=tuple(one.capabilities),
-            until_ms=one.until_ms,
-            used_ms=one.used_ms,
+            id=row.id.hex(),
+            state="joined" if row.until_ms is None else state,
+            peer=str(Did(row.peer)) if row.peer else None,
+            name=row.name,
+            allow=tuple(row.rights.split()),
+            caps=tuple(row.capabilities),
+            until_ms=row.until_ms,
+            used_ms=row.used_ms,
         )
 
 
@@ -554,7 +552,7 @@ def build(node: "NodeContext") -> InviteService:
 
 
 def _address_to_keep(invitation: Invitation, answered_at: str) -> str | None:
-    """Return the address that has answered; else one that may work from another place."""
+    """Return the address that responded or, after a relayed join, the first non-loopback one."""
     if not answered_at.startswith(THROUGH):
         return answered_at
     return next((str(address) for address in invitation.addresses if not address.is_local), None)
@@ -574,8 +572,8 @@ def _unreached(
     invitation: Invitation, failure: NoAddressAnswers, *, is_at_relay: bool
 ) -> PeerSilent:
     did = Did(invitation.inviter)
-    if is_at_relay:  # there, a node without an open invitation is silent
-        why = f"{did} does not answer: it does not run, or the invitation is not open any more"
+    if is_at_relay:  # on a relay, a node without an open invitation ignores unknown callers
+        why = f"{did} did not respond: it is not running, or the invitation is no longer open"
         return PeerSilent(why, hint="on the other machine: akshi-node invite list")
     if invitation.brokers:
         return PeerSilent(f"{did} cannot be reached: {failure}", hint=failure.hint or FROM_AFAR)
@@ -585,14 +583,15 @@ def _unreached(
         return PeerSilent(why, hint=f"join that node first; {FROM_AFAR}")
     return PeerSilent(
         f"{did} cannot be reached at {', '.join(map(str, invitation.addresses))}: {failure}",
-        hint=f"see that it runs, and that this machine can reach that address; {FROM_AFAR}",
+        hint=f"check that it is running and that this machine can reach that address; {FROM_AFAR}",
     )
 
 
 def _would_combine(known: Trusted, invitation: _Stored) -> bool:
-    """Return True if adding an invitation to a trust entry would allow more than each of them.
+    """Return whether merging an invitation into a trust entry would allow more than either does.
 
-    An entry has one scope for all its agents.
+    An entry has a single capability scope for all its agents, so merging could give one side's
+    agents the other side's capabilities.
     """
     rights = frozenset(map(Right.parse, invitation.rights.split()))
     spend = DailySpend.parse(invitation.spend) if invitation.spend else None

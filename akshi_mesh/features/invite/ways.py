@@ -1,4 +1,4 @@
-"""The ways between an inviting and a joining node besides addresses: brokers and neighbours."""
+"""Indirect network paths between an inviting and a joining node: brokers and relaying peers."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -15,12 +15,12 @@ from akshi_mesh.transport.broker_url import BROKERS_MAX, BrokerUrl
 if TYPE_CHECKING:
     from akshi_mesh.context.node_context import NodeContext
 
-TRIED_S: Final = 15.0  # the process for iroh starts, and gives a relay 10 s
+TRIED_S: Final = 15.0  # time to start the iroh helper, plus its 10 s relay timeout
 
 
 @dataclass(frozen=True, slots=True)
 class Ways:
-    """The brokers and the neighbours of a running node."""
+    """Looks up a running node's brokers and direct peers, and adds brokers from invitations."""
 
     node: "NodeContext"
 
@@ -42,13 +42,13 @@ class Ways:
                 await relay.tried.wait()
 
     def relay_errors(self, urls: Sequence[BrokerUrl]) -> tuple[str, ...]:
-        """Return the cause and the remedy for each iroh relay among `urls` that has failed."""
+        """Return an error message with a hint for each iroh relay in `urls` that failed."""
         relays = filter(None, map(self.node.links.brokers.relays.get, urls))
         errors = [relay.error for relay in relays if relay.error and relay.tried.is_set()]
         return tuple(f"{error}; {error.hint}" if error.hint else str(error) for error in errors)
 
     async def add_relay(self, url: BrokerUrl) -> None:
-        """Use an iroh relay, and store it once it answers. Raises Denied."""
+        """Connect to an iroh relay, and save it in runtime.toml on success. Raises Denied."""
         with self.adding([url]):
             relay = self.node.links.brokers.relays[url]
             await relay.tried.wait()
@@ -68,7 +68,7 @@ class Ways:
             return
         if len(self.brokers()) + len(new) > BROKERS_MAX:
             hint = "remove one from [mesh] brokers, or: akshi-node join --direct"
-            raise Denied(f"a node has at most {BROKERS_MAX} brokers", hint=hint)
+            raise Denied(f"a node can use at most {BROKERS_MAX} brokers", hint=hint)
         self.node.links.use_brokers((*self.brokers(), *new))
         try:
             yield
@@ -81,7 +81,9 @@ class Ways:
         try:
             write_brokers(config_file(config, self.node.home), add=new)
         except UsageError as failure:
-            hint = f'add "{new[0]}" to [mesh] brokers, reload, and join with the same line again'
-            raise Denied(f"the broker cannot be stored: {failure}", hint=hint) from failure
+            hint = (
+                f'add "{new[0]}" to [mesh] brokers, reload, and join with the same invitation again'
+            )
+            raise Denied(f"could not save the broker: {failure}", hint=hint) from failure
         mesh = replace(config.mesh, brokers=tuple(dict.fromkeys((*config.mesh.brokers, *new))))
         self.node.use_config(replace(config, mesh=mesh))

@@ -1,9 +1,9 @@
 """Write, read and share signed entries.
 
-Each author has a log in a journal, and `sync/journal` keeps the logs equal on all nodes that share
-it. Begin with `service.py`, which writes and shares journals.
+Each author has its own log within a journal, and `sync/journal` replicates the logs between the
+nodes that share it. Start with `service.py`, which writes and shares journals.
 
-`reader.py` reads and verifies them, and `notes.py` says why entries are missing. `search.py` finds
-entries by words, and with `embeddings.py` by meaning. `keepers.py` links to the members of a fleet
-that keep a journal, and `retention.py` removes old entries. Spec: docs/spec/journal.md.
+`reader.py` reads and verifies them, and `notes.py` explains missing entries. `search.py` provides
+keyword search, and semantic search with `embeddings.py`. `keepers.py` connects to the fleet members
+that store a journal, and `retention.py` removes old entries. Spec: docs/spec/journal.md.
 """

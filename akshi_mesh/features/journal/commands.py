@@ -29,7 +29,7 @@ from akshi_mesh.features.journal.operations import (
 from sandbox.capabilities.journal import Mode
 
 Name = Annotated[str, Argument("JOURNAL")]
-Ids = Annotated[bool, Option("--ids", help="Begin each line with the id of the entry.")]
+Ids = Annotated[bool, Option("--ids", help="Start each line with the entry's ID.")]
 Limit = Annotated[int, Option("-n", "--limit", min=1, max=1_000, help="Maximum number of entries.")]
 
 
@@ -53,19 +53,21 @@ def drop(
     *,
     yes: Annotated[bool, Option("--yes", help="Do not ask for confirmation.")] = False,
 ) -> None:
-    """Remove all entries of a journal from this node, for good. Peers keep theirs.
+    """Permanently remove a journal's entries from this node. Peers keep theirs.
 
     Example: akshi-node journal drop notes --yes
     """
     if not yes:
-        known = {one["name"]: one["entries"] for one in session.call(operations.list_)}
-        question = f"remove {output.plural(known.get(journal, 0), 'entry')} of {journal} for good?"
+        known = {info["name"]: info["entries"] for info in session.call(operations.list_)}
+        question = (
+            f"permanently remove {output.plural(known.get(journal, 0), 'entry')} from {journal}?"
+        )
         if journal in known and not (sys.stdin.isatty() and click.confirm(question, err=True)):
             raise Refused("nothing was removed", hint=f"akshi-node journal drop {journal} --yes")
     dropped = session.call(operations.drop, journal)
     session.answer(dropped, text=f"{journal}: {output.plural(dropped.entries, 'entry')} removed")
     for peer in () if session.as_json else dropped.shared_with:
-        output.note(f"new entries of {peer} still arrive")
+        output.note(f"new entries from {peer} will still arrive")
         output.hint(f"akshi-node journal unshare {journal} --with {shlex.quote(peer)}")
 
 
@@ -88,7 +90,9 @@ def _show_kept(session: Session, shared: SharedJournal, entries: str) -> None:
     keepers = ", ".join(shared.keepers) or "no node has this tag yet"
     session.answer(shared, text=f"{shared.journal} ({entries}) is kept by {shared.peer}: {keepers}")
     if "self" in shared.keepers and not session.as_json:
-        output.note("to let the members with a tag write and read it, on each keeper:")
+        output.note(
+            "to let members with a tag read and write the journal, run this on each keeper:"
+        )
         output.hint(f"akshi-node trust add FLEET --tag TAG --allow journal:{shared.journal}")
 
 
@@ -96,7 +100,7 @@ def proof(
     session: Session,
     journal: Name,
     *,
-    out: Annotated[Path, Option("--output", metavar="FILE", help="A new .tar.gz.")],
+    out: Annotated[Path, Option("--output", metavar="FILE", help="Path of the .tar.gz to create.")],
 ) -> None:
     """Export the proof that an author signed two histories.
 
@@ -126,18 +130,18 @@ def read(
     limit: Limit = 100,
     last: Annotated[
         int | None,
-        Option("--last", min=1, max=1_000, help="Show only this number of the newest entries."),
+        Option("--last", min=1, max=1_000, help="Only show this many of the newest entries."),
     ] = None,
     ids: Ids = False,
 ) -> None:
-    """Print the entries of a journal in their order.
+    """Print a journal's entries in order.
 
     Example: akshi-node journal read notes --last 10
     """
     if last is None:
         page = session.call(operations.read, journal, after=after, limit=limit)
     elif after is not None:
-        raise UsageError("--last begins at the end; it takes no --after")
+        raise UsageError("--last cannot be combined with --after")
     else:
         page = session.call(operations.newest, journal, limit=last)
         page["entries"].reverse()
@@ -152,11 +156,11 @@ def search(
     journal: Name,
     query: Annotated[str, Argument("QUERY")],
     *,
-    mode: Annotated[Mode, Option(help="Search by words, by meaning, or by both.")] = "keyword",
+    mode: Annotated[Mode, Option(help="Keyword search, semantic search, or both.")] = "keyword",
     limit: Limit = 20,
     ids: Ids = False,
 ) -> None:
-    """Search a journal by words or by meaning.
+    """Search a journal by keyword or semantically.
 
     Example: akshi-node journal search notes kettle
     """
@@ -169,7 +173,7 @@ def verify(session: Session, journal: Annotated[str | None, Argument("JOURNAL")]
 
     Example: akshi-node journal verify notes
     """
-    with progress("recomputing every root"):
+    with progress("verifying hashes and signatures"):
         report = session.call(operations.verify, journal)
     print_report(session, report, what="verify")
 
@@ -193,9 +197,9 @@ def _row(journal: JournalInfo) -> Sequence[str]:
     )
 
 
-def _writer(one: WriterInfo) -> Sequence[str]:
-    hidden = f"{one['hidden']} hidden by a fork" if one["hidden"] else ""
-    return one["writer"], output.plural(one["entries"], "entry"), hidden
+def _writer(info: WriterInfo) -> Sequence[str]:
+    hidden = f"{info['hidden']} hidden by a fork" if info["hidden"] else ""
+    return info["writer"], output.plural(info["entries"], "entry"), hidden
 
 
 def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
@@ -219,7 +223,7 @@ def _print(session: Session, page: EntryPage, *, empty: str, ids: bool) -> None:
 
 
 def _claim(entry: EntryInfo) -> str:
-    """Return the originator that the author names. Only the author has signed this claim."""
+    """Format who an entry claims to be written for. Only the author has signed this claim."""
     if entry["originator"] in ("", entry["author"]):
         return "-"
     return f"for {entry['originator_name']}"

@@ -1,4 +1,4 @@
-"""[embeddings] and [quota] of runtime.toml: the search by meaning, and the size of journals."""
+"""The [embeddings] and [quota] sections of runtime.toml: semantic search and journal size."""
 
 from dataclasses import dataclass
 from typing import Annotated, Final
@@ -11,14 +11,14 @@ from sync.journal.quota import QUOTA_MB_DEFAULT
 
 @dataclass(frozen=True, slots=True)
 class EmbeddingsConfig:
-    """[embeddings]: the directory of a model for search by meaning; None for the built-in one."""
+    """[embeddings]: the model directory for semantic search; None selects the built-in embedder."""
 
     model_path: Annotated[str | None, Directory()] = None
 
 
 @dataclass(frozen=True, slots=True)
 class QuotaConfig:
-    """[quota]: the MiB of journal entries that each other node and each own agent may store."""
+    """[quota]: how many MiB of journal entries each peer and each local agent may store."""
 
     journal_mb: Annotated[int, Between(1, 1 << 20)] = QUOTA_MB_DEFAULT
 
@@ -27,6 +27,6 @@ SECTIONS: Final = {"embeddings": EmbeddingsConfig, "quota": QuotaConfig}
 
 
 def check(root: Section, config: Config) -> None:
-    """Report a section that names no model."""
+    """Report an [embeddings] section that has no `model_path`."""
     if "embeddings" in root and config.section(EmbeddingsConfig).model_path is None:
         root.wrong("embeddings", why="[embeddings] needs a 'model_path'")

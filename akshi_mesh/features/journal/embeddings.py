@@ -1,11 +1,11 @@
-"""Embed texts with an optional model, which is a directory with two files.
+"""Compute embeddings with an optional model, which is a directory with two files.
 
     model.onnx       a sentence encoder such as all-MiniLM-L6-v2, exported to ONNX
-    tokenizer.json   its tokenizer, as the `tokenizers` library writes it
+    tokenizer.json   its tokenizer, in the format of the `tokenizers` library
 
-The node never downloads a model: `models vectors` or the owner puts the files there. The libraries
-belong to the extra `embeddings`. The hash of both files identifies the vectors, so another model
-gets a new index.
+The node never downloads a model: `models vectors` or the owner provides the files. The libraries
+come with the `embeddings` extra. Embeddings are keyed by a hash of both files, so changing the
+model creates a new index.
 """
 
 import hashlib
@@ -54,7 +54,7 @@ class OnnxEmbedder:
             import tokenizers
         except ImportError as failure:
             raise UsageError(
-                f"[embeddings] needs the libraries of the extra: {failure}".lower(),
+                f"[embeddings] needs the `embeddings` extra to be installed: {failure}".lower(),
                 hint="akshi-node models vectors",
             ) from failure
         self.model = f"onnx-{digest.hexdigest()}"
@@ -62,7 +62,7 @@ class OnnxEmbedder:
         self._numpy: Any = numpy
         self._tokenizer = _tokenizer(tokenizers, directory / files[1])
         options = onnxruntime.SessionOptions()
-        options.intra_op_num_threads = 1  # leave the other processors to the node
+        options.intra_op_num_threads = 1  # leave the other CPU cores to the node
         self._session: Any = onnxruntime.InferenceSession(
             str(directory / files[0]), options, providers=["CPUExecutionProvider"]
         )
@@ -79,13 +79,13 @@ class OnnxEmbedder:
     def _batch(self, texts: list[str]) -> list[list[float]]:
         numpy = self._numpy
         encoded = self._tokenizer.encode_batch(texts)
-        mask = numpy.array([one.attention_mask for one in encoded], dtype=numpy.int64)
+        mask = numpy.array([item.attention_mask for item in encoded], dtype=numpy.int64)
         given = {
-            "input_ids": numpy.array([one.ids for one in encoded], dtype=numpy.int64),
+            "input_ids": numpy.array([item.ids for item in encoded], dtype=numpy.int64),
             "attention_mask": mask,
             "token_type_ids": numpy.zeros_like(mask),
         }
-        wanted = {one.name for one in self._session.get_inputs()}
+        wanted = {tensor.name for tensor in self._session.get_inputs()}
         tokens = self._session.run(None, {k: v for k, v in given.items() if k in wanted})[0]
         weights = mask[:, :, None].astype(tokens.dtype)
         mean = (tokens * weights).sum(axis=1) / numpy.maximum(weights.sum(axis=1), 1)
@@ -93,7 +93,7 @@ class OnnxEmbedder:
 
 
 def _tokenizer(tokenizers: Any, path: Path) -> Any:
-    """Return a tokenizer that cuts and pads its texts, from any release of the library."""
+    """Load a tokenizer with truncation and padding, on any version of `tokenizers`."""
     tokenizer = tokenizers.Tokenizer.from_file(str(path))
     if hasattr(tokenizer, "compile"):  # since 1.0
         tokenizer.truncation = tokenizers.Truncation(TOKENS_MAX)

@@ -1,11 +1,12 @@
-"""Link to the keepers of a journal when there is something to write or to read.
+"""Connect to a journal's keepers when there is something to write or read.
 
-    a member writes   ─▶ one keeper, until it has all that this node wrote
-    a member reads    ─▶ one keeper, until this node has all that it has
-    a keeper's grows  ─▶ each other keeper, until both have the same; also at its start
+    a member writes         ─▶ one keeper, until it has everything that this node wrote
+    a member reads          ─▶ one keeper, until this node has everything that it has
+    a keeper's copy grows   ─▶ every other keeper, until they are in sync; also at startup
 
-The keepers of a journal are the members with a tag whose line has `keeper:NAME`. The engine moves
-the entries; this file only makes the links, and asks whether both ends are level.
+Keepers are the fleet members that store a journal for the others: those with a tag that has the
+`keeper:NAME` permission. The sync engine transfers the entries. This module only opens the links
+and polls until both sides are in sync.
 """
 
 import hashlib
@@ -41,26 +42,26 @@ if TYPE_CHECKING:
     from akshi_mesh.transport.links import Links
     from sync.engine import SyncEngine
 
-KEEPERS_MAX: Final = 8  # that one node dials for a journal
-OPENED_MAX: Final = 1_024  # checked memberships in memory
+KEEPERS_MAX: Final = 8  # keepers dialed per journal
+OPENED_MAX: Final = 1_024  # cached verified memberships
 READ_S: Final = 5.0  # the longest that a reader waits for a keeper
-LEVEL_S: Final = 30.0  # for one keeper in one round
-ROUND_S: Final = 5.0  # between two rounds; meanwhile, an open link carries new entries by itself
+LEVEL_S: Final = 30.0  # sync timeout per keeper and round
+ROUND_S: Final = 5.0  # between rounds; an open link still carries new entries immediately
 PAUSE_MAX_S: Final = 60.0  # after a round that has failed
-MEMBER_LIST_S: Final = 900.0  # for which the list of keepers is used, while one of them answers
-ASK_FIRST_S: Final = 0.02  # between two questions whether both ends are level; it doubles
+MEMBER_LIST_S: Final = 900.0  # cache lifetime of the keeper list, while any keeper responds
+ASK_FIRST_S: Final = 0.02  # initial interval for polling the sync state; it doubles
 ASK_MAX_S: Final = 1.0
 
 
 class JournalOutOfSync(AkshiError):
-    """No keeper has the same entries as this node. The owner sees the reason."""
+    """A journal could not be synchronized with a keeper. The message is shown to the owner."""
 
 
 class KeeperPolicy:
-    """The journal engine's `MemberPolicy`, by the lines of the fleets that this node knows.
+    """Implements the journal engine's `MemberPolicy` using the trusted fleets' tag permissions.
 
     Attributes:
-        read_until: the journals of which this node wants all entries, and for how long.
+        read_until: the journals being read, and until when all their entries should be fetched.
     """
 
     def __init__(self, trust: TrustedNodes, *, network: str) -> None:
@@ -104,10 +105,10 @@ class KeeperPolicy:
         )
 
     def journals(self) -> set[str]:
-        """Return the journals whose keepers a line names."""
+        """Return the journals that a `keeper:` permission lists without wildcards."""
         lines = (line for fleet in self._trust.store.fleets.values() for line in fleet.lines)
         rights = (right for line in lines for right in line.rights)
-        return {one.glob for one in rights if one.act == "keeper" and "*" not in one.glob}
+        return {right.glob for right in rights if right.act == "keeper" and "*" not in right.glob}
 
     def tags(self, journal: str) -> list[str]:
         """Return the tags of the keepers of `journal`."""
@@ -132,7 +133,7 @@ def _opened(chain: bytes, node: bytes, *, network: str) -> Membership | None:
 
 @dataclass(eq=False, repr=False)
 class Keepers:
-    """The service that links to keepers; `members_with` returns the nodes with a tag."""
+    """Synchronizes journals with their keepers. `members_with` returns the nodes with a tag."""
 
     policy: KeeperPolicy
     _: KW_ONLY
@@ -144,11 +145,11 @@ class Keepers:
 
     def __post_init__(self) -> None:
         self._changed = Signal()
-        self._wakes: dict[str, Signal] = {}  # of each journal that has a task here
+        self._wakes: dict[str, Signal] = {}  # one per running `_serve` task
         self._growths = Counter[str]()
-        self._level_at: dict[tuple[str, bytes], int] = {}  # `_growths`, by journal and keeper
+        self._level_at: dict[tuple[str, bytes], int] = {}  # `_growths` at the last sync
         self._failed: set[bytes] = set()  # keepers that are tried last
-        # By tag, with their time.
+        # Maps each tag to (fetch time, members).
         self._member_lists: dict[str, tuple[float, Sequence[Member]]] = {}
         self._errors: dict[str, JournalOutOfSync] = {}
 
@@ -166,7 +167,7 @@ class Keepers:
                     nursery.start_soon(self._serve, journal)
                 with trio.move_on_at(min(reading.values(), default=math.inf)):
                     await self._changed.wait()
-                for journal in [one for one in reading if reading[one] <= trio.current_time()]:
+                for journal in [name for name in reading if reading[name] <= trio.current_time()]:
                     del reading[journal]
                     self._tell_peers()
         raise AssertionError("unreachable: the nursery ends only by raising")
@@ -182,7 +183,7 @@ class Keepers:
             self._wakes[journal].notify()
 
     async def fetch(self, journal: str) -> JournalOutOfSync | None:
-        """Get the entries that a keeper has, for a reader; return why some may be missing."""
+        """Sync `journal` from a keeper before a read. Return the error if that failed."""
         if not self.policy.tags(journal) or self.policy.keeps(journal):
             return None
         is_new = journal not in self.policy.read_until
@@ -197,22 +198,22 @@ class Keepers:
                 return error
             return None
         return JournalOutOfSync(
-            f"a keeper has not sent all entries within {READ_S:g} s; read again later"
+            f"the keeper did not send all entries within {READ_S:g} s; read again later"
         )
 
     def warnings(self) -> Iterator[str]:
-        """Yield a line for `akshi-node status` for each journal that cannot be passed on."""
+        """Yield a status warning for each journal that cannot be synced to its keepers."""
         for journal, error in sorted(self._errors.items()):
             remedy = f"; {error.hint}" if error.hint else ""
-            yield f"entries of the journal {journal!r} wait here: {error}{remedy}"
+            yield f"entries of the journal {journal!r} are not synced yet: {error}{remedy}"
 
     async def others(self, journal: str) -> list[Member]:
-        """Return the keepers of `journal` without this node, the most promising first."""
+        """Return the other keepers of `journal`, preferring working and connected ones."""
         found: dict[bytes, Member] = {}
         for tag in self.policy.tags(journal):
             for key in self.trust.tagged(tag):
                 found[key] = Member(key, self.trust.name_of(key), self.trust.tags_of(key))
-            found |= {one.key: one for one in await self._member_list(tag)}
+            found |= {member.key: member for member in await self._member_list(tag)}
         found.pop(self.mesh.me, None)
         linked = self.mesh.journals.announced()
 
@@ -224,16 +225,18 @@ class Keepers:
         return sorted(found.values(), key=rank)[:KEEPERS_MAX]
 
     def begin_anew(self, journal: str) -> None:
-        """Forget who the keepers of `journal` are and what they have: the owner has named them."""
+        """Discard the cached keepers and sync progress after the owner assigns new keepers."""
         self._member_lists.clear()
         with self.database.transaction():
             self.database.execute("DELETE FROM journal_handed_over WHERE journal = ?", (journal,))
         self.trust_changed()
 
     async def _member_list(self, tag: str) -> Sequence[Member]:
-        """Return the members with `tag`. Thousands may write, so each asks the registrar rarely."""
+        """Return the members with `tag`, cached because thousands of nodes share one registrar."""
         asked_at, members = self._member_lists.get(tag, (-math.inf, ()))
-        has_failed = all(one.key in self._failed or one.key == self.mesh.me for one in members)
+        has_failed = all(
+            member.key in self._failed or member.key == self.mesh.me for member in members
+        )
         age_s_max = PAUSE_MAX_S if has_failed else MEMBER_LIST_S
         if not members or trio.current_time() - asked_at >= age_s_max:
             members = await self.members_with(tag)
@@ -252,7 +255,7 @@ class Keepers:
                 self._errors[journal] = JournalOutOfSync(str(error), hint=error.hint)
                 failures += 1
                 pause_s = backoff.pause_s(failures)
-                # A keeper that is away must not delay what the other keepers get.
+                # An offline keeper must not delay syncing with the others.
                 await trio.sleep(min(pause_s, ROUND_S))
                 with trio.move_on_after(max(0.0, pause_s - ROUND_S)):
                     await wake.wait()
@@ -265,7 +268,7 @@ class Keepers:
         del self._wakes[journal]
 
     async def _hand_over(self, journal: str) -> bool:
-        """Give a keeper the new entries of this node; return False if there are none."""
+        """Send this node's new entries to a keeper. Return False if there are none."""
         written = JournalView(self.database).written_by(journal, self.mesh.me)
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
         if written == (self.database.value(sql, (journal,)) or 0):
@@ -277,11 +280,11 @@ class Keepers:
         return True
 
     async def _converge(self, journal: str) -> bool:
-        """Become level with each other keeper; return False if this node was."""
+        """Sync with every other keeper. Return False if all were already in sync."""
         growths = self._growths[journal]
         errors = list[JournalOutOfSync]()
         others = await self.others(journal)
-        behind = [one for one in others if self._level_at.get((journal, one.key)) != growths]
+        behind = [other for other in others if self._level_at.get((journal, other.key)) != growths]
 
         async def level(keeper: Member) -> None:
             try:
@@ -305,7 +308,8 @@ class Keepers:
             try:
                 return await self._level(journal, keeper)
             except JournalOutOfSync as error:
-                if number == 0 or self.links.is_linked(keeper.key):  # one that answers says more
+                # A connected keeper's error is more useful.
+                if number == 0 or self.links.is_linked(keeper.key):
                     why = error
         raise why
 
@@ -314,7 +318,7 @@ class Keepers:
         key = keeper.key
         journals = self.mesh.journals
         backoff = Backoff(ASK_FIRST_S, ASK_MAX_S, jitter=0)
-        self._failed.add(key)  # also if the caller gives up
+        self._failed.add(key)  # stays set if the caller cancels
         with trio.move_on_after(LEVEL_S):
             for pause_s in map(backoff.pause_s, count(1)):
                 try:
@@ -332,16 +336,16 @@ class Keepers:
                 if pause_s == ASK_MAX_S and not journals.offered(journal).get(key, True):
                     raise self._not_shared(journal, keeper)
         self._failed.add(key)
-        why = f"the keeper {keeper.name} does not take all entries"
+        why = f"the keeper {keeper.name} did not accept all entries"
         raise JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node status")
 
     def _not_shared(self, journal: str, keeper: Member) -> JournalOutOfSync:
         command = f"trust add {as_grantee(self.trust, Did(self.mesh.me))} --allow journal:{journal}"
         if self.policy.keeps(journal):
             command = f"journal share {journal} --with @{self.policy.tags(journal)[0]}"
-        why = f"the keeper {keeper.name} does not share it with this node"
+        why = f"the keeper {keeper.name} does not share the journal with this node"
         return JournalOutOfSync(why, hint=f"on {keeper.name}, run: akshi-node {command}")
 
     def _tell_peers(self) -> None:
-        with suppress(StorageUnavailable):  # then they hear it with the next link
+        with suppress(StorageUnavailable):  # peers then get the update when they reconnect
             self.mesh.handle_journal_event(PolicyChanged())

@@ -20,7 +20,7 @@ from sync.journal.entry import due_until, wall_of
 from sync.journal.view import JournalView
 from sync.storage.database import Database
 
-SHOWN_MAX: Final = 5  # authors in a note; further ones are only counted
+SHOWN_MAX: Final = 5  # authors listed by name; the rest are only counted
 
 
 def stored_notes(
@@ -35,9 +35,14 @@ def stored_notes(
         notes.append({"text": text, "hint": f"akshi-node trust accept-fork {Did(author)}"})
     if forks:
         command = f"akshi-node journal proof {journal} --output fork.tar.gz"
-        notes.append({"text": "anybody can check this file", "hint": command})
+        notes.append(
+            {"text": "you can export a proof of the fork that anyone can verify", "hint": command}
+        )
     if lacking := JournalView(database).absent(journal)[1]:
-        text = f"{lacking:,} older entries are not here: no peer has sent them, or keeps them"
+        text = (
+            f"{lacking:,} older entries are not here: no peer has sent them, and they may have "
+            "been deleted"
+        )
         notes.append({"text": text, "hint": ""})
     ahead = database.row(
         "SELECT count(*), min(time) FROM journal_entries WHERE time > ?"
@@ -46,7 +51,9 @@ def stored_notes(
     )
     if ahead is not None and ahead[0]:
         minutes = (wall_of(ahead[1]) - now_ms) // 60_000
-        text = f"{ahead[0]:,} entries are hidden: their time is {minutes} minutes or more ahead"
+        text = (
+            f"{ahead[0]:,} entries are hidden: their timestamps are {minutes} minutes or more ahead"
+        )
         notes.append({"text": text, "hint": "compare the clocks of both machines: date"})
     return notes
 

@@ -13,15 +13,15 @@ from sandbox.capabilities.journal import FindEntries, Mode
 if TYPE_CHECKING:
     from akshi_mesh.features.journal.service import JournalService
 
-PATIENT_S = 3_600.0  # for operations that read every entry
+PATIENT_S = 3_600.0  # timeout for operations that read every entry
 
 
 class EntryInfo(TypedDict):
-    """One journal entry in the merged view.
+    """A journal entry in the merged view of all authors' logs.
 
-    `author` is the key that signed the entry, and `writer` its name for people: a petname or a DID,
-    followed by ``/agent`` for the key of an agent. `originator` is a claim of the author, and
-    `originator_name` its name for people.
+    `author` is the key that signed the entry. `writer` is its display name: a petname or DID,
+    followed by ``/agent`` for an agent's key. `originator` is who the author claims to act for, and
+    `originator_name` is its display name.
     """
 
     id: str
@@ -58,7 +58,7 @@ class EntryPage(TypedDict):
 
 
 class WriterInfo(TypedDict):
-    """An author of a journal, as in `EntryInfo`. Entries behind a fork are `hidden`."""
+    """A journal's author, named as in `EntryInfo`. `hidden` counts its entries after a fork."""
 
     author: str
     writer: str
@@ -68,14 +68,14 @@ class WriterInfo(TypedDict):
 
 @dataclass(frozen=True, slots=True)
 class SharedJournal:
-    """A journal that this node shares with a peer from now on.
+    """The result of sharing a journal with a peer.
 
     Attributes:
-        peer: the name of the peer, or its DID.
-        entries: the number of entries that the peer may read now.
-        state: `shared` if the peer shares the journal, too; `offered` if it must accept it first;
-            `away` if it is not connected, and sees the offer later; `kept` if `peer` is a tag.
-        keepers: the names of the nodes that have this tag now; `self` is this node.
+        peer: the peer's name or DID.
+        entries: the number of entries that the peer may now read.
+        state: `shared` if the peer also shares the journal; `offered` if it must accept first;
+            `away` if it is offline and will see the offer later; `kept` if `peer` is a tag.
+        keepers: the names of the nodes that currently have that tag; `self` is this node.
     """
 
     journal: str
@@ -87,7 +87,7 @@ class SharedJournal:
 
 @dataclass(frozen=True, slots=True)
 class DroppedJournal:
-    """A journal whose `entries` are removed. The peers in `shared_with` still send new ones."""
+    """The result of dropping a journal. The peers in `shared_with` will still send new entries."""
 
     journal: str
     entries: int
@@ -107,7 +107,7 @@ operations = Operations("journal")
 
 @operations.reads(offline=True)
 async def list_(journals: "JournalService") -> list[JournalInfo]:
-    """List the journals of this node, or those that peers offer.
+    """List this node's journals and those that peers offer.
 
     Example: akshi-node journal list
     """
@@ -158,7 +158,7 @@ async def unshare(journals: "JournalService", journal: str, peer: With) -> Done:
 
 @operations.changes(timeout_s=PATIENT_S, urgent=True)
 async def drop(journals: "JournalService", journal: str) -> DroppedJournal:
-    """Remove all entries of a journal from this node, for good. Peers keep theirs."""
+    """Permanently remove a journal's entries from this node. Peers keep theirs."""
     return await journals.drop(journal)
 
 
@@ -170,7 +170,7 @@ async def append(
         str, Argument("TEXT", help="Text of the entry, or - for standard input.", form="text")
     ],
     *,
-    tag: Annotated[str, "Word to find the entry by."] = "",
+    tag: Annotated[str, "Tag for finding the entry later."] = "",
 ) -> EntryInfo:
     """Write one entry, as this node.
 
@@ -183,7 +183,7 @@ async def append(
 async def read(
     journals: "JournalService", journal: str, *, after: str | None = None, limit: int = 100
 ) -> EntryPage:
-    """Return entries of a journal in their order, from the cursor `after` on."""
+    """Return a journal's entries in order, starting after the cursor `after`."""
     return await journals.read(journal, after=after, limit=limit)
 
 
@@ -197,7 +197,7 @@ async def newest(
     author: Did | None = None,
     limit: int = 100,
 ) -> EntryPage:
-    """Return the newest entries of a journal (by `author`), the newest first."""
+    """Return a journal's latest entries, newest first, optionally only those by `author`."""
     caller.check_journal(journal)
     limit = _limit_for(caller, limit)
     async with journals.turn_of(caller.client):
@@ -206,7 +206,7 @@ async def newest(
 
 @operations.reads(offline=True)
 async def writers(journals: "JournalService", journal: str) -> list[WriterInfo]:
-    """List who wrote a journal, those with the most entries first.
+    """List a journal's authors, sorted by entry count.
 
     Example: akshi-node journal writers notes
     """
@@ -225,9 +225,10 @@ async def search(
     depth: int | None = None,
     after: str | None = None,
 ) -> EntryPage:
-    """Search a journal by words or by meaning.
+    """Search a journal by keyword or semantically.
 
-    With `depth`, only so many matches are compared, the newest first; `after` goes on behind them.
+    With `depth`, only that many of the newest matches are ranked. Pass `after` to continue with
+    older ones.
     """
     caller.check_journal(journal)
     below = None if after is None else _row_id(after)
@@ -242,7 +243,7 @@ def _limit_for(caller: Caller, limit: int) -> int:
 
 def _row_id(after: str) -> int:
     if not (after.isascii() and after.isdecimal() and len(after) < 19):
-        raise BadRequest("expected the `after` of an earlier page")
+        raise BadRequest("expected the `after` cursor from an earlier page")
     return int(after)
 
 

@@ -1,4 +1,4 @@
-"""Read and verify the journals of one database, and name their writers for people."""
+"""Read and verify the journals in a database, and resolve their authors' display names."""
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -34,9 +34,10 @@ WRITERS_MAX: Final = 100
 
 @dataclass(eq=False, repr=False)
 class JournalReader:
-    """All journals of one database, for reading.
+    """Read-only access to all journals in a database.
 
-    `name_of` returns the name of a node, in any thread. A member has that of its membership.
+    `name_of` returns a node's name and must be thread-safe. Fleet members are named by their
+    membership.
     """
 
     database: Database
@@ -63,7 +64,7 @@ class JournalReader:
             journal, after=after or "", limit=limit, now_ms=self.now_ms
         )
         more = str(seen[-1].cursor) if len(seen) == limit else None
-        entries = [self.entry(journal, one) for one in seen]
+        entries = [self.entry(journal, viewed) for viewed in seen]
         return {"entries": entries, "after": more, "notes": [] if more else self.notes(journal)}
 
     def newest(
@@ -74,7 +75,7 @@ class JournalReader:
             journal, before=after or "", author=key, limit=limit, now_ms=self.now_ms
         )
         more = str(seen[-1].cursor) if seen and len(seen) == limit else None
-        entries = [self.entry(journal, one) for one in seen]
+        entries = [self.entry(journal, viewed) for viewed in seen]
         return {"entries": entries, "after": more, "notes": [] if after else self.notes(journal)}
 
     def writers(self, journal: str) -> list[WriterInfo]:
@@ -108,11 +109,7 @@ class JournalReader:
         return stored_notes(self.database, journal, now_ms=now_ms, name_of=self._writer)
 
     def verify(self, journal: str | None) -> CheckReport:
-        """Return one finding for each log and one for each fork.
-
-        Raises:
-            NotFound: nothing is here of `journal`.
-        """
+        """Return one finding for each log and each fork. Raises NotFound for an unknown journal."""
         report = self.checked(journal)
         forks: list[Finding] = [
             {
@@ -126,18 +123,14 @@ class JournalReader:
         return {"ok": report["ok"] and not forks, "findings": [*report["findings"], *forks]}
 
     def checked(self, journal: str | None) -> CheckReport:
-        """Verify the signatures of each log, and return one finding for each.
-
-        Raises:
-            NotFound: nothing is here of `journal`.
-        """
+        """Verify each log's signatures and return one finding per log. Raises NotFound."""
         check = check_journals(self.database, network=self.network, journal=journal)
         if journal is not None and not check.logs:
-            raise NotFound(f"no journal {journal!r} here", hint="akshi-node journal list")
+            raise NotFound(f"journal {journal!r} not found", hint="akshi-node journal list")
         return {"ok": check.is_sound, "findings": [self._finding(log) for log in check.logs]}
 
     def entry(self, journal: str, seen: ViewedEntry, *, score: float | None = None) -> EntryInfo:
-        """Return an entry for output."""
+        """Convert an entry to the JSON output format."""
         return {
             "id": seen.entry.nonce.hex(),
             "journal": journal,
@@ -155,7 +148,7 @@ class JournalReader:
         }
 
     def _writer(self, author: bytes) -> str:
-        """Return the name of an author: a node, or an agent with an attestation of its node."""
+        """Return an author's display name: a node's name, or `node/agent` for an attested agent."""
         if author not in self._writers:
             self._writers[author] = self._attested(author) or self._node(author)
         return self._writers[author]
@@ -198,13 +191,17 @@ class JournalReader:
         if data is None:
             return None
         try:
-            # Nobody renews that of a member that has left, so it counts as of its own time.
+            # A former member's attestation is never renewed, so verify it as of its issue time.
             is_member = kept_membership(self.database, tables.node_of(author), network=self.network)
             at_ms = own_payload(data)[0] if is_member else self.now_ms
-            word = open_attestation(data, network=self.network, now_ms=at_ms)
+            attestation = open_attestation(data, network=self.network, now_ms=at_ms)
         except IdentityError:  # the attestation has expired; it was checked when it arrived
             return None
-        return f"{self._node(word.node)}/{word.name}" if AGENT.fullmatch(word.name) else None
+        return (
+            f"{self._node(attestation.node)}/{attestation.name}"
+            if AGENT.fullmatch(attestation.name)
+            else None
+        )
 
     def fork_proofs(self, journal: str) -> list[bytes]:
         rows = self.database.rows(

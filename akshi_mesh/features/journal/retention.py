@@ -1,4 +1,4 @@
-"""Remove the entries that `[[journals]] keep` and `journal drop` do not want kept."""
+"""Remove journal entries according to `[[journals]] keep` and `journal drop`."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
@@ -17,12 +17,12 @@ from sync.journal.view import JournalView
 log = structlog.get_logger()
 
 POLL_S: Final = 5.0
-PAUSE_S: Final = 0.001  # between two steps, for the other work of the node
+PAUSE_S: Final = 0.001  # between batches, to let other work run
 
 
 @dataclass(eq=False, repr=False)
 class JournalTrimmer:
-    """The service that does so, a few entries in each turn of the loop."""
+    """Removes old journal entries in small batches, so as not to block the event loop."""
 
     mesh: SyncEngine
     view: JournalView
@@ -49,7 +49,7 @@ class JournalTrimmer:
         trim = partial(self.mesh.journals.retention.trim, journal.name, journal.keep)
         total = 0
         now_ms = self.settled_ms()
-        # A reload may take a mistaken limit back.
+        # Recheck the configuration for each batch, so that a reload can stop a mistaken limit.
         while journal in self.journals() and (count := self._step(partial(trim, now_ms=now_ms))):
             total += count
             await trio.sleep(PAUSE_S)
@@ -57,8 +57,8 @@ class JournalTrimmer:
             log.debug("journal.trimmed", journal=journal.name, entries=total)
 
     async def drop(self, journal: str) -> int:
-        """Remove all entries that `journal` has now, and return their number."""
-        sizes = {one.log: one.size for one in self.view.logs(journal)}
+        """Remove all current entries of `journal`, and return how many there were."""
+        sizes = {info.log: info.size for info in self.view.logs(journal)}
         total = 0
         while sizes:
             total += self._step(partial(self.mesh.journals.retention.drop, journal, sizes))

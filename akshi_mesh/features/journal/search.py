@@ -1,13 +1,11 @@
-"""Search the journals of a node, and keep their index up to date.
+"""Search a node's journals, and keep their index up to date.
 
-Entries are found by words, by meaning, or by both:
+    keyword   BM25                                `SearchIndex.find_words`
+    vector    cosine similarity of embeddings     `SearchIndex.find_near`
+    hybrid    rank fusion of both                 sync.search
 
-    keyword   BM25 over the words                          `SearchIndex.find_words`
-    vector    nearest by the angle between embeddings      `SearchIndex.find_near`
-    hybrid    both rankings merged by rank                 sync.search
-
-A thread adds new entries to the index. A search first indexes new entries of its journal for a
-short time, then returns the results with the number of entries that are not indexed yet.
+A background thread indexes new entries. A search first spends a short time indexing its own
+journal, then returns the results along with the number of entries that are still unindexed.
 """
 
 import threading
@@ -28,7 +26,7 @@ from sync.storage.database import Database
 log = structlog.get_logger()
 
 POOL: Final = 50  # results of each ranking to merge, or more if the caller wants more
-SLICE_S: Final = 0.1  # the longest work on the index before searches get a turn
+SLICE_S: Final = 0.1  # how long indexing runs before it lets searches in
 FRESH_S: Final = 0.25  # the time that a search spends on new entries
 FIND_S: Final = 5.0  # the time limit of a search
 ERROR_PAUSE_S: Final = 10.0
@@ -80,17 +78,17 @@ class JournalSearch:
                 await self._work.wait()
 
     def wake(self) -> None:
-        """Tell the service that there may be new entries."""
+        """Wake the indexer, because there may be new entries."""
         self._work.notify()
 
     async def find(
         self, journal: str, wanted: FindEntries, *, now_ms: int, part: Part = WHOLE
     ) -> SearchResult:
-        """Return the best entries in the index.
+        """Return the indexed entries that best match `wanted`.
 
         Raises:
-            MalformedQuery: a search by words needs at least one word.
-            StoreError: the database failed, sqlite-vec is missing, or the search took too long.
+            MalformedQuery: a keyword query has no words.
+            StoreError: the database failed, sqlite-vec is missing, or the search timed out.
         """
         return await self.ask(
             lambda source: look(source, self._index, journal, wanted, now_ms=now_ms, part=part)

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from akshi_mesh.features.journal.retention import JournalTrimmer
     from sync.engine import SyncEngine
 
-SAME_MS: Final = 60_000  # the life of a cached result; later, more entries may be due
+SAME_MS: Final = 60_000  # search cache lifetime; future-dated entries may become visible
 
 QUOTA_WARNED: Final = 0.8
 _HANDED_OVER: Final = """CREATE TABLE IF NOT EXISTS journal_handed_over (
@@ -99,14 +99,15 @@ class JournalService:
         return self.trust.name_of(peer) if self.trust else self.name_of(peer)
 
     def turn_of(self, client: str | None) -> AbstractAsyncContextManager[None]:
-        """Return what a program holds while it reads; the owner waits for nobody.
+        """Return the lock that an API client holds while reading. The owner needs no lock.
 
-        Work in threads counts for no share of the event loop, so each program has one at a time.
+        The event loop's fair sharing does not cover threads, so each client is limited to one read
+        at a time.
         """
         return nullcontext() if client is None else self._turns.setdefault(client, trio.Lock())
 
     async def ask(self, question: Callable[[JournalReader], AnswerT]) -> AnswerT:
-        """Run `question` in a thread with its own database connection."""
+        """Run the query function `question` in a thread with its own database connection."""
         now_ms = self.clock().wall_ms  # read here, since the clock needs the event loop
 
         def answer() -> AnswerT:
@@ -120,12 +121,12 @@ class JournalService:
 
     def listed(self) -> list[JournalInfo]:
         """Return the journals of this node, and those that connected peers offer."""
-        found = {one["name"]: one for one in self.reader().journals()}
+        found = {info["name"]: info for info in self.reader().journals()}
         announced = self.mesh.journals.announced() if self.mesh else {}
         for peer, (mine, theirs) in sorted(announced.items()):
             for name in theirs:
-                one = found.setdefault(name, self._empty(name))
-                one["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
+                info = found.setdefault(name, self._empty(name))
+                info["shared_with" if name in mine else "offered_by"].append(self._peer_name(peer))
         return [found[name] for name in sorted(found)]
 
     def _empty(self, name: str) -> JournalInfo:
@@ -140,15 +141,15 @@ class JournalService:
         }
 
     async def why(self, nonce: bytes) -> list[dict[str, object]]:
-        """Return all facts about the entries with this id, also about hidden ones."""
+        """Return diagnostic details for the entries with this ID, including hidden ones."""
         places = await self.journal_search.places(nonce)
         return JournalView(self.database).why(places, now_ms=self.clock().wall_ms)
 
     def may_share(self, journal: str) -> bool:
-        """Return whether a node that is joined may share `journal` at once.
+        """Return whether joining a node may share `journal` with it automatically.
 
-        Nobody can read the names in the line of an invitation. So only a journal that is new here
-        is shared; for all others, the owner decides with `journal share`.
+        Users cannot see the journal names inside an invitation, so only a journal that is new here
+        is shared. Any other needs an explicit `journal share`.
         """
         assert self.trust is not None, "the node runs"
         right = Right("journal", journal)
@@ -156,12 +157,12 @@ class JournalService:
         return not (journal in self._scopes or is_shared or self.why_private(journal))
 
     def share(self, journal: str, who: str) -> SharedJournal:
-        """Give a trusted node the right to share `journal`, and offer it.
+        """Give a trusted node access to `journal`, and offer the journal to it.
 
         Raises:
-            JournalError: not the name of a journal.
-            NotFound: nobody has that name.
-            Denied: the node is not trusted, or the configuration keeps the journal here.
+            JournalError: the journal name is invalid.
+            NotFound: no node is named `who`.
+            Denied: the node is not trusted, or the journal is configured as local.
         """
         trust = self.trust
         mesh = self.mesh
@@ -172,7 +173,8 @@ class JournalService:
         if trust.lookup(peer) is None:
             raise Denied(f"not trusted: {who}", hint=f"akshi-node trust add {who}")
         self._check_not_local(journal)
-        # Sharing must not keep a member in after its revocation; an entry stays of its kind.
+        # Sharing must not let a fleet member outlast its revocation, or change the kind of an
+        # existing trust entry.
         as_member = bool(trust.members.get(peer) or trust.store.get(peer))
         trust.add(str(Did(peer)), allow=[f"journal:{journal}"], as_member=as_member)
         announced = mesh.journals.announced().get(peer)
@@ -183,12 +185,12 @@ class JournalService:
         return SharedJournal(journal, self._peer_name(peer), entries, state)
 
     async def share_with_keepers(self, journal: str, tag: str) -> SharedJournal:
-        """Let the members with `tag` keep `journal`: they get its entries, and bring all others.
+        """Make the fleet members with `tag` keepers, which store and forward `journal`.
 
         Raises:
-            JournalError, Malformed: not the name of a journal, or not a tag.
-            BadRequest: this node is in no fleet.
-            Denied: the configuration keeps the journal here.
+            JournalError, Malformed: the journal name or tag is invalid.
+            BadRequest: this node is not in a fleet.
+            Denied: the journal is configured as local.
         """
         assert self.trust is not None, "the node runs"
         assert self.keepers is not None, "the node runs"
@@ -199,12 +201,12 @@ class JournalService:
         self.trust.add(str(fleet.did), tags=tags, allow=rights)
         self.keepers.begin_anew(journal)
         names = ["self"] if self.keepers.policy.keeps(journal) else []
-        names += sorted(one.name for one in await self.keepers.others(journal))
+        names += sorted(keeper.name for keeper in await self.keepers.others(journal))
         entries = JournalView(self.database).counts(journal)["entries"]
         return SharedJournal(journal, f"@{tag}", entries, "kept", tuple(names))
 
     def unshare_with_keepers(self, journal: str, tag: str) -> str:
-        """Undo `share_with_keepers`, or raise NotFound; return what follows."""
+        """Undo `share_with_keepers`, and return a message for the user. Raises NotFound."""
         assert self.trust is not None, "the node runs"
         fleet = self._own_fleet()
         line = fleet.line(tag)
@@ -218,7 +220,7 @@ class JournalService:
         own = self.trust.members.own if self.trust else None
         fleet = self.trusted().fleets.get(own.fleet) if own else None
         if fleet is None:
-            why = "this node is in no fleet, so a tag names no keepers"
+            why = "this node is not in a fleet, so it cannot share a journal with a tag"
             raise BadRequest(why, hint="akshi-node join")
         return fleet
 
@@ -245,7 +247,9 @@ class JournalService:
             if journal in engine.offers_of(peer) and wanted in (None, peer)
         ]
         if not peers:
-            raise NotFound(f"nobody offers {journal[:64]!r}", hint="akshi-node journal list")
+            raise NotFound(
+                f"no offer found for journal {journal[:64]!r}", hint="akshi-node journal list"
+            )
         names = [self._peer_name(peer) for peer in peers]
         if len(peers) > 1:
             hint = f"akshi-node journal accept {journal} --from {names[0]}"
@@ -258,37 +262,35 @@ class JournalService:
         return self.share(journal, str(Did(peers[0])))
 
     def why_private(self, journal: str) -> str:
-        """Return why only `share` gives `journal` to a peer, or an empty text."""
+        """Return why `journal` can only be shared explicitly, or "" if it is not private."""
         if journal in self.agents:
             return "belongs to an agent here"
         has_entries = JournalView(self.database).counts(journal)["entries"]
         return "has entries here already" if has_entries else ""
 
     def unshare(self, journal: str, who: str) -> str:
-        """Take the right to share `journal` from a node, and return what follows.
+        """Revoke a node's access to `journal`, and return a message for the user.
 
         Raises:
-            TrustRefused: it has no right that names this journal.
-            NotFound: nobody has that name.
+            TrustRefused: the node has no permission for exactly this journal.
+            NotFound: no node is named `who`.
         """
         assert self.trust is not None, "the node runs"
         self.trust.take_right(who, f"journal:{journal}")
         if self.trust.covers(self.trust.find(who), "journal", journal):
-            return f"{who} still has a right to more journals: akshi-node trust show {who}"
+            return (
+                f"{who} still has access through a broader permission: akshi-node trust show {who}"
+            )
         return f"{who} gets no more entries of {journal!r}, and keeps those that it has"
 
     async def drop(self, journal: str) -> DroppedJournal:
-        """Remove all entries of `journal` from this node.
-
-        Raises:
-            NotFound: nothing is here of it.
-        """
+        """Remove all entries of `journal` from this node. Raises NotFound if it is unknown."""
         assert self.trimmer is not None, "the node runs"
         if journal not in JournalView(self.database).journals():
-            raise NotFound(f"no journal {journal[:64]!r} here", hint="akshi-node journal list")
+            raise NotFound(f"journal {journal[:64]!r} not found", hint="akshi-node journal list")
         entries = await self.trimmer.drop(journal)
         self.journal_search.wake()
-        peers = (one["shared_with"] for one in self.listed() if one["name"] == journal)
+        peers = (info["shared_with"] for info in self.listed() if info["name"] == journal)
         return DroppedJournal(journal, entries, tuple(next(peers, ())))
 
     def append(self, journal: str, text: str, *, tag: str) -> EntryInfo:
@@ -315,7 +317,7 @@ class JournalService:
     async def newest(
         self, journal: str, *, after: str | None, author: Did | None, limit: int
     ) -> EntryPage:
-        """Return a page of entries, the newest first; the first has notes about missing ones."""
+        """Return a page of entries, newest first. The first page has notes on missing entries."""
         behind = await self._fetch(journal) if after is None else []
         page = await self.ask(
             lambda reader: reader.newest(journal, after=after, author=author, limit=limit)
@@ -332,26 +334,26 @@ class JournalService:
         depth: int | None = None,
         below: int | None = None,
     ) -> EntryPage:
-        """Return the best entries in the index, or in the `Part` that `depth` and `below` name."""
+        """Search `journal`. `depth` and `below` restrict the search to part of the index."""
         part = Part(
             below=WHOLE.below if below is None else below,
             depth=WHOLE.depth if depth is None else depth,
         )
         behind = await self._fetch(journal) if below is None else []
         now_ms = self.clock().wall_ms
-        # An open page asks again and again. Nothing has changed unless somebody has written, or
-        # the time of an entry has come.
-        question = (journal, wanted, part, self.database.written, now_ms // SAME_MS)
-        if self._last_search[0] != question or self._last_search[1].waiting:
+        # An open dashboard page polls, so cache the result. It only changes after a write, or when
+        # a future-dated entry becomes visible.
+        cache_key = (journal, wanted, part, self.database.written, now_ms // SAME_MS)
+        if self._last_search[0] != cache_key or self._last_search[1].waiting:
             result = await self.journal_search.find(journal, wanted, now_ms=now_ms, part=part)
-            self._last_search = (question, result)
+            self._last_search = (cache_key, result)
         found = self._last_search[1]
         page = self.reader().found(journal, found)
         page["notes"] += behind or self._shared_notes(journal, is_empty=False)
         return page
 
     async def _fetch(self, journal: str) -> list[Note]:
-        """Get the entries that a keeper has, if there is one; return a note if that has failed."""
+        """Sync `journal` from its keeper, if it has one. Return a note if that failed."""
         error = await self.keepers.fetch(journal) if self.keepers else None
         if error is None:
             return []
@@ -364,7 +366,7 @@ class JournalService:
         support = self.mesh.support
         offering = self.mesh.journals.offered(journal)
         refused = self.mesh.journals.turned_away(journal)
-        # Trust does not help against a node that is too old to vouch for its agents.
+        # Do not suggest adding trust for a node whose release cannot attest its agents.
         older = {
             node
             for node in (*filter(offering.get, offering), *refused.values())
@@ -391,7 +393,7 @@ class JournalService:
         )
 
     def _as_grantee(self, me: Did, peers: Iterable[bytes]) -> str:
-        """Return the words by which `trust add` on `peers` names this node."""
+        """Return the arguments that identify this node in `trust add` on `peers`."""
         trust = self.trust
         return str(me) if not trust or any(map(trust.has_entry, peers)) else as_grantee(trust, me)
 
@@ -399,7 +401,7 @@ class JournalService:
 def quota_warnings(
     database: Database, quota_mb: int, name_of: Callable[[bytes], str]
 ) -> Iterator[str]:
-    """Name the nodes whose entries will soon fill their quota here."""
+    """Yield a warning for each node whose journal entries have nearly filled its quota."""
     for node, count in database.rows(
         "SELECT sponsor, bytes FROM journal_received WHERE bytes >= ? ORDER BY bytes DESC LIMIT ?",
         (QUOTA_WARNED * (quota_mb << 20), SHOWN_MAX),
@@ -475,7 +477,7 @@ def _build_keepers(node: "NodeContext", policy: "KeeperPolicy") -> "Keepers":
 
 
 def build_offline(node: "StoppedNode") -> JournalService:
-    """Construct the service of a stopped node; it finds by meaning only what was embedded."""
+    """Build the service for a stopped node. It does not compute embeddings for new entries."""
     database = node.database
     cache = node.home.cache_path
     if not database.has_table("journal_names"):

@@ -1,4 +1,4 @@
-"""The commands of `mail`."""
+"""The `mail` commands."""
 
 import click
 
@@ -17,8 +17,6 @@ def _print_status(status: operations.MailStatus) -> None:
         output.print_lines("no mail: no broker is connected")
         output.hint("akshi-node peers brokers")
     if status.unposted:
-        output.print_lines(
-            f"something is not posted yet to {output.plural(status.unposted, 'peer')}"
-        )
+        output.print_lines(f"mail for {output.plural(status.unposted, 'peer')} is not posted yet")
     elif status.boxes:
-        output.print_lines("everything that goes by mail is posted")
+        output.print_lines("all outgoing mail is posted")

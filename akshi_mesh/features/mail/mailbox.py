@@ -1,11 +1,11 @@
-"""Read the mailbox of this node at one broker, and ask whether a peer has one there.
+"""Read this node's mailbox on one broker, and check whether a peer has one there.
 
-    find or make the mailbox ──▶ pull ──▶ letter ──commit──▶ acknowledge
-              ▲                    │
-              └── silence, status ─┘
+    find or create the mailbox ──▶ pull ──▶ message ──commit──▶ acknowledge
+              ▲                      │
+              └── timeout or status ─┘
 
-All that the broker sends is hostile input. Its letters wait in a short queue, and are read within
-a share of the loop; a letter that finds no room comes again.
+Everything that the broker sends is untrusted. Messages wait in a short queue and get a limited
+share of the event loop. A message that does not fit in the queue is redelivered.
 """
 
 import json
@@ -24,13 +24,13 @@ from akshi_mesh.transport.jetstream import NO_CONSUMER, NO_STREAM, NS, STREAM
 from sandbox.pacing.backoff import Backoff
 from sandbox.pacing.rate import LoopShare
 
-BATCH: Final = 16  # letters of one pull
-PULL_S: Final = 20  # for which the broker keeps a pull open
+BATCH: Final = 16  # messages per pull
+PULL_S: Final = 20  # how long the broker keeps a pull open
 PAUSE_FIRST_S: Final = 0.5  # after a refusal; it doubles
 PAUSE_MAX_S: Final = 10.0
-POLL_S: Final = 0.2  # between two questions whether the mailbox is empty
-FRESH_S: Final = 1.0  # for which an empty mailbox counts as read
-TIMEOUT_S: Final = 30.0  # after a suspension, a network and a new connection take up to 20 s
+POLL_S: Final = 0.2  # interval for checking whether the mailbox is empty
+FRESH_S: Final = 1.0  # how long an "empty" result stays valid
+TIMEOUT_S: Final = 30.0  # reconnecting after a suspend takes up to 20 s
 _ACK: Final = f"{jetstream.ACKS}."
 _UPGRADE: Final = (
     "upgrade the fleet's registrar, and start it; on the registrar, run: akshi-node doctor"
@@ -38,18 +38,18 @@ _UPGRADE: Final = (
 
 
 class Mailbox:
-    """The mailbox of the node `me`, for as long as `session` lasts.
+    """Reads the mailbox of the node `me` for the lifetime of a broker session.
 
     Args:
-        take: handles a letter, and returns whether it is done with it. Its second argument says
-            that no further letter waits.
-        made: called when a missing mailbox is there again: the broker may have lost letters.
-        found: called when mail begins to work.
-        is_of_fleet: a registrar makes the stream and all mailboxes here, with their replicas.
+        take: handles a message, and returns whether to acknowledge it. Its second argument is True
+            if no more messages are pending.
+        made: called when a missing mailbox was recreated, so the broker may have lost mail.
+        found: called when mail starts working.
+        is_of_fleet: the fleet's registrar creates the stream and mailboxes on this broker.
 
     Attributes:
-        error: why there is no mail here, or None.
-        denial: why letters do not arrive or do not leave the mailbox, or None.
+        error: why mail is unavailable on this broker, or None.
+        denial: the permission error that prevents fetching or acknowledging mail, or None.
         tried: set once `error` is known.
     """
 
@@ -77,7 +77,7 @@ class Mailbox:
         self._may_make = self._may_ask = not is_of_fleet  # until the broker denies it
 
     async def run(self) -> NoReturn:
-        """Read letters until cancelled."""
+        """Read mail until cancelled."""
         put, letters = trio.open_memory_channel[BrokerMessage](2 * BATCH)
 
         def arrived(message: BrokerMessage) -> None:
@@ -98,7 +98,7 @@ class Mailbox:
             await trio.sleep(backoff.pause_s(failures + 1))
 
     async def wait_empty(self) -> None:
-        """Return once all letters are read and acknowledged, or there is no mailbox."""
+        """Wait until all mail is read and acknowledged, or the mailbox does not exist."""
         while True:
             try:
                 info = await jetstream.ask(self.session, self._info_subject(self._me))
@@ -110,7 +110,7 @@ class Mailbox:
             await trio.sleep(POLL_S)
 
     async def require_mailbox(self, peer: bytes) -> None:
-        """Raise MailRefused if `peer` has no mailbox here: the broker would drop its letters."""
+        """Raise MailRefused if `peer` has no mailbox here, as the broker would drop its mail."""
         if self.error is not None:
             raise MailRefused(f"no mail at {self.session.url}: {self.error}", hint=self.error.hint)
         try:
@@ -118,7 +118,7 @@ class Mailbox:
                 await jetstream.ask(self.session, self._info_subject(peer))
         except MailRefused as refusal:
             if refusal.code == NO_CONSUMER:
-                hint = "run it once with this broker in [mesh] brokers"
+                hint = "start the peer once with this broker in [mesh] brokers"
                 why = f"the peer has no mailbox at {self.session.url}"
                 raise MailRefused(why, hint=hint) from refusal
             if refusal.code != DENIED:
@@ -127,9 +127,9 @@ class Mailbox:
 
     def _denied(self, subject: str) -> None:
         if subject.startswith(_ACK.lower()):
-            act = "acknowledge letters, so they come again and again"
+            act = "acknowledge mail, so it keeps being redelivered"
         elif ".consumer.msg.next." in subject:
-            act = "fetch letters"
+            act = "fetch mail"
         else:
             return
         hint = _UPGRADE if self._api == jetstream.FLEET_API else jetstream.GIVE_SUBJECTS
@@ -168,13 +168,16 @@ class Mailbox:
             if refusal.code != DENIED:
                 raise
             self._may_make = False
-        hint = "in a fleet, the registrar makes it: ask `doctor` there; else see docs/spec/mail.md"
-        raise MailRefused("this node has no mailbox, and may not make one", hint=hint)
+        hint = (
+            "in a fleet, the registrar creates mailboxes, so run `doctor` there; otherwise see "
+            "docs/spec/mail.md"
+        )
+        raise MailRefused("this node has no mailbox, and is not allowed to create one", hint=hint)
 
     async def _pull(
         self, inbox: str, letters: trio.MemoryReceiveChannel[BrokerMessage], share: LoopShare
     ) -> None:
-        """Read letters until the broker ends a pull, or is silent for longer than one lasts."""
+        """Read mail until the broker ends a pull, or a pull times out without a response."""
         subject = f"{self._api}.CONSUMER.MSG.NEXT.{STREAM}.{subject_name(self._me)}"
         asking = json.dumps({"batch": BATCH, "expires": PULL_S * NS}).encode()
         while True:
@@ -185,10 +188,10 @@ class Mailbox:
                     message = await letters.receive()
                 if silence.cancelled_caught or not message.reply.startswith(_ACK):
                     return
-                is_last = message.reply.endswith(".0")  # its last part counts those that wait
+                is_last = message.reply.endswith(".0")  # the last token is the pending count
                 with share.charged():
                     if await self._take(message, is_last):
-                        self.denial = None  # until the broker says so again
+                        self.denial = None  # until the broker reports another denial
                         self.session.publish(message.reply, b"")
                 await share.settle()
 
@@ -197,10 +200,10 @@ class Mailbox:
 
 
 class ReadWatch:
-    """Says whether one broker's mailbox was found empty since the question came up.
+    """Tracks whether a broker's mailbox has been seen empty since a caller started asking.
 
     Attributes:
-        is_wanted: `found_empty` is waited for.
+        is_wanted: a caller is waiting for `found_empty`.
     """
 
     def __init__(self) -> None:

@@ -1,4 +1,4 @@
-"""Show at which brokers this node has a mailbox, and whether all is posted."""
+"""Report this node's mailboxes, and whether all outgoing mail has reached a broker."""
 
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class MailboxInfo:
-    """The mail at a broker that is connected; `why` and `hint` are empty if it works."""
+    """The mailbox status on a connected broker. `why` and `hint` are empty if mail works."""
 
     url: str
     why: str
@@ -19,14 +19,14 @@ class MailboxInfo:
 
     @property
     def words(self) -> str:
-        """The same for people."""
+        """A human-readable summary of the mailbox status."""
         none = f"no mail at {self.url}: {self.why}" + (f"; {self.hint}" if self.hint else "")
         return none if self.why else f"a mailbox at {self.url}"
 
 
 @dataclass(frozen=True, slots=True)
 class MailStatus:
-    """The mail of a node; `unposted` counts the peers for which something is not posted yet."""
+    """A node's mail status. `unposted` counts the peers whose mail has not reached a broker."""
 
     boxes: tuple[MailboxInfo, ...]
     unposted: int
@@ -37,9 +37,9 @@ operations = Operations("mail")
 
 @operations.reads()
 async def status(mail: "MailService") -> MailStatus:
-    """Show this node's mailboxes, and whether all is posted.
+    """Show this node's mailboxes and any unposted mail.
 
-    If all is posted, the node may sleep.
+    Once all outgoing mail is posted to a broker, this node can safely go offline.
 
     Example: akshi-node mail status
     """

@@ -1,7 +1,7 @@
-"""Post what the outbox has for peers without a link.
+"""Mail the outbox's envelopes to peers that are not connected.
 
-Each such peer has a trio task, which sleeps until the outbox has an event or an envelope is due
-again. It ends when nothing is left, or when the peer has a link.
+Each such peer gets a trio task, which sleeps until the outbox changes or a retransmission is due.
+It exits when nothing is left to send, or when the peer connects.
 """
 
 import math
@@ -30,21 +30,21 @@ from sync.support import Feature
 
 log = structlog.get_logger()
 
-GATHER_S: Final = 0.3  # a link that comes in this time saves the letter, and a burst shares one
+GATHER_S: Final = 0.3  # batches a burst, and gives a direct link a chance to come up
 PAUSE_FIRST_S: Final = 1.0  # after a refusal; it doubles
 PAUSE_MAX_S: Final = 60.0
-POLL_S: Final = 300.0  # between two polls of the wall clock, which also runs during a suspension
-AT_ONCE: Final = 8  # peers whose letters are on their way
+POLL_S: Final = 300.0  # poll the wall clock, which keeps running during a suspend
+AT_ONCE: Final = 8  # peers being mailed concurrently
 
 
 @dataclass(eq=False, repr=False)
 class Poster:
-    """Posts letters; start it with ``await nursery.start(poster.run)``.
+    """Sends mail to offline peers. Start it with ``await nursery.start(poster.run)``.
 
     Attributes:
-        mailboxes: returns those of the brokers that are connected, in the order to try them.
-        find_member: asks the registrar for a DID; a member that was never seen has shown no chain.
-        flushed: returns when all commits are on the disk.
+        mailboxes: returns the mailboxes on connected brokers, in order of preference.
+        find_member: looks up a DID at the registrar, for members that have never connected.
+        flushed: waits until all commits are on disk.
     """
 
     mesh: SyncEngine
@@ -57,7 +57,7 @@ class Poster:
     flushed: Callable[[], Awaitable[None]]
 
     def __post_init__(self) -> None:
-        self.errors: dict[bytes, MailRefused] = {}  # of the peers for which something waits
+        self.errors: dict[bytes, MailRefused] = {}  # why each peer's pending mail is unsent
         self.unposted: set[bytes] = set()  # peers for which something may be due
         self._mail = self.mesh.tasks.mail
         self._events: dict[bytes, Signal] = {}
@@ -67,14 +67,14 @@ class Poster:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Post until cancelled."""
+        """Send mail until cancelled."""
         try:
             await self._background.run(task_status=task_status)
         finally:
             self._events.clear()
 
     def notify(self, peer: bytes) -> None:
-        """Look soon at what waits for `peer`."""
+        """Schedule a check for outgoing mail to `peer`."""
         if peer in self._events:
             self._events[peer].notify()
         elif self._background.is_running and self._mail.serves(peer):
@@ -85,7 +85,7 @@ class Poster:
         self.unposted.add(peer)
 
     def notify_all(self, peers: Sequence[bytes]) -> None:
-        """Look soon at these peers, and at all that wait."""
+        """Schedule a mail check for `peers`, and for every peer that already has pending mail."""
         for peer in (*self._events, *peers):
             self.notify(peer)
 
@@ -121,7 +121,7 @@ class Poster:
         self.errors.pop(peer, None)
 
     async def _post_all(self, peer: bytes) -> None:
-        """Post all that is due. Raises MailRefused or StorageUnavailable."""
+        """Send all mail that is due for `peer`. Raises MailRefused or StorageUnavailable."""
         if not self._mail.has_any(peer):
             return
         mailbox = await self._mailbox_of(peer)
@@ -142,6 +142,7 @@ class Poster:
             if envelopes:
                 letter = replace(letter, envelopes=tuple(envelopes))
                 data = encrypt(letter, ephemeral_secret=secrets.token_bytes(32))
+                # The peer must not see anything that a power loss could still roll back here.
                 await self.flushed()
                 await jetstream.ask(session, subject, data)
                 with self.mesh.transaction():
@@ -154,14 +155,14 @@ class Poster:
         trust = self.trust
         own = self.trust.members.own
         if not trust.may_dial(peer):
-            raise MailRefused("the peer is not trusted any more")
+            raise MailRefused("the peer is no longer trusted")
         if own is not None and own.is_over(self.clock().wall_ms) and not trust.has_entry(peer):
-            # The peer would drop the letter, and the next one would follow only after an hour.
-            raise MailRefused("the membership of this node has ended", hint="akshi-node doctor")
+            # The peer would drop the message, and the next attempt would be an hour later.
+            raise MailRefused("this node's fleet membership has expired", hint="akshi-node doctor")
         if not (trust.is_trusted(peer) or await self.find_member(str(Did(peer)))):
             raise MailRefused("the peer is neither trusted nor known to be a member")
         if self.mesh.support.lacks(peer, Feature.MAIL):
-            raise MailRefused("the release of the peer takes no mail", hint="upgrade it")
+            raise MailRefused("the peer's release does not support mail", hint="upgrade it")
         why = MailRefused("no broker is connected", hint="akshi-node doctor")
         for mailbox in self.mailboxes():
             try:

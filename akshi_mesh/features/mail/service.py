@@ -1,4 +1,4 @@
-"""Hand the letters of each mailbox to the engine, and say when all of them are read."""
+"""Pass incoming mail to the engine, and report when all mailboxes have been read."""
 
 import math
 import time
@@ -35,8 +35,8 @@ from sync.tasks.events import MailRead
 
 log = structlog.get_logger()
 
-TABLES: Final = ()  # what is posted is in a table of the engine
-HELD_S: Final = 5.0  # for which tasks from the mailbox wait for the rest of it, at most
+TABLES: Final = ()  # the engine tracks what has been posted
+HELD_S: Final = 5.0  # the longest that mailed tasks wait for the rest of the mailbox
 
 
 @dataclass(eq=False, repr=False)
@@ -95,12 +95,12 @@ class MailService:
         return MailStatus(tuple(found), len(self.poster.unposted))
 
     def error(self, peer: bytes) -> tuple[str, str]:
-        """Return why nothing is posted to `peer`, and the remedy; or two empty texts."""
+        """Return (reason, hint) if mail to `peer` is stuck, or two empty strings."""
         error = self.poster.errors.get(peer)
         return ("", "") if error is None else (str(error), error.hint or "")
 
     def is_read(self) -> bool:
-        """Return whether all mailboxes were found empty just now; if not, look at them."""
+        """Return whether all mailboxes were just seen empty. If not, trigger a check."""
         now_s = trio.current_time()
         asleep_s = self.slept_s()
         answers = [self._watches[url].is_read(now_s, slept_s=asleep_s) for url in self.urls()]
@@ -110,7 +110,7 @@ class MailService:
     async def run(
         self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> NoReturn:
-        """Start the tasks that have come by mail when the mailbox is read, until cancelled."""
+        """Release mailed tasks once the mailbox is drained, since a cancellation may follow."""
         task_status.started()
         while True:
             await self._held.wait()
@@ -171,7 +171,7 @@ class MailService:
             self._mail.post_all_again()
 
     async def _take(self, message: BrokerMessage, is_last: bool) -> bool:
-        """Hand a letter to the engine; return False if it must come again."""
+        """Pass a mail message to the engine. Return False if it must be redelivered."""
         try:
             if (opened := self._open(message)) is not None:
                 await self._hand_over(*opened)
@@ -191,7 +191,7 @@ class MailService:
             await settle()
 
     def _open(self, message: BrokerMessage) -> tuple[bytes, Letter] | None:
-        """Return a letter with its sender, if that is proven and trusted."""
+        """Decrypt a mail message. Return (sender, letter) if it is authentic and trusted."""
         peer = key_of_name(message.subject.removeprefix(self._to_me))
         why = None
         if peer is not None and peer != self.mesh.me and self.trust.may_dial(peer):

@@ -12,5 +12,5 @@ operations = Operations("metrics")
 
 @operations.reads(for_clients=True)
 async def read(metrics: "MetricsService") -> str:
-    """Return the metrics of this node in the text format of Prometheus."""
+    """Return this node's metrics in the Prometheus text format."""
     return metrics.text()

@@ -1,7 +1,7 @@
-"""Write the state of the node as metrics, in the text format of Prometheus.
+"""Render the node's status in the Prometheus text format.
 
-Labels are fixed words, and the names that the owner has given to agents and peers. No text of an
-agent, a task or a peer gets into them.
+Labels only contain fixed strings and the names that the owner gave to agents and peers, never text
+controlled by an agent, task or peer.
 
 Source: https://prometheus.io/docs/instrumenting/exposition_formats/
 """
@@ -19,20 +19,20 @@ from sandbox.rules.budget import MICRO
 from sync.storage.database import Database
 
 TABLES = ()
-PEERS_MAX: Final = 256  # with series of their own; `akshi_peers` counts all
-FRESH_S: Final = 1.0  # a status of a large node takes 16 ms, so clients get it once a second
+PEERS_MAX: Final = 256  # peers with their own series; `akshi_peers` counts all
+FRESH_S: Final = 1.0  # cache lifetime; a large node's status takes 16 ms to collect
 
 Labels = Mapping[str, str]
 _ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
-# The metric, what it is, and the field of `AgentInfo` or `PeerInfo` that has it.
+# (metric name, help text, source field in `AgentInfo` or `PeerInfo`)
 _OF_AGENTS: Final = (
-    ("akshi_agent_restarts_total", "Times that its workers were started again.", "restarts"),
-    ("akshi_agent_run_seconds_total", "Time for which its tasks ran.", "run_seconds"),
-    ("akshi_agent_memory_bytes", "Memory of its workers.", "memory_bytes"),
+    ("akshi_agent_restarts_total", "Restarts of the agent's workers.", "restarts"),
+    ("akshi_agent_run_seconds_total", "Total run time of the agent's tasks.", "run_seconds"),
+    ("akshi_agent_memory_bytes", "Memory used by the agent's workers.", "memory_bytes"),
 )
 _OF_PEERS: Final = (
-    ("akshi_peer_receive_bytes_total", "Bytes received over the present link.", "bytes_in"),
-    ("akshi_peer_transmit_bytes_total", "Bytes sent over the present link.", "bytes_out"),
+    ("akshi_peer_receive_bytes_total", "Bytes received over the current link.", "bytes_in"),
+    ("akshi_peer_transmit_bytes_total", "Bytes sent over the current link.", "bytes_out"),
 )
 
 
@@ -74,9 +74,9 @@ class MetricsService:
             ({"agent": agent, "currency": money.currency}, money.micro / MICRO)
             for agent, money in spent
         ]
-        yield _metric("akshi_spent_today", "Money that was spent since midnight, UTC.", rows)
+        yield _metric("akshi_spent_today", "Amount spent since midnight UTC.", rows)
         size = Path(self._database.path).stat().st_size + self._database.log_bytes
-        yield _one("akshi_database_bytes", "Size of the node's database with its log.", size)
+        yield _one("akshi_database_bytes", "Size of the node's database, including its WAL.", size)
 
 
 def build(node: NodeContext) -> MetricsService:
@@ -92,14 +92,14 @@ def _of_node(now: NodeStatus) -> Iterator[str]:
     waiting = now["approvals_waiting"]
     entries = sum(journal["entries"] for journal in now["journals"])
     yield _metric("akshi_build_info", "Release.", [({"version": now["version"]}, 1)])
-    yield _one("process_start_time_seconds", "When the node started, since 1970.", started_s)
+    yield _one("process_start_time_seconds", "Node start time as a Unix timestamp.", started_s)
     yield _one("process_cpu_seconds_total", "CPU time of the node.", time.process_time())
-    yield _one("akshi_loop_held_total", "Turns of the event loop over 50 ms.", loop["held"])
-    yield _one("akshi_loop_held_max_seconds", "The longest of these turns.", worst_s)
-    yield _one("akshi_log_lines_dropped_total", "Lines that the log could not take.", dropped)
-    yield _one("akshi_warnings", "Warnings of `akshi-node status`.", len(now["warnings"]))
-    yield _one("akshi_approvals_waiting", "Questions that wait for a person.", waiting)
-    yield _one("akshi_journal_entries", "Entries of all journals.", entries)
+    yield _one("akshi_loop_held_total", "Event loop stalls longer than 50 ms.", loop["held"])
+    yield _one("akshi_loop_held_max_seconds", "Longest event loop stall.", worst_s)
+    yield _one("akshi_log_lines_dropped_total", "Log lines that were dropped.", dropped)
+    yield _one("akshi_warnings", "Warnings shown by `akshi-node status`.", len(now["warnings"]))
+    yield _one("akshi_approvals_waiting", "Pending approval requests.", waiting)
+    yield _one("akshi_journal_entries", "Entries in all journals.", entries)
 
 
 def _of_tasks(now: NodeStatus) -> Iterator[str]:
@@ -108,14 +108,14 @@ def _of_tasks(now: NodeStatus) -> Iterator[str]:
     yield _one("akshi_sent_tasks_queued", "Tasks that no node has accepted.", tasks["queued"])
     ended = {state: tasks[state] for state in ("acknowledged", "expired", "refused")}
     rows = [({"state": state}, count) for state, count in ended.items()]
-    yield _metric("akshi_sent_tasks_total", "Tasks that were sent, by their fate.", rows)
-    yield _one("akshi_messages_refused_total", "Messages of peers that were refused.", refused)
+    yield _metric("akshi_sent_tasks_total", "Sent tasks, by delivery outcome.", rows)
+    yield _one("akshi_messages_refused_total", "Peer messages that were refused.", refused)
 
 
 def _of_agents(agents: Sequence[Any]) -> Iterator[str]:
     for name, about, states in (
-        ("akshi_agent_tasks", "Tasks that have not ended.", ("running", "waiting")),
-        ("akshi_agent_tasks_total", "Tasks that have ended.", ("completed", "failed")),
+        ("akshi_agent_tasks", "Unfinished tasks.", ("running", "waiting")),
+        ("akshi_agent_tasks_total", "Finished tasks.", ("completed", "failed")),
     ):
         rows = [
             ({"agent": agent["name"], "state": state}, agent[f"tasks_{state}"])
@@ -124,15 +124,15 @@ def _of_agents(agents: Sequence[Any]) -> Iterator[str]:
         ]
         yield _metric(name, about, rows)
     ready = [({"agent": agent["name"]}, int(agent["state"] == "ready")) for agent in agents]
-    yield _metric("akshi_agent_ready", "1 if the agent takes tasks.", ready)
+    yield _metric("akshi_agent_ready", "1 if the agent accepts tasks.", ready)
     calls: list[tuple[Labels, int]] = []
     for agent in agents:
         all_, refused = (sum(agent[field].values()) for field in ("calls", "calls_refused"))
         calls.append(({"agent": agent["name"], "answer": "allowed"}, all_ - refused))
         calls.append(({"agent": agent["name"], "answer": "refused"}, refused))
-    yield _metric("akshi_agent_calls_total", "Calls of capabilities.", calls)
+    yield _metric("akshi_agent_calls_total", "Capability calls made by the agent.", calls)
     for name, about, field in _OF_AGENTS:
-        yield _metric(name, about, [({"agent": one["name"]}, one[field]) for one in agents])
+        yield _metric(name, about, [({"agent": agent["name"]}, agent[field]) for agent in agents])
 
 
 def _of_peers(peers: Sequence[Any]) -> Iterator[str]:
@@ -142,12 +142,12 @@ def _of_peers(peers: Sequence[Any]) -> Iterator[str]:
     yield _metric("akshi_peers", "Trusted nodes, by the state of their link.", rows)
     named = [({"peer": peer["name"] or peer["did"]}, peer) for peer in peers[:PEERS_MAX]]
     linked = [(name, int(peer["state"] == "linked")) for name, peer in named]
-    yield _metric("akshi_peer_linked", "1 if there is a link.", linked)
+    yield _metric("akshi_peer_linked", "1 if the peer is connected.", linked)
     trips = [(name, peer["round_trip_ms"]) for name, peer in named]
     trips = [(name, trip_ms / 1_000) for name, trip_ms in trips if trip_ms is not None]
-    yield _metric("akshi_peer_round_trip_seconds", "Time to the peer and back.", trips)
+    yield _metric("akshi_peer_round_trip_seconds", "Round-trip time to the peer.", trips)
     queued = [(name, peer["tasks"]["queued"]) for name, peer in named]
-    yield _metric("akshi_peer_tasks_queued", "Tasks that it has not accepted.", queued)
+    yield _metric("akshi_peer_tasks_queued", "Tasks that the peer has not accepted yet.", queued)
     for metric, about, field in _OF_PEERS:
         yield _metric(metric, about, [(name, peer[field]) for name, peer in named])
 
@@ -157,7 +157,7 @@ def _one(name: str, about: str, value: float) -> str:
 
 
 def _metric(name: str, about: str, rows: Iterable[tuple[Labels, float]]) -> str:
-    """Return a metric with all its series. One that only grows has a name in ``_total``."""
+    """Format a metric and its series. A name ending in ``_total`` makes it a counter."""
     kind = "counter" if name.endswith("_total") else "gauge"
     lines = [f"# HELP {name} {about}", f"# TYPE {name} {kind}"]
     for labels, value in rows:

@@ -1,1 +1,5 @@
-"""List peers, and accept or ignore unknown nodes."""
+"""List peers, and accept or ignore unknown nodes.
+
+Start with `service.py`, which records connection attempts by untrusted nodes. `brokers.py` applies
+the configured brokers, and `demand.py` connects to peers that have pending tasks.
+"""

@@ -1,4 +1,4 @@
-"""Give the links the brokers of `[mesh]`, each with its login and its proxy, or its gate."""
+"""Configure the transport with `[mesh] brokers`, their credentials, and iroh's caller filter."""
 
 from collections.abc import Iterator
 from dataclasses import replace
@@ -10,12 +10,12 @@ from akshi_mesh.transport.broker_access import BrokerAccess
 from akshi_mesh.transport.broker_url import BrokerUrl
 from akshi_mesh.transport.iroh_relay import IrohAccess
 
-IN_A_FLEET: Final = "this login is the fleet's; on the registrar: akshi-node doctor"
+IN_A_FLEET: Final = "these credentials come from the fleet; on the registrar: akshi-node doctor"
 REVOKED: Final = "this node was revoked from its fleet: akshi-node fleet leave"
 
 
 def use_brokers(node: NodeContext) -> None:
-    """Use the brokers of a running node, and those of each later configuration."""
+    """Connect a running node to its configured brokers, and follow configuration reloads."""
     links = node.links
 
     def access(url: BrokerUrl) -> BrokerAccess:
@@ -41,7 +41,7 @@ def use_brokers(node: NodeContext) -> None:
 
 
 def iroh_access(node: NodeContext) -> IrohAccess:
-    """Return the key of a node for iroh relays, and the callers that it lets pass there."""
+    """Return the key, jail settings and caller filter that the node uses on iroh relays."""
 
     def is_expected(key: bytes) -> bool:
         if node.trust.store.is_revoked(key):

@@ -1,4 +1,4 @@
-"""`peers` and `peers pending|accept|ignore|brokers`, as people type and read them."""
+"""The `peers` commands."""
 
 from collections.abc import Sequence
 
@@ -38,7 +38,7 @@ def peers(session: Session) -> None:
 def _print_accepted(accepted: operations.AcceptedPeer) -> None:
     rights = ", ".join(accepted.allow) or "it may connect and nothing else"
     output.print_lines(f"trusted: {accepted.did}: {rights}")
-    output.note("it connects by itself, within some minutes")
+    output.note("the peer will connect automatically within a few minutes")
 
 
 def _broker_row(broker: BrokerInfo) -> Sequence[str]:

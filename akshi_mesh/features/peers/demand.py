@@ -1,4 +1,4 @@
-"""Dial a peer whose link nobody keeps, such as a member of a fleet, when a task has work for it."""
+"""Connect on demand to peers without a permanent link, such as fleet members, for tasks."""
 
 from typing import Final, NoReturn
 
@@ -7,18 +7,19 @@ import trio
 from akshi_mesh.context.node_context import NodeContext
 from sandbox.pacing.ticks import wait_tick
 
-# The receiver of an open task may have lost it with a backup, or may know no way back.
+# Reconnect periodically: the receiver of an open task may have lost it in a restore, or may be
+# unable to dial this node.
 VISIT_S: Final = 900.0
 
 
 def link_for_tasks(node: NodeContext) -> None:
-    """Let envelopes of tasks cause a dial, also those that an earlier run has stored."""
+    """Connect to peers that have envelopes in the task outbox, including from before a restart."""
     links = node.links
     outbox = node.tasks.outbox
 
     async def visit(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> NoReturn:
         task_status.started()
-        for wanted in node.config.mesh.peers:  # as `run --peer` names them
+        for wanted in node.config.mesh.peers:  # includes those from `run --peer`
             links.need(wanted.peer.public_key)
         while True:
             for peer in outbox.peers():

@@ -14,11 +14,11 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class PendingPeer:
-    """An unknown node that has tried to connect. It has proven its key, and got no answer.
+    """An untrusted node that tried to connect. It proved its key, but got no response.
 
     Attributes:
-        source: the IP address that it came from last, or ``through DID``.
-        knocks: the number of its attempts, counted at most once in 10 minutes.
+        source: its latest IP address, or ``through DID``.
+        knocks: its connection attempts, counted at most once every 10 minutes.
     """
 
     did: str
@@ -31,7 +31,7 @@ class PendingPeer:
 
 @dataclass(frozen=True, slots=True)
 class AcceptedPeer:
-    """A node that is trusted now, with its rights here; it connects by itself."""
+    """A newly trusted node and its permissions. It will reconnect automatically."""
 
     did: str
     name: str | None
@@ -40,11 +40,11 @@ class AcceptedPeer:
 
 @dataclass(frozen=True, slots=True)
 class BrokerInfo:
-    """A broker of this node; `why` and `hint` are empty if it works.
+    """The status of a configured broker. `why` and `hint` are empty if it works.
 
     Attributes:
-        version: that of nats-server; empty without a connection.
-        is_unsafe: anybody can end this version at a WebSocket port, or a port for leaf nodes.
+        version: the nats-server version; empty if not connected.
+        is_unsafe: anyone can crash this version through its WebSocket or leaf node port.
     """
 
     url: str
@@ -59,7 +59,7 @@ operations = Operations("peers")
 
 @operations.reads()
 async def brokers(peers: "PeersService") -> list[BrokerInfo]:
-    """List the brokers of this node, and what is wrong with them.
+    """List this node's brokers and any connection problems.
 
     Example: akshi-node peers brokers
     """
@@ -70,7 +70,7 @@ async def brokers(peers: "PeersService") -> list[BrokerInfo]:
 async def pending(peers: "PeersService") -> list[PendingPeer]:
     """List the unknown nodes that want to connect.
 
-    The last one comes first, and the ignored ones follow.
+    The most recent comes first, and ignored nodes come last.
 
     Example: akshi-node peers pending
     """

@@ -1,10 +1,10 @@
-"""Say whether a version of nats-server is unsafe where strangers reach it."""
+"""Detect nats-server versions that are unsafe to expose to untrusted networks."""
 
 import re
 from typing import Final
 
-# Before these, anybody can end the server at its WebSocket port (CVE-2026-27889), or at its port
-# for leaf nodes (GHSA-52jh-2xxh-pwh6).
+# Before these versions, anyone can crash the server through its WebSocket port (CVE-2026-27889) or
+# its leaf node port (GHSA-52jh-2xxh-pwh6).
 _MENDED: Final = ((2, 11, 14), (2, 12, 5))
 _NUMBERS: Final = re.compile(r"([0-9]{1,6})\.([0-9]{1,6})\.([0-9]{1,6})")
 
@@ -18,4 +18,4 @@ def is_unsafe(version: str) -> bool:
     if (found := _NUMBERS.match(version)) is None:
         return False
     numbers = tuple(map(int, found.groups()))
-    return numbers < next((one for one in _MENDED if one[:2] == numbers[:2]), _MENDED[0])
+    return numbers < next((fix for fix in _MENDED if fix[:2] == numbers[:2]), _MENDED[0])

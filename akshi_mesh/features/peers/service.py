@@ -1,9 +1,9 @@
-"""Keep the unknown nodes that want to connect, until the owner accepts or ignores them.
+"""Record unknown nodes that try to connect, until the owner accepts or ignores them.
 
-A node that knocks has proven its key, but anybody can make keys. So strangers compete only with
-strangers of the same source: if there are too many, the source with most of them loses the one that
-has knocked least often, and of those the oldest. A node that the owner expects keeps knocking, and
-stays; a flood from one address pushes out only itself.
+Such a node has proven its key, but anyone can generate keys. So eviction works per source address:
+when the table is full, the source with the most entries loses its entry with the fewest attempts,
+oldest first. A legitimate node keeps retrying and stays listed, and a flood from one address only
+evicts its own entries.
 """
 
 from collections import Counter
@@ -44,10 +44,10 @@ CREATE TABLE IF NOT EXISTS pending_peers (
 ) STRICT, WITHOUT ROWID
 """,
 )
-PENDING_MAX: Final = 64  # a person looks through them
-OF_A_SOURCE_MAX: Final = 8  # one address may stand for an office, behind its router
-IGNORED_MAX: Final = 256  # beyond this, the oldest may be pending again
-SUFFIX_MIN: Final = 10  # characters of a DID; nobody can make a key that ends with the same ones
+PENDING_MAX: Final = 64  # few enough for a user to review
+OF_A_SOURCE_MAX: Final = 8  # one address can be a whole office behind NAT
+IGNORED_MAX: Final = 256  # above this, the oldest can become pending again
+SUFFIX_MIN: Final = 10  # DID characters; enough to make forging a matching key impractical
 _COLUMNS: Final = "peer, source, first_ms, last_ms, knocks, is_ignored"
 _Row = tuple[bytes, str, int, int, int, int]
 
