@@ -79,18 +79,22 @@ class KeeperPolicy:
 
     def may_write(self, membership: Membership, journal: str) -> bool:
         trust = self._trust
-        one = membership
-        revoked = trust.members.revocations(one.fleet)
-        is_out = any(map(trust.store.is_revoked, (one.key, one.registrar))) or (
+        revoked = trust.members.revocations(membership.fleet)
+        is_out = any(map(trust.store.is_revoked, (membership.key, membership.registrar))) or (
             revoked is not None
-            and revoked.revokes(one.key, one.invitation, one.registrar, one.appointment.issued_ms)
+            and revoked.revokes(
+                membership.key,
+                membership.invitation,
+                membership.registrar,
+                membership.appointment.issued_ms,
+            )
         )
-        shown = trust.members.last_of(one.key)
-        if shown is not None and shown.issued_ms > one.issued_ms:
-            return False  # an older membership gives no tag back
-        if is_out or not one.issued_ms - SKEW_MS <= trust.now_ms() < one.until_ms:
+        latest = trust.members.last_of(membership.key)
+        if latest is not None and latest.issued_ms > membership.issued_ms:
+            return False  # an older membership must not restore a lost tag
+        if is_out or not membership.issued_ms - SKEW_MS <= trust.now_ms() < membership.until_ms:
             return False
-        lines = trust.store.fleets[one.fleet].lines_for(one.tags)
+        lines = trust.store.fleets[membership.fleet].lines_for(membership.tags)
         return any(line.covers("journal", journal) for line in lines)
 
     def is_keeper(self, peer: bytes, journal: str) -> bool:
@@ -217,10 +221,10 @@ class Keepers:
         found.pop(self.mesh.me, None)
         linked = self.mesh.journals.announced()
 
-        def rank(one: Member) -> tuple[bool, bool, bytes]:
+        def rank(keeper: Member) -> tuple[bool, bool, bytes]:
             # The hash spreads the members evenly over the keepers.
-            spread = hashlib.sha256(self.mesh.me + one.key).digest()
-            return one.key in self._failed, one.key not in linked, spread
+            spread = hashlib.sha256(self.mesh.me + keeper.key).digest()
+            return keeper.key in self._failed, keeper.key not in linked, spread
 
         return sorted(found.values(), key=rank)[:KEEPERS_MAX]
 

@@ -94,9 +94,8 @@ class DroppedJournal:
     shared_with: tuple[str, ...]
 
 
-CLIENT_PAGE_MAX: Final = (
-    50  # entries; as JSON, each can have 96 KB, and all are written in one turn
-)
+# Each entry can be 96 KB of JSON, and a page is serialized without yielding to the event loop.
+CLIENT_PAGE_MAX: Final = 50
 
 With = Annotated[
     str, Option("--with", metavar="PEER", help="Name or DID of a trusted node, or @TAG.")

@@ -82,7 +82,8 @@ class MailService:
             clock=self.clock,
             flushed=self.flushed,
         )
-        self._mail.notify, self._mail.is_read = self.poster.notify, self.is_read
+        self._mail.notify = self.poster.notify
+        self._mail.is_read = self.is_read
 
     async def status(self) -> MailStatus:
         """Return the state of the mail at each connected broker."""
@@ -116,7 +117,8 @@ class MailService:
             await self._held.wait()
             with trio.move_on_after(HELD_S):
                 await self._all_read.wait()
-            self._held, self._all_read = trio.Event(), trio.Event()
+            self._held = trio.Event()
+            self._all_read = trio.Event()
             try:
                 self.mesh.handle_task_event(MailRead())
             except StorageUnavailable:  # the router reports it
