@@ -330,7 +330,7 @@ class StoredGrants:
 
     def show(self, grant_id: str) -> GrantInfo:
         """Return the grant whose id begins with `grant_id`."""
-        return _info(self._one(grant_id))
+        return _info(self._find_by_prefix(grant_id))
 
     def drop(self, grant_id: str) -> str:
         """Delete a held grant; withdraw a given or shown one with all grants that derive from it.
@@ -338,7 +338,7 @@ class StoredGrants:
         Returns:
             A sentence about the result.
         """
-        kept = self._one(grant_id)
+        kept = self._find_by_prefix(grant_id)
         side = kept.side
         grant = kept.grant
         self._note("grant-dropped" if side == "held" else "grant-withdrawn", grant)
@@ -354,7 +354,7 @@ class StoredGrants:
     def _all(self) -> list[StoredGrant]:
         return self.store.all(self.trust.store, self.trust.now_ms())
 
-    def _one(self, grant_id: str) -> StoredGrant:
+    def _find_by_prefix(self, grant_id: str) -> StoredGrant:
         if len(grant_id) < PREFIX_DIGITS_MIN:
             raise BadRequest(f"a grant ID needs at least {PREFIX_DIGITS_MIN} hex digits")
         found = [kept for kept in self._all() if kept.grant.id.hex().startswith(grant_id.lower())]

@@ -47,7 +47,7 @@ class Invitation(Record):
 
     def __post_init__(self) -> None:
         if not (self.addresses or self.brokers or self.neighbours):
-            raise _not_whole("it has no address, broker or relay for the inviting node")
+            raise _invalid_invitation("it has no address, broker or relay for the inviting node")
 
     def __str__(self) -> str:
         return write_line(PREFIX, self)
@@ -62,9 +62,9 @@ class Invitation(Record):
         try:
             return read_line(PREFIX, cls, text)
         except Malformed as malformed:
-            raise _not_whole(malformed.why) from malformed
+            raise _invalid_invitation(malformed.why) from malformed
 
 
-def _not_whole(why: str) -> BadRequest:
+def _invalid_invitation(why: str) -> BadRequest:
     hint = "copy the entire invitation again, starting at akshi:"
     return BadRequest(f"invalid invitation: {why}", hint=hint)

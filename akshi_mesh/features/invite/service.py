@@ -459,7 +459,7 @@ class InviteService:
 
     def undo(self, invitation_id: str) -> str:
         """Withdraw an invitation and remove the resulting trust. Return a message for the user."""
-        stored = self._one(invitation_id)
+        stored = self._find_by_prefix(invitation_id)
         if stored.peer is not None and self._trust.store.get(stored.peer) is not None:
             did = str(Did(stored.peer))
             return f"no longer trusted: {did}: {self._trust.remove(did)}"
@@ -467,7 +467,7 @@ class InviteService:
         _delete(self._database, "id", stored.id)
         return "withdrawn: the invitation can no longer be used"
 
-    def _one(self, invitation_id: str) -> _Stored:
+    def _find_by_prefix(self, invitation_id: str) -> _Stored:
         if len(invitation_id) < PREFIX_DIGITS_MIN:
             raise BadRequest(f"an invitation ID needs at least {PREFIX_DIGITS_MIN} hex digits")
         found = [row for row in self._rows() if row.id.hex().startswith(invitation_id.lower())]

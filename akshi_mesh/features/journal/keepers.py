@@ -151,7 +151,7 @@ class Keepers:
         self._changed = Signal()
         self._wakes: dict[str, Signal] = {}  # one per running `_serve` task
         self._growths = Counter[str]()
-        self._level_at: dict[tuple[str, bytes], int] = {}  # `_growths` at the last sync
+        self._synced_at: dict[tuple[str, bytes], int] = {}  # `_growths` at the last sync
         self._failed: set[bytes] = set()  # keepers that are tried last
         # Maps each tag to (fetch time, members).
         self._member_lists: dict[str, tuple[float, Sequence[Member]]] = {}
@@ -197,7 +197,7 @@ class Keepers:
             self._tell_peers()
         with trio.move_on_after(READ_S):
             try:
-                await self._level_with_one(journal)
+                await self._sync_with_any(journal)
             except JournalOutOfSync as error:
                 return error
             return None
@@ -228,7 +228,7 @@ class Keepers:
 
         return sorted(found.values(), key=rank)[:KEEPERS_MAX]
 
-    def begin_anew(self, journal: str) -> None:
+    def reset(self, journal: str) -> None:
         """Discard the cached keepers and sync progress after the owner assigns new keepers."""
         self._member_lists.clear()
         with self.database.transaction():
@@ -277,7 +277,7 @@ class Keepers:
         sql = "SELECT entries FROM journal_handed_over WHERE journal = ?"
         if written == (self.database.value(sql, (journal,)) or 0):
             return False
-        await self._level_with_one(journal)
+        await self._sync_with_any(journal)
         with self.database.transaction():
             sql = "INSERT OR REPLACE INTO journal_handed_over VALUES (?, ?)"
             self.database.execute(sql, (journal, written))
@@ -288,15 +288,15 @@ class Keepers:
         growths = self._growths[journal]
         errors = list[JournalOutOfSync]()
         others = await self.others(journal)
-        behind = [other for other in others if self._level_at.get((journal, other.key)) != growths]
+        behind = [other for other in others if self._synced_at.get((journal, other.key)) != growths]
 
         async def level(keeper: Member) -> None:
             try:
-                await self._level(journal, keeper)
+                await self._sync_with(journal, keeper)
             except JournalOutOfSync as error:
                 errors.append(error)
             else:
-                self._level_at[journal, keeper.key] = growths
+                self._synced_at[journal, keeper.key] = growths
 
         async with trio.open_nursery() as nursery:
             for keeper in behind:
@@ -305,19 +305,19 @@ class Keepers:
             raise errors[0]
         return bool(behind)
 
-    async def _level_with_one(self, journal: str) -> None:
+    async def _sync_with_any(self, journal: str) -> None:
         tags = " or ".join(self.policy.tags(journal))
         why = JournalOutOfSync(f"no member has the tag {tags}", hint="akshi-node fleet members")
         for number, keeper in enumerate(await self.others(journal)):
             try:
-                return await self._level(journal, keeper)
+                return await self._sync_with(journal, keeper)
             except JournalOutOfSync as error:
                 # A connected keeper's error is more useful.
                 if number == 0 or self.links.is_linked(keeper.key):
                     why = error
         raise why
 
-    async def _level(self, journal: str, keeper: Member) -> None:
+    async def _sync_with(self, journal: str, keeper: Member) -> None:
         """Return once `keeper` and this node have the same entries, or raise JournalOutOfSync."""
         key = keeper.key
         journals = self.mesh.journals

@@ -199,7 +199,7 @@ class JournalService:
         fleet = self._own_fleet()
         tags = sorted(check_tags([tag]))
         self.trust.add(str(fleet.did), tags=tags, allow=rights)
-        self.keepers.begin_anew(journal)
+        self.keepers.reset(journal)
         names = ["self"] if self.keepers.policy.keeps(journal) else []
         names += sorted(keeper.name for keeper in await self.keepers.others(journal))
         entries = JournalView(self.database).counts(journal)["entries"]

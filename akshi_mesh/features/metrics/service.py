@@ -69,14 +69,16 @@ class MetricsService:
         yield from _of_agents(now["agents"])
         yield from _of_peers(now["peers"])
         halted, spent = self._spent()
-        yield _one("akshi_spend_halted", "1 while payments are stopped.", int(halted))
+        yield _scalar("akshi_spend_halted", "1 while payments are stopped.", int(halted))
         rows = [
             ({"agent": agent, "currency": money.currency}, money.micro / MICRO)
             for agent, money in spent
         ]
         yield _metric("akshi_spent_today", "Amount spent since midnight UTC.", rows)
         size = Path(self._database.path).stat().st_size + self._database.log_bytes
-        yield _one("akshi_database_bytes", "Size of the node's database, including its WAL.", size)
+        yield _scalar(
+            "akshi_database_bytes", "Size of the node's database, including its WAL.", size
+        )
 
 
 def build(node: NodeContext) -> MetricsService:
@@ -92,24 +94,24 @@ def _of_node(now: NodeStatus) -> Iterator[str]:
     waiting = now["approvals_waiting"]
     entries = sum(journal["entries"] for journal in now["journals"])
     yield _metric("akshi_build_info", "Release.", [({"version": now["version"]}, 1)])
-    yield _one("process_start_time_seconds", "Node start time as a Unix timestamp.", started_s)
-    yield _one("process_cpu_seconds_total", "CPU time of the node.", time.process_time())
-    yield _one("akshi_loop_held_total", "Event loop stalls longer than 50 ms.", loop["held"])
-    yield _one("akshi_loop_held_max_seconds", "Longest event loop stall.", worst_s)
-    yield _one("akshi_log_lines_dropped_total", "Log lines that were dropped.", dropped)
-    yield _one("akshi_warnings", "Warnings shown by `akshi-node status`.", len(now["warnings"]))
-    yield _one("akshi_approvals_waiting", "Pending approval requests.", waiting)
-    yield _one("akshi_journal_entries", "Entries in all journals.", entries)
+    yield _scalar("process_start_time_seconds", "Node start time as a Unix timestamp.", started_s)
+    yield _scalar("process_cpu_seconds_total", "CPU time of the node.", time.process_time())
+    yield _scalar("akshi_loop_held_total", "Event loop stalls longer than 50 ms.", loop["held"])
+    yield _scalar("akshi_loop_held_max_seconds", "Longest event loop stall.", worst_s)
+    yield _scalar("akshi_log_lines_dropped_total", "Log lines that were dropped.", dropped)
+    yield _scalar("akshi_warnings", "Warnings shown by `akshi-node status`.", len(now["warnings"]))
+    yield _scalar("akshi_approvals_waiting", "Pending approval requests.", waiting)
+    yield _scalar("akshi_journal_entries", "Entries in all journals.", entries)
 
 
 def _of_tasks(now: NodeStatus) -> Iterator[str]:
     tasks = now["tasks"]
     refused = sum(now["refusals"].values())
-    yield _one("akshi_sent_tasks_queued", "Tasks that no node has accepted.", tasks["queued"])
+    yield _scalar("akshi_sent_tasks_queued", "Tasks that no node has accepted.", tasks["queued"])
     ended = {state: tasks[state] for state in ("acknowledged", "expired", "refused")}
     rows = [({"state": state}, count) for state, count in ended.items()]
     yield _metric("akshi_sent_tasks_total", "Sent tasks, by delivery outcome.", rows)
-    yield _one("akshi_messages_refused_total", "Peer messages that were refused.", refused)
+    yield _scalar("akshi_messages_refused_total", "Peer messages that were refused.", refused)
 
 
 def _of_agents(agents: Sequence[Any]) -> Iterator[str]:
@@ -152,7 +154,7 @@ def _of_peers(peers: Sequence[Any]) -> Iterator[str]:
         yield _metric(metric, about, [(name, peer[field]) for name, peer in named])
 
 
-def _one(name: str, about: str, value: float) -> str:
+def _scalar(name: str, about: str, value: float) -> str:
     return _metric(name, about, [({}, value)])
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 # Before these versions, anyone can crash the server through its WebSocket port (CVE-2026-27889) or
 # its leaf node port (GHSA-52jh-2xxh-pwh6).
-_MENDED: Final = ((2, 11, 14), (2, 12, 5))
+_FIXED_VERSIONS: Final = ((2, 11, 14), (2, 12, 5))
 _NUMBERS: Final = re.compile(r"([0-9]{1,6})\.([0-9]{1,6})\.([0-9]{1,6})")
 
 
@@ -18,4 +18,6 @@ def is_unsafe(version: str) -> bool:
     if (found := _NUMBERS.match(version)) is None:
         return False
     numbers = tuple(map(int, found.groups()))
-    return numbers < next((fix for fix in _MENDED if fix[:2] == numbers[:2]), _MENDED[0])
+    return numbers < next(
+        (fix for fix in _FIXED_VERSIONS if fix[:2] == numbers[:2]), _FIXED_VERSIONS[0]
+    )
