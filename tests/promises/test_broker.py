@@ -29,7 +29,7 @@ def test_an_invitation_brings_its_broker_and_links_outlive_a_restart_of_it() -> 
             assert [row["why"] for row in alice.must("peers", "brokers", "--json").objects] == [""]
             invited = alice.must("invite", "--name", "bob", "--allow", "a2a:echo")
             line = invited.out
-            assert "only this machine reaches the broker" in invited.err
+            assert "the broker is only reachable from this machine" in invited.err
             assert "cannot be reached" in bob.join(line, "--direct").err
             assert "brokers" not in (bob.home / "runtime.toml").read_text()
             assert f"uses the broker {nats.url}" in bob.join(line, "--name", "alice").out

@@ -37,7 +37,7 @@ def test_four_commands_from_strangers_to_an_answer_and_an_entry() -> None:
             ada.must("invite", "undo", used["id"])
             again = bob.join(line)
             assert again.code == 3
-            assert "does not accept the invitation" in again.err
+            assert "did not accept the invitation" in again.err
 
 
 def test_joining_shares_only_journals_that_are_new_here() -> None:

@@ -170,7 +170,7 @@ def test_a_receipt_for_a_task_proves_no_result() -> None:
     receipt = arrived(ann, bob, Kind.RECEIPT, lines, None).envelope
     files = claimed(ann, task_id, result=task.hex(), receipt=receipt.id.hex())
     evidence = {"evidence/result.cbor": data, "evidence/receipt.cbor": receipt.raw}
-    with pytest.raises(verify_audit.Wrong, match="no result"):
+    with pytest.raises(verify_audit.Wrong, match="not a result"):
         verify_audit.verify({**files, **evidence})
 
 

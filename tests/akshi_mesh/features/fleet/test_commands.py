@@ -72,7 +72,7 @@ def test_a_node_is_in_one_fleet_until_it_leaves(typed):
     ("words", "why"),
     [
         (["--tag", "GPU 1"], "tag"),
-        (["--name", "a/b"], "no name"),
+        (["--name", "a/b"], "not a valid name"),
         (["--no-broker"], "not both"),
         (["--cert", "c.pem"], "no broker uses"),
         (["--key", "missing.pem"], "missing.pem"),

@@ -94,7 +94,7 @@ def test_a_line_gives_its_tags_and_a_second_join_uses_nothing_up(office):
     assert (first.name, first.tags, first.invitation) == ("host", {"gpu", "ci"}, line.id)
     assert (again.name, again.tags) == (first.name, first.tags)
     assert [(one.state, one.used) for one in office.service.lines()] == [("spent", 1)]
-    assert "spent" in office.join(B, line).refusal
+    assert "used up" in office.join(B, line).refusal
     assert office.names("gpu") == {"host": "member"}
     assert not office.names("gp")
 

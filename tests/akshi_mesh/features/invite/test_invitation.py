@@ -34,17 +34,17 @@ def test_line_is_read_as_written_even_if_a_terminal_has_broken_it() -> None:
 @given(st.integers(len(PREFIX), len(str(LINE)) - 1), st.characters(codec="ascii"))
 def test_damaged_line_is_refused(at: int, other: str) -> None:
     text = str(LINE)
-    with pytest.raises(BadRequest, match="not a whole invitation"):
+    with pytest.raises(BadRequest, match="invalid invitation"):
         Invitation.parse(text[:at])
     changed = text[:at] + other + text[at + 1 :]
     if changed != text:
-        with pytest.raises(BadRequest, match="not a whole invitation"):
+        with pytest.raises(BadRequest, match="invalid invitation"):
             Invitation.parse(changed)
 
 
 @given(st.text() | st.text().map(PREFIX.__add__))
 def test_other_text_is_refused(text: str) -> None:
-    with pytest.raises(BadRequest, match="not a whole invitation"):
+    with pytest.raises(BadRequest, match="invalid invitation"):
         Invitation.parse(text)
 
 

@@ -66,7 +66,7 @@ def test_both_sides_list_who_used_it(ada: InvitingNode, bob: InvitingNode) -> No
 def test_an_invitation_works_once(ada: InvitingNode, bob: InvitingNode, eve: InvitingNode) -> None:
     line = ada.line()
     join(eve, line)
-    with pytest.raises(Denied, match="somebody else has used it"):
+    with pytest.raises(Denied, match="was already used"):
         join(bob, line)
     assert ada.trust.lookup(bob.pk) is None
     assert bob.trust.lookup(ada.pk) is None
@@ -115,7 +115,7 @@ def test_line_changes_neither_name_nor_address_of_a_trusted_node(
     """Lines are not signed, so anybody may have written the address of a proxy into one."""
     bob.trust.add(ada.did, name="ada", address="198.51.100.1:4820")
     before, line = bob.trust.store, ada.line()
-    with pytest.raises(Denied, match="trusted here already as ada"):
+    with pytest.raises(Denied, match="already trusted here as ada"):
         join(bob, line, "mallory")
     assert join(bob, line, "ada").address == "198.51.100.1:4820"
     assert bob.trust.store == before

@@ -101,7 +101,9 @@ def test_entries_from_the_future_are_counted() -> None:
     node.write("early", Moment(0.0, START_MS + 3_600_000))
     page = book(node, Moment(0.0, START_MS)).read("notes", after=None, limit=10)
     assert page["entries"] == []
-    assert page["notes"][0]["text"].startswith("1 entries are hidden: their time is 60 minutes")
+    assert page["notes"][0]["text"].startswith(
+        "1 entries are hidden: their timestamps are 60 minutes"
+    )
 
 
 def test_append_returns_its_entry_despite_entries_from_the_future() -> None:

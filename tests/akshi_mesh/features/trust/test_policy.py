@@ -519,7 +519,7 @@ def test_grants_have_a_limit(world: World, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr("akshi_mesh.features.grant.service.SIDE_MAX", 1)
     world.grants.keep("shown", granted())
     world.grants.keep("shown", granted(hours=2))  # the same holder: the later one
-    with pytest.raises(Refused, match=r"grants are .* already"):
+    with pytest.raises(Refused, match=r"reached the limit of .* grants"):
         world.grants.keep("shown", granted(BEN))
 
 
@@ -532,7 +532,7 @@ def test_one_holder_cannot_use_all_places_for_grants(
     root = granted()
     world.grants.keep("shown", granted(BEN, ANN, root))
     world.grants.keep("shown", granted(BEN, ANN, granted(hours=2)))  # the same holder
-    with pytest.raises(Refused, match=r"grants are .* already"):
+    with pytest.raises(Refused, match=r"reached the limit of .* grants"):
         world.grants.keep("shown", granted(EVE, ANN, root))
     world.grants.keep("shown", granted(EVE))
 
